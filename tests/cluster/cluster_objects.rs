@@ -277,7 +277,7 @@ fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
     let job = clients.write(restarts);
     clients.run(&["create", "-f", &job]).ok();
     clients.run(&["wait", "--for=condition=Running", "pytorchjob/moves", "--timeout=60s"]).ok();
-    clients.refused(&["scale", "pytorchjob/moves", "--replicas=3"], "does not change");
+    clients.refused(&["scale", "pytorchjob/moves", "--replicas=3"], "elasticPolicy");
     let drained = clients.run(&["drain", name, "--timeout=60s"]).ok();
     assert!(drained.stdout.contains("drained"), "{drained:?}");
     let pod = clients.json(&["get", "pod", "moves-worker-0"]);

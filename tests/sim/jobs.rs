@@ -76,6 +76,7 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
         scheduling: SchedulingPolicy::default(),
         at_a_time,
         metrics: None,
+        elastic: None,
     }
 }
 

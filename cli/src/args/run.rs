@@ -50,7 +50,7 @@ pub(crate) struct Program {
     /// Run a Python module; its arguments come after --.
     #[arg(long, short)]
     pub(crate) module: Option<String>,
-    /// How many nodes to train on.
+    /// How many nodes to train on. With MIN:MAX, the training shrinks and grows with the nodes that have room.
     #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
     pub(crate) nodes: Option<String>,
     /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto (gpu if there are any,

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::container::PodSpec;
+use crate::elastic::Elastic;
 use crate::ids::Rank;
 use crate::metrics::MetricsSpec;
 use crate::names::JobName;
@@ -179,6 +180,9 @@ pub struct GangSpec {
     /// What is read of its metrics, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsSpec>,
+    /// How its size may change, if at all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elastic: Option<Elastic>,
 }
 
 impl GangSpec {

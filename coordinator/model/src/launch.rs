@@ -69,7 +69,7 @@ pub struct LaunchSpec {
 }
 
 /// What is known once all replicas of a gang are ready and the generation starts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GenerationContext {
     /// The generation.
     pub generation: Generation,

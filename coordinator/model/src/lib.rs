@@ -10,6 +10,7 @@ mod condition;
 mod container;
 mod content;
 mod early_signal;
+mod elastic;
 mod event;
 mod exit;
 mod field_error;
@@ -30,6 +31,7 @@ mod resources;
 mod security;
 mod seeded;
 mod stack;
+mod survival;
 mod taint;
 mod template;
 mod time;
@@ -47,6 +49,7 @@ pub use container::{
 };
 pub use content::{Content, Datum, LOGIN_KEYS, Lack, Reference, SourceKind, SourceRef};
 pub use early_signal::{EarlySignal, EarlySignalError, SIGNAL};
+pub use elastic::Elastic;
 pub use event::{Event, EventReason, Severity};
 pub use exit::{Cause, Exit, ExitStatus};
 pub use field_error::{FieldError, FieldPath, Problem};
@@ -79,6 +82,7 @@ pub use security::SecurityContext;
 pub use seeded::seed_bug;
 pub use seeded::seeded_bug;
 pub use stack::{Stack, StackGroup, StackGroups, StackOwner};
+pub use survival::{Recovery, Survival};
 pub use taint::{Taint, TaintChange, TaintEffect, TaintError, Tolerated, Toleration};
 pub use template::{
     EnvTemplate, FileTemplate, Part, Peer, PeerPart, PeerSet, Peers, Roster, Template, Variable,

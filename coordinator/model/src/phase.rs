@@ -124,6 +124,8 @@ pub enum AfterStop {
     Requeue,
     /// The placement is released: the job has ended, is suspended or deleted.
     Release,
+    /// The next generation is prepared with another size, on the nodes that it has as far as they go.
+    Resize,
 }
 
 impl GangPhase {

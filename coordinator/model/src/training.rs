@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::{Ack, Checkpoint, CheckpointId};
-use crate::ids::{SaveId, TrainingStep};
+use crate::ids::{Fence, SaveId, TrainingStep};
 use crate::stack::Stack;
+use crate::survival::{Recovery, Survival};
 use crate::time::Millis;
 
 /// What a program asks for.
@@ -27,6 +28,8 @@ pub struct TrainingSettings {
     pub timeout: Millis,
     /// A process without a step for so long hangs.
     pub hang_after: Option<Millis>,
+    /// Its processes can outlive a generation, and need so long at most to leave it.
+    pub pause_within: Option<Millis>,
 }
 
 impl TrainingSettings {
@@ -43,6 +46,7 @@ impl Default for TrainingSettings {
             every: None,
             timeout: Millis::from_secs(600),
             hang_after: None,
+            pause_within: None,
         }
     }
 }
@@ -71,6 +75,10 @@ pub struct TrainingReport {
     pub stacks: Vec<Stack>,
     /// The first error of its processes.
     pub fault: Option<Fault>,
+    /// Whether its processes outlive the generation.
+    pub survival: Survival,
+    /// The generation that all this is about, if the replica was started in an earlier one.
+    pub adopted: Option<Fence>,
 }
 
 /// The earliest step at which a replica can save. Its processes wait there until the gang's step is known.
@@ -109,6 +117,8 @@ pub struct TrainingOrder {
     pub request: Option<SaveRequest>,
     /// A process hangs: all are to say where they are.
     pub wants_stacks: bool,
+    /// This replica's part in a restart with survivors.
+    pub recovery: Option<Recovery>,
 }
 
 /// Whether a gang may resume.

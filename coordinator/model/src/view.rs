@@ -63,6 +63,8 @@ pub struct GangView {
     pub since: Timestamp,
     /// Its roles, in rank order.
     pub roles: Vec<RoleView>,
+    /// How many more replicas of its last role it takes if there is room.
+    pub optional: u32,
     /// What it needs before it can be placed.
     pub lacks: Vec<Lack>,
 }

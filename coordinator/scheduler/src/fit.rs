@@ -52,6 +52,31 @@ pub(crate) fn fit<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>) -> F
     Fit::Whole(nodes.concat())
 }
 
+/// As [`fit`], with as many of the gang's optional replicas as there is room for. If they are spread, each needs a node.
+pub(crate) fn fit_most<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>) -> Fit<'a> {
+    let Some(last) = gang.roles.last().filter(|_| gang.optional > 0) else {
+        return fit(gang, candidates);
+    };
+    let with = |more: u32| {
+        let mut larger = gang.clone();
+        larger.roles[gang.roles.len() - 1].replicas += more;
+        larger
+    };
+    let (mut fits, mut most) = (0, gang.optional);
+    if last.spread {
+        let nodes = candidates.iter().filter(|one| one.count(last) > 0).count() as u32;
+        most = most.min(nodes.saturating_sub(last.replicas));
+    }
+    while fits < most {
+        let more = (fits + most).div_ceil(2);
+        match fit(&with(more), &mut candidates.clone()) {
+            Fit::Whole(_) => fits = more,
+            Fit::Partial { .. } => most = more - 1,
+        }
+    }
+    fit(&with(fits), candidates)
+}
+
 fn on_one_node(gang: &GangView, candidates: &mut [Candidate<'_>]) -> Option<Vec<NodeId>> {
     let mut sum = Resources::new();
     for role in &gang.roles {

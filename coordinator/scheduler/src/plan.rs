@@ -6,7 +6,7 @@ use muster_model::{GangView, JobId, Placement, Timestamp, View, Wait};
 
 use crate::candidate::{all_empty, schedulable};
 use crate::explain::{PartialFit, explain};
-use crate::fit::{Fit, fit};
+use crate::fit::{Fit, fit, fit_most};
 use crate::policy::Policy;
 
 /// The result of planning.
@@ -33,7 +33,7 @@ pub fn plan(view: &View, policy: &Policy, now: Timestamp) -> Plan {
             plan.waits.insert(gang.job, Wait::Lacks { lacks: gang.lacks.clone() });
             continue;
         }
-        match fit(gang, &mut nodes) {
+        match fit_most(gang, &mut nodes) {
             Fit::Whole(nodes) => {
                 plan.placements.push(Placement { job: gang.job, attempt: gang.attempt, nodes });
             }

@@ -196,6 +196,7 @@ impl KeyCodec for TimerKey {
             TimerKind::Drain => 3,
             TimerKind::Evict => 4,
             TimerKind::Training => 5,
+            TimerKind::Resize => 6,
         };
         [&self.job.0.to_be_bytes()[..], &[kind]].concat()
     }
@@ -209,6 +210,7 @@ impl KeyCodec for TimerKey {
             3 => TimerKind::Drain,
             4 => TimerKind::Evict,
             5 => TimerKind::Training,
+            6 => TimerKind::Resize,
             _ => return Err(CodecError::Key(bytes.len())),
         };
         Ok(Self { job: JobId::decode(job)?, kind })

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use muster_model::{Fence, GangSpec, Rank};
+use muster_model::{AfterStop, Fence, GangSpec, Rank, Recovery};
 use muster_model::{
     GangPhase, GenerationContext, JobId, LaunchSpec, Millis, NodeId, ReplicaId, ReplicaPhase,
     Timestamp, TrainingOrder,
 };
 
 use crate::level::Level;
-use crate::record::{Gang, Job, NodePhase, Replica, TimerKey, TimerKind};
+use crate::record::{Gang, Job, NodePhase, Replica, Survivor, TimerKey, TimerKind};
 use crate::state::State;
 use crate::training::Training;
 
@@ -68,9 +68,11 @@ impl State {
         let replica = self.replica(id)?;
         let order = self.order_of(id, replica)?;
         let training = match order {
-            Order::Run(_) | Order::Stop { .. } => self.training_order(id.job).map(Box::new),
+            Order::Run(_) | Order::Stop { .. } => self.training_order(id.job),
             Order::Prepare(_) | Order::Clear => None,
         };
+        let recovery = recovery(self.gang(id.job)?, replica);
+        let training = training.map(|order| Box::new(TrainingOrder { recovery, ..order }));
         Some((replica.node, Ordered { id, fence: replica.fence, order, training }))
     }
 
@@ -124,7 +126,9 @@ impl State {
         let first = self.replicas_on(replica.node).find(is_of_role)?.rank;
         let (_, index) = spec.place(first)?;
         let earlier = ReplicaId { job, rank: Rank(first.0 - index + index / SERVED) };
-        Some(self.replica(earlier)?.node).filter(|node| *node != replica.node)
+        // A survivor pulls nothing.
+        Some(self.replica(earlier).filter(|one| one.kept_for.is_none())?.node)
+            .filter(|node| *node != replica.node)
     }
 
     /// What an unreachable node holds up, and what its agent has promised; `None` when it can be reached, is gone, has
@@ -162,6 +166,10 @@ impl State {
         if replica.phase.is_exited() {
             return Some(Order::Clear);
         }
+        if pauses(gang, replica) {
+            // To its agent it runs on, and was started long ago.
+            return Some(Order::Run(GenerationContext::default()));
+        }
         Some(match gang.phase {
             GangPhase::Preparing => Order::Prepare(Box::new(self.launch_spec(id, replica, job))),
             // It has taken the place of one that has succeeded.
@@ -170,7 +178,7 @@ impl State {
             {
                 Order::Prepare(Box::new(self.launch_spec(id, replica, job)))
             }
-            GangPhase::Running | GangPhase::Draining { .. } => run(gang)?,
+            GangPhase::Running | GangPhase::Draining { .. } => Order::Run(context(gang)?),
             GangPhase::Stopping { .. } => {
                 let own = job.gang.role(replica.role).pod.termination_grace;
                 Order::Stop { grace: gang.stop_grace.unwrap_or(own) }
@@ -222,13 +230,34 @@ impl State {
     }
 }
 
-fn run(gang: &Gang) -> Option<Order> {
+/// Whether a replica is to wait for the next generation instead of stopping.
+fn pauses(gang: &Gang, replica: &Replica) -> bool {
+    let restarts = matches!(
+        gang.phase,
+        GangPhase::Stopping { next: AfterStop::Judge }
+            | GangPhase::Backoff { .. }
+            | GangPhase::Preparing
+    );
+    restarts && replica.survivor != Survivor::No
+}
+
+fn recovery(gang: &Gang, replica: &Replica) -> Option<Recovery> {
+    if pauses(gang, replica) {
+        Some(Recovery::Pause(gang.generation))
+    } else if replica.survivor == Survivor::Paused && gang.phase == GangPhase::Running {
+        Some(Recovery::Adopt { attempt: gang.attempt, context: context(gang)? })
+    } else {
+        (gang.paused > 0 && gang.phase == GangPhase::Running).then_some(Recovery::Wait)
+    }
+}
+
+fn context(gang: &Gang) -> Option<GenerationContext> {
     let open = gang.rendezvous.as_ref()?;
-    Some(Order::Run(GenerationContext {
+    Some(GenerationContext {
         generation: gang.generation,
         leader_address: open.leader_address.clone(),
         store_port: open.store_port,
         free_port: open.free_port,
         peers: open.peers.clone(),
-    }))
+    })
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use muster_model::{
     Event, EventId, EventReason, JobId, JobKey, MemberId, Metric, Namespace, NodeId, ObjectKey,
-    Rank, Reason, ReplicaId, RequestId, Severity, Timestamp, TokenId, Uid,
+    Rank, Reason, ReplicaId, RequestId, Resources, Severity, Timestamp, TokenId, Uid,
 };
 
 use crate::change::{Change, Changes};
@@ -397,6 +397,24 @@ impl<'a> Draft<'a> {
         self.replicas.set(id, replica);
     }
 
+    /// What is reserved on each node.
+    pub(crate) fn ledger(&self) -> imbl::OrdMap<NodeId, Resources> {
+        let mut ledger = self.base.indexes().reserved.clone();
+        for (id, new) in &self.replicas.changed {
+            if let Some((old, job)) =
+                self.base.replica(*id).filter(|old| old.holds).zip(self.base.job(id.job))
+            {
+                let sum = ledger.entry(old.node).or_default();
+                *sum = sum.saturating_sub(&job.gang.role(old.role).pod.request());
+            }
+            if let Some(new) = new.as_ref().filter(|new| new.holds) {
+                let request = self.the_job(id.job).gang.role(new.role).pod.request();
+                ledger.entry(new.node).or_default().add(&request);
+            }
+        }
+        ledger
+    }
+
     /// The ids of all replicas that a job has, in the order of ranks.
     pub(crate) fn replica_ids(&self, job: JobId) -> Vec<ReplicaId> {
         let size = self.the_job(job).gang.size();
@@ -502,6 +520,7 @@ impl<'a> Draft<'a> {
             TimerKind::Drain,
             TimerKind::Evict,
             TimerKind::Training,
+            TimerKind::Resize,
         ] {
             self.cancel_timer(job, kind);
         }

@@ -47,13 +47,21 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
                     found.insert(Effect::JobGone(*id, job.key.clone(), job.uid.clone()));
                 }
             }
-            Change::Job(id, Some(_)) | Change::Status(id, Some(_)) => {
+            Change::Job(id, Some(job)) => {
+                found.insert(Effect::JobChanged(*id));
+                // A placement for its former size may just have been refused.
+                if job.gang.elastic.is_some() {
+                    found.insert(Effect::Plan);
+                }
+            }
+            Change::Status(id, Some(_)) => {
                 found.insert(Effect::JobChanged(*id));
             }
             Change::Gang(id, Some(gang)) => {
                 found.insert(Effect::JobChanged(*id));
-                let moved =
-                    |old: &Gang| (old.phase, old.stop_grace) != (gang.phase, gang.stop_grace);
+                let orders =
+                    |one: &Gang| (one.phase, one.stop_grace, one.paused > 0, one.generation);
+                let moved = |old: &Gang| orders(old) != orders(gang);
                 if before.gang(*id).is_none_or(moved) {
                     moved_gangs.insert(*id);
                     found.insert(Effect::Plan);
@@ -100,8 +108,7 @@ fn replica(before: &State, id: ReplicaId, new: Option<&Replica>, found: &mut BTr
     if was != is {
         found.extend([was, is].into_iter().flatten().map(Effect::NodeChanged));
     }
-    let freed = old.is_some_and(|old| old.holds) && new.is_none_or(|new| !new.holds);
-    if freed {
+    if was.is_some() && was != is {
         found.insert(Effect::Plan);
     }
 }

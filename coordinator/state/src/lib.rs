@@ -55,8 +55,8 @@ pub use policy::Policy;
 pub use quota::{Quota, Usage, limit_of};
 pub use record::{
     Contents, Failure, Gang, Job, JobStatus, Member, MemberPhase, Meta, Node, NodePhase, NodeTaint,
-    Object, ObjectEvent, OpenRendezvous, Replica, RequestRecord, Revocation, RoleTally, Timer,
-    TimerKey, TimerKind, Token, TokenPurpose,
+    Object, ObjectEvent, OpenRendezvous, Replica, RequestRecord, Revocation, RoleTally, Survivor,
+    Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};

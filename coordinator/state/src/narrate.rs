@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, ConditionType, Exit, ExitStatus, JobId, Millis, NodeId, NodeName, Placement, ReplicaId,
-    Severity,
+    Cause, ConditionType, Exit, ExitStatus, JobId, Millis, NodeId, NodeName, ReplicaId, Severity,
 };
 
 use crate::draft::Draft;
@@ -49,9 +48,9 @@ pub(crate) fn resumed(draft: &mut Draft<'_>, job: JobId) {
     tell(draft, job, Severity::Normal, ConditionType::Suspended, false, message);
 }
 
-pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, placement: &Placement) {
+pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for node in &placement.nodes {
+    for node in places {
         *counts.entry(*node).or_default() += 1;
     }
     let shown: Vec<String> = counts
@@ -63,12 +62,12 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, placement: &Placement) {
         0..=8 => String::new(),
         all => format!(" and {} more", all - 8),
     };
-    let message = match placement.nodes.len() {
+    let message = match places.len() {
         1 => format!("Placed 1 replica on {}.", shown.join(", ").trim_end_matches(" (1)")),
         replicas => format!("Placed {replicas} replicas on {}{more}.", shown.join(", ")),
     };
     draft.event(job, Severity::Normal, "Scheduled".into(), message);
-    let replicas = placement.nodes.len();
+    let replicas = places.len();
     if draft.the_job(job).gang.roles.iter().any(|role| role.pod.is_spread())
         && counts.len() < replicas
     {

@@ -15,6 +15,8 @@ pub struct Policy {
     pub backoff_base: Millis,
     /// The longest delay before a restart.
     pub backoff_cap: Millis,
+    /// How often an elastic gang that is too small looks for room. Nodes that come together cost it one restart.
+    pub grow_every: Millis,
     /// How long the outcome of a request is remembered.
     pub request_memory: Millis,
     /// How many events a job keeps.
@@ -28,6 +30,7 @@ impl Default for Policy {
             stable_after: Millis::from_secs(600),
             backoff_base: Millis::from_secs(1),
             backoff_cap: Millis::from_secs(60),
+            grow_every: Millis::from_secs(10),
             request_memory: Millis::from_secs(900),
             events_per_job: 64,
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use muster_model::{GangSpec, JobKind, Reason, ResourceName, Resources};
+use muster_model::{GangSpec, JobKind, Reason, ResourceName, Resources, RoleIndex};
 use serde::{Deserialize, Serialize};
 
 use crate::record::{Job, JobStatus};
@@ -56,10 +56,21 @@ impl Usage {
         }
     }
 
+    /// What a changed gang comes to beyond what it did.
+    pub(crate) fn growth(old: &GangSpec, new: &GangSpec) -> Self {
+        let (mut before, mut after) = (Self::default(), Self::default());
+        before.add(old);
+        after.add(new);
+        after.requests = after.requests.saturating_sub(&before.requests);
+        after.replicas = after.replicas.saturating_sub(before.replicas);
+        after
+    }
+
     /// What one more gang comes to.
     pub(crate) fn add(&mut self, gang: &GangSpec) {
-        for role in &gang.roles {
-            let replicas = u64::from(role.replicas.min(gang.places(0)));
+        for (index, role) in gang.roles.iter().enumerate() {
+            let wanted = gang.elastic_of(RoleIndex(index)).map(|elastic| elastic.wanted);
+            let replicas = u64::from(wanted.unwrap_or(role.replicas.min(gang.places(0))));
             let one = role.pod.request();
             for (name, amount) in one.iter() {
                 let all = amount.saturating_mul(replicas);

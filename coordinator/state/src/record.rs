@@ -113,6 +113,9 @@ pub struct Gang {
     /// Whether its nodes still have to pass a preflight.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchecked: bool,
+    /// How many of its replicas are [`Survivor::Paused`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub paused: u32,
 }
 
 /// The addresses of an open generation.
@@ -165,7 +168,7 @@ pub struct Replica {
     pub role: RoleIndex,
     /// Its node.
     pub node: NodeId,
-    /// The placement and generation that its phase speaks of.
+    /// The placement and generation for which it was started.
     pub fence: Fence,
     /// Where it is.
     pub phase: ReplicaPhase,
@@ -175,6 +178,28 @@ pub struct Replica {
     /// ([`muster_model::PodSpec::decides_readiness`]).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serving: bool,
+    /// Whether its processes outlive a generation.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub survivor: Survivor,
+    /// The gang's fence, if the replica has outlived its own. Its agent goes on knowing it by that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_for: Option<Fence>,
+}
+
+/// Whether the processes of a replica outlive a generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Survivor {
+    /// They are stopped.
+    #[default]
+    No,
+    /// They are asked to pause when another replica fails.
+    Able,
+    /// They have left one generation and not yet acknowledged the next. The replica is ready.
+    Paused,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// A node that has registered.
@@ -373,6 +398,8 @@ pub enum TimerKind {
     Evict,
     /// A checkpoint is due, or ranks have not answered in time.
     Training,
+    /// An elastic gang looks for room to grow.
+    Resize,
 }
 
 /// A timer's name.
@@ -408,6 +435,20 @@ impl fmt::Debug for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { uid, created, generation, json, .. } = self;
         write!(f, "Object({uid}, {created:?}, {generation}, {} bytes)", json.len())
+    }
+}
+
+impl Replica {
+    /// One that its agent is yet to prepare.
+    pub(crate) fn assigned(role: RoleIndex, node: NodeId, fence: Fence) -> Self {
+        let (phase, survivor) = (ReplicaPhase::Assigned, Survivor::No);
+        Self { role, node, fence, phase, holds: true, serving: false, survivor, kept_for: None }
+    }
+
+    /// The placement and generation that it is part of.
+    #[must_use]
+    pub fn current_fence(&self) -> Fence {
+        self.kept_for.unwrap_or(self.fence)
     }
 }
 
@@ -449,6 +490,11 @@ impl Gang {
     #[must_use]
     pub fn all_exited(&self) -> bool {
         self.tally.iter().all(|role| role.exited() == role.total())
+    }
+
+    /// Whether every replica has ended or paused.
+    pub(crate) fn all_left(&self) -> bool {
+        self.tally.iter().map(|role| role.total() - role.exited()).sum::<u32>() == self.paused
     }
 
     /// Whether every replica is prepared; those that keep their success from an earlier generation need not be.

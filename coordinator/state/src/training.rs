@@ -21,6 +21,7 @@ pub use timeline::{End, Ending, FirstFault, Goodput, Span, Timeline};
 pub(crate) use timeline::{ended, first_fault, has_advanced, repeats_fault};
 
 use crate::draft::Draft;
+use crate::lifecycle;
 use crate::record::TimerKind;
 
 /// The record of a job while it is changed.
@@ -50,7 +51,9 @@ fn edit<T>(
 
 /// Takes the report of a live replica of the current generation.
 pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingReport) {
-    if !draft.base.has_barriers(id.job) {
+    // A survivor speaks of the generation that it has left until it has adopted this one.
+    let is_current = draft.replica(id).is_some_and(|one| one.kept_for == report.adopted);
+    if !draft.base.has_barriers(id.job) || !is_current {
         return;
     }
     if draft.training(id.job).is_none() {
@@ -81,6 +84,7 @@ pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
         edit.take_stacks(id.rank, &report.stacks);
     });
     hang::restart_when_known(draft, id.job);
+    lifecycle::survival_reported(draft, id, report.survival);
 }
 
 /// A generation is being prepared.
@@ -89,11 +93,11 @@ pub(crate) fn generation_begins(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| edit.begin_restore());
 }
 
-/// The gang is about to be told to stop. One that is suspended or evicted saves first.
+/// The gang is about to be told to stop. One that is suspended, evicted or resized saves first.
 pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     edit(draft, job, |edit| {
-        let comes_back =
-            next == AfterStop::Requeue || edit.draft.the_status(job).phase == JobPhase::Suspended;
+        let comes_back = matches!(next, AfterStop::Requeue | AfterStop::Resize)
+            || edit.draft.the_status(job).phase == JobPhase::Suspended;
         if comes_back && edit.draft.the_job(job).deleting.is_none() {
             // One that cannot save stops all the same.
             let _ = edit.request();
@@ -105,7 +109,7 @@ pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     });
 }
 
-/// A replica has ended: nothing that waits for it can be completed.
+/// A replica has ended or paused: nothing that waits for it can be completed.
 pub(crate) fn replica_exited(draft: &mut Draft<'_>, id: ReplicaId) {
     edit(draft, id.job, |edit| {
         edit.training.scheduled = None;

@@ -1,6 +1,6 @@
 //! What the scheduler plans on.
 
-use muster_model::{GangView, NodeId, NodeView, ReplicaId, RoleView, View};
+use muster_model::{GangView, NodeId, NodeView, ReplicaId, RoleIndex, RoleView, View};
 
 use crate::contents::{Seen, lacks};
 use crate::state::State;
@@ -28,9 +28,12 @@ impl State {
                 Some(_) => self.replicas_of(*id).count() as u32,
                 None => 0,
             };
-            let roles = job.gang.roles.iter().map(|role| RoleView {
+            let roles = job.gang.roles.iter().enumerate().map(|(index, role)| RoleView {
                 name: role.name.clone(),
-                replicas: role.replicas.min(job.gang.places(succeeded)),
+                replicas: match job.gang.elastic_of(RoleIndex(index)) {
+                    Some(elastic) => elastic.least,
+                    None => role.replicas.min(job.gang.places(succeeded)),
+                },
                 request: role.pod.request(),
                 rules: role.pod.node_rules(),
                 spread: role.pod.is_spread(),
@@ -40,6 +43,7 @@ impl State {
                 attempt: gang.attempt,
                 since: gang.since,
                 roles: roles.collect(),
+                optional: job.gang.elastic.as_ref().map_or(0, |one| one.wanted - one.least),
                 lacks: lacks(job, |key| self.tables().objects.get(key), &mut seen),
             })
         });

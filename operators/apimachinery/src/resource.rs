@@ -89,6 +89,12 @@ impl Verb {
 }
 
 impl Subresource {
+    /// The number of replicas.
+    pub const SCALE: Self = Self {
+        name: "scale",
+        kind: Some(("autoscaling", "v1", "Scale")),
+        verbs: &[Verb::Get, Verb::Patch, Verb::Update],
+    };
     /// The status, which Muster alone writes.
     pub const STATUS: Self = Self { name: "status", kind: None, verbs: &[Verb::Get] };
 }

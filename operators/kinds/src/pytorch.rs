@@ -11,9 +11,11 @@ mod rendezvous;
 #[cfg(test)]
 mod tests;
 
+use muster_apimachinery::Subresource;
 use muster_model::{EnvSource, GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule};
 
 use self::elastic::Elastic;
+pub(crate) use self::elastic::{WORKERS, check_scale, scales};
 use self::env::EnvPlan;
 pub use self::launch::LAUNCHER;
 use crate::findings::Findings;
@@ -92,7 +94,11 @@ impl Kind for PyTorchJob {
         };
         let rendezvous = rendezvous::plan(job, elastic.as_ref(), &all, to);
         let env = env::variables(&plan, rendezvous);
-        let success = success(&all, elastic.as_ref());
+        // Only torchrun lets a replica succeed no earlier than all others.
+        let ends_together = !matches!(launch, launch::Launch::Agent { .. });
+        let success = success(&all, elastic.as_ref().filter(|_| ends_together));
+        let elastic =
+            elastic.as_ref().and_then(|policy| policy.sizes(&all, env::multiples(launch)));
         let processes = launch.processes();
         let injection = Injection { env, processes, ..Injection::new() };
         let plan = Plan {
@@ -100,7 +106,11 @@ impl Kind for PyTorchJob {
             success,
             injection: |_: &_| injection.clone(),
         };
-        roles::assemble(job, all, plan, to)
+        Some(GangSpec { elastic, ..roles::assemble(job, all, plan, to)? })
+    }
+
+    fn subresources(&self) -> &'static [Subresource] {
+        &[Subresource::SCALE, Subresource::STATUS]
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool {

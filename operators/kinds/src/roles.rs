@@ -203,7 +203,16 @@ pub(crate) fn assemble<'m>(
     }
     let run_policy = job.policies.run.clone();
     let (success, at_a_time) = (success?, None);
-    Some(GangSpec { roles, rendezvous, success, run_policy, scheduling, at_a_time, metrics: None })
+    Some(GangSpec {
+        roles,
+        rendezvous,
+        success,
+        run_policy,
+        scheduling,
+        at_a_time,
+        metrics: None,
+        elastic: None,
+    })
 }
 
 /// The scheduling policy of a job: its own priority class, else that of the first template with one.

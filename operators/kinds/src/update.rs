@@ -1,8 +1,8 @@
 //! Updates: what of a job may change after its creation.
 //!
 //! Labels and annotations may, and of the spec the policies that a running gang can follow: suspend,
-//! deadline, time to live, backoff limit, clean-pod policy. Everything else describes the gang that
-//! runs, and is immutable. Upstream accepts such changes and mostly ignores them. While a job is suspended, its pods may change,
+//! deadline, time to live, backoff limit, clean-pod policy, the Workers of an elastic job. Everything else describes the
+//! gang that runs, and is immutable. Upstream accepts such changes and mostly ignores them. While a job is suspended, its pods may change,
 //! too: a queue such as Kueue says then where they run.
 
 #[cfg(test)]
@@ -12,7 +12,7 @@ use muster_model::{FOLDER, FieldError, FieldPath, Problem};
 use serde_json::Value;
 
 use crate::kind::Kind;
-use crate::pytorch::LAUNCHER;
+use crate::pytorch::{LAUNCHER, WORKERS, check_scale, scales};
 
 /// What may change below `spec` of the v1 training kinds. The last three have no effect in Muster.
 pub(crate) const TRAINING: [&str; 8] = [
@@ -52,7 +52,12 @@ fn is_suspended(stored: &Value) -> bool {
 
 /// Whether a job that may be changed so keeps the gang that it has.
 pub(crate) fn keeps_gang(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
-    differences(stored, new, kind.mutable()).is_empty()
+    differences(stored, new, &mutable(stored, kind)).is_empty()
+        && check_scale(stored, new).is_none()
+}
+
+fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
+    kind.mutable().iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
 }
 
 /// The places where a job differs from the stored one and may not.
@@ -61,13 +66,16 @@ pub(crate) fn immutable(stored: &Value, new: &Value, kind: &dyn Kind) -> Vec<Fie
     if is_suspended(stored) {
         return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
     }
-    let mut errors = differences(stored, new, kind.mutable());
+    let mut errors = differences(stored, new, &mutable(stored, kind));
     for error in &mut errors {
         let path = error.path.as_str();
-        if path == FOLDER_PATH || more.iter().any(|more| path.starts_with(more)) {
+        if path == WORKERS {
+            error.advice = "can change only while the job is suspended, or within the range of an elasticPolicy".into();
+        } else if path == FOLDER_PATH || more.iter().any(|more| path.starts_with(more)) {
             error.advice = "can change only while the job is suspended".into();
         }
     }
+    errors.extend(check_scale(stored, new));
     errors
 }
 

@@ -29,6 +29,8 @@ pub(super) struct Training {
     /// Whether the command starts the processes of a node itself, as torchrun does.
     pub(super) is_launcher: bool,
     pub(super) nodes: u32,
+    /// The fewest nodes that it runs on.
+    pub(super) least_nodes: u32,
     /// On each node, like all that follows.
     pub(super) processes: u32,
     pub(super) gpus: u64,
@@ -75,6 +77,10 @@ impl Training {
                 "pytorchReplicaSpecs": {"Worker": worker},
             },
         });
+        if self.least_nodes < self.nodes {
+            manifest["spec"]["elasticPolicy"] =
+                json!({"minReplicas": self.least_nodes, "maxReplicas": self.nodes});
+        }
         if let Some(restarts) = self.limits.restarts {
             manifest["spec"]["runPolicy"]["backoffLimit"] = restarts.into();
         }

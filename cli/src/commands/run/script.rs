@@ -113,7 +113,7 @@ pub(super) fn training(args: &Run, there: &[Node], is_seen: bool) -> Result<Trai
         ));
     }
     let per_gpu = program.python().is_some() && !is_launcher;
-    let Size { nodes, processes, gpus, cpus, memory } =
+    let Size { nodes, least_nodes, processes, gpus, cpus, memory } =
         Size::read(asked, there, per_gpu, &mut wrong);
     let env = variables::read(&asked.env, &asked.env_file, &mut wrong);
     if let Some(name) = asked.name.as_ref().filter(|name| !is_dns1035_label(name)) {
@@ -147,6 +147,7 @@ pub(super) fn training(args: &Run, there: &[Node], is_seen: bool) -> Result<Trai
         command: program.command,
         is_launcher,
         nodes,
+        least_nodes,
         processes,
         gpus,
         cpus,

@@ -1,5 +1,7 @@
 //! How large a training is: nodes, and on each of them processes, GPUs, cores and memory.
 
+use std::ops::RangeInclusive;
+
 use muster_model::Quantity;
 
 use super::nodes::Node;
@@ -12,6 +14,8 @@ const MOST: u32 = 4096;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) nodes: u32,
+    /// The fewest nodes that it runs on.
+    pub(super) least_nodes: u32,
     /// On each node, like all that follows.
     pub(super) processes: u32,
     pub(super) gpus: u64,
@@ -28,7 +32,8 @@ impl Size {
         per_gpu: bool,
         wrong: &mut Vec<String>,
     ) -> Self {
-        let nodes = count("--nodes", asked.nodes.as_deref(), 1, wrong).unwrap_or(1);
+        let (nodes, most_nodes) =
+            node_range(asked.nodes.as_deref().unwrap_or("1"), wrong).into_inner();
         // So many nodes have at least as much as this one.
         let place = usize::try_from(nodes).unwrap_or(usize::MAX).min(there.len());
         let node = place.checked_sub(1).and_then(|place| there.get(place)).copied();
@@ -52,7 +57,7 @@ impl Size {
         };
         let cpus = asked.cpus.as_deref().and_then(|text| cores(text, wrong));
         let memory = asked.memory.as_deref().and_then(|text| memory(text, wrong));
-        Self { nodes, processes, gpus, cpus, memory }
+        Self { nodes: most_nodes, least_nodes: nodes, processes, gpus, cpus, memory }
     }
 }
 
@@ -108,6 +113,20 @@ fn has(gpus: u64, nodes: u32) -> String {
         0 => format!("{node} a GPU"),
         1 => format!("{node} more than 1 GPU"),
         gpus => format!("{node} more than {gpus} GPUs"),
+    }
+}
+
+/// A number, or a range as torchrun and Slurm write it.
+fn node_range(text: &str, wrong: &mut Vec<String>) -> RangeInclusive<u32> {
+    let (least, most) = text.split_once([':', '-']).unwrap_or((text, text));
+    match (least.parse(), most.parse()) {
+        (Ok(least @ 1..), Ok(most @ ..=MOST)) if least <= most => least..=most,
+        _ => {
+            wrong.push(format!(
+                "--nodes {text}: write a number from 1 to {MOST}, or a range such as 2:8"
+            ));
+            1..=1
+        }
     }
 }
 
@@ -178,6 +197,7 @@ mod tests {
             (&[], &[4], (1, 4, 4)),
             (&[], &[], (1, 1, 0)),
             (&[("nodes", "2")], &[8, 4, 0], (2, 4, 4)),
+            (&[("nodes", "2:8")], &[8, 4, 0], (8, 4, 4)),
             (&[("nodes", "3")], &[2], (3, 2, 2)),
             (&[("nproc", "2")], &[4], (1, 2, 2)),
             (&[("nproc", "2")], &[0], (1, 2, 0)),
@@ -199,7 +219,7 @@ mod tests {
         let options = [("nodes", "0"), ("nproc", "x"), ("memory", "16"), ("cpus", "-1")];
         assert_eq!(
             size(&options, &[0]).unwrap_err(),
-            "--nodes 0: write a number from 1 to 4096\n\
+            "--nodes 0: write a number from 1 to 4096, or a range such as 2:8\n\
              --nproc-per-node x: write a number from 1 to 4096, or gpu, cpu or auto\n\
              --cpus -1: write a number of cores, such as 4 or 0.5\n\
              --memory 16: write a number with its unit, such as 16G or 500M"

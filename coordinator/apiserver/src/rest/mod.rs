@@ -22,6 +22,7 @@ mod remote;
 mod render;
 mod review;
 mod route;
+mod scale;
 mod schemas;
 mod serve;
 mod tokens;

@@ -61,7 +61,11 @@ pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Ta
         (false, Some(_)) => false,
         _ => true,
     };
-    if fits && part == "scale" && resource.source() == Source::Jobs {
+    if fits
+        && part == "scale"
+        && resource.source() == Source::Jobs
+        && info.subresource(part).is_none()
+    {
         let message = "the number of replicas describes the gang, and does not change: create a new job with the number that you want";
         return Err(ApiStatus::new(StatusReason::MethodNotAllowed, message).about(info, name));
     }

@@ -21,8 +21,8 @@ use super::answer::{self, Answer};
 use super::feed::Feed;
 use super::route::{self, Target};
 use super::{
-    body, compression, eviction, forward, log, nodes, pipelines, read, remote, review, schemas,
-    tokens, watch, web, write,
+    body, compression, eviction, forward, log, nodes, pipelines, read, remote, review, scale,
+    schemas, tokens, watch, web, write,
 };
 use crate::access::{BrowserGuard, Caller, Guard, Wish, check_headers, check_program};
 use crate::dial::Dial;
@@ -350,6 +350,9 @@ async fn resource(
     let can = |verb| info.verbs.contains(&verb);
     match (verb, target.source(), &*target.part) {
         ("get", _, "log") => log::log(context, &asked).await,
+        ("get", _, "scale") => scale::get(context, &asked).await,
+        ("update", _, "scale") => scale::replace(context, &asked).await,
+        ("patch", _, "scale") => scale::patch(context, &asked).await,
         ("get", ..) => read::get(context, &asked).await,
         ("list", ..) => read::list(context, &asked).await,
         ("watch", ..) => watch::watch(context, asked).await,

@@ -191,7 +191,11 @@ fn applied(asked: &Asked) -> Result<Change, ApiStatus> {
     Ok(Change::Apply { config, force: asked.query.flag("force"), creates: true })
 }
 
-async fn write(context: &RestContext, asked: &Asked, change: Change) -> Result<Answer, ApiStatus> {
+pub(super) async fn write(
+    context: &RestContext,
+    asked: &Asked,
+    change: Change,
+) -> Result<Answer, ApiStatus> {
     let (target, info) = (&asked.target, asked.target.info());
     let options = options(asked)?;
     let write = Write {

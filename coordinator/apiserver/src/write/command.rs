@@ -39,7 +39,11 @@ impl Accepted {
                 gang: match admission {
                     // What the job was made from, such as its runtime, may be another one by now.
                     Admission::Job(new) if resource.keeps_gang(&old.manifest, &new.manifest) => {
-                        GangSpec { run_policy: new.gang.run_policy, ..job.gang.clone() }
+                        // A job of version 0.1 becomes elastic when it is scaled.
+                        let is_elastic =
+                            job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
+                        let elastic = new.gang.elastic.filter(|_| is_elastic);
+                        GangSpec { run_policy: new.gang.run_policy, elastic, ..job.gang.clone() }
                     }
                     Admission::Job(new) => new.gang,
                     Admission::Object(_) => job.gang.clone(),

@@ -47,6 +47,7 @@ fn zone(value: &str) -> NodeRules {
 
 fn gang(job: u64, roles: Vec<RoleView>) -> GangView {
     GangView {
+        optional: 0,
         job: JobId(job),
         attempt: Attempt(0),
         since: Timestamp(job),

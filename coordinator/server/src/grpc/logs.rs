@@ -286,9 +286,9 @@ fn look(state: &State, id: JobId, request: &wire::LogsRequest) -> Option<Sight> 
             let replica = state.replica(ReplicaId { job: id, rank });
             // From its order on a replica has a log, which its init containers write first. The agent gets the
             // order before it is asked for the log.
-            let ordered = replica.is_some_and(|one| one.fence.generation.0 == generation);
-            // One that has succeeded may not run again in later generations.
-            let generation = match replica.filter(|one| one.phase.is_success()) {
+            let ordered = replica.is_some_and(|one| one.current_fence().generation.0 == generation);
+            // One that has succeeded may not run again in later generations, and a survivor goes on with its log.
+            let generation = match replica.filter(|one| one.phase.is_success() || ordered) {
                 Some(done) if current => done.fence.generation.0,
                 _ => generation,
             };

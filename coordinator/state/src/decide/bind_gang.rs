@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::all_reduce::PREFLIGHT;
 use muster_model::{
-    Fence, GangPhase, GangSpec, JobPhase, NodeId, Placement, Rank, Reason, ReplicaPhase, Resources,
-    RoleIndex, RoleSpec, Wait,
+    GangPhase, GangSpec, JobPhase, NodeId, Placement, Rank, Reason, Resources, RoleIndex, Wait,
 };
 
 use crate::command::{Accepted, BindGang};
@@ -25,8 +23,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, bind: &BindGang) -> Result<Accepted,
     if gang.phase != GangPhase::Waiting || gang.attempt != placement.attempt {
         return Err(stale(format!("the gang of job {id} does not wait for this placement")));
     }
-    let mut gang = gang.clone();
-    let spec = draft.the_job(id).gang.clone();
+    let sizes = draft.the_job(id).gang.sizes();
+    let size = (placement.nodes.len() as u32).clamp(*sizes.start(), *sizes.end());
+    let spec = draft.the_job(id).gang.resized(size);
     // Some may have run already, if they do not need each other.
     let waits = |rank: &(Rank, RoleIndex, u32)| draft.replica(replica_id(id, rank.0)).is_none();
     let ranks: Vec<_> = spec.ranks().filter(waits).collect();
@@ -39,25 +38,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, bind: &BindGang) -> Result<Accepted,
     let contents = lifecycle::next_contents(draft, id);
     let contents = contents.map_err(|lacks| stale(Wait::Lacks { lacks }.to_string()))?;
 
-    gang.attempt = gang.attempt.next();
-    let asks =
-        |role: &RoleSpec| role.pod.annotations.get(PREFLIGHT).is_some_and(|value| value == "true");
-    gang.unchecked = spec.roles.iter().any(asks) && draft.require_resources().is_ok();
+    let fence = lifecycle::next_attempt(draft, id, spec);
     for ((rank, role, _), node) in ranks.into_iter().zip(&placement.nodes) {
-        draft.set_replica(
-            replica_id(id, rank),
-            Some(Replica {
-                role,
-                node: *node,
-                // Replaced at once by the first generation of this placement.
-                fence: Fence { attempt: gang.attempt, generation: gang.generation },
-                phase: ReplicaPhase::Assigned,
-                holds: true,
-                serving: false,
-            }),
-        );
+        draft.set_replica(replica_id(id, rank), Some(Replica::assigned(role, *node, fence)));
     }
-    draft.set_gang(id, Some(gang));
     lifecycle::set_job_phase(draft, id, JobPhase::Starting);
     let mut status = draft.the_status(id).clone();
     if status.started.is_none() {
@@ -65,7 +49,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, bind: &BindGang) -> Result<Accepted,
         draft.set_status(id, Some(status));
         lifecycle::set_deadline(draft, id);
     }
-    narrate::placed(draft, id, placement);
+    narrate::placed(draft, id, &placement.nodes);
     lifecycle::prepare_generation(draft, id, contents);
     Ok(Accepted::Bound(id))
 }

@@ -31,6 +31,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     if draft.require_resources().is_err() {
         // Members of before would lead without knowing of it: all run at the same time, as there.
         gang.at_a_time = None;
+        gang.elastic = None;
     }
     let id = draft.new_job_id();
     let is_suspended = create.external || create.gang.run_policy.suspend;
@@ -83,6 +84,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             failure: None,
             stop_grace: None,
             unchecked: false,
+            paused: 0,
         }),
     );
     if !is_suspended {

@@ -6,7 +6,7 @@ use muster_model::{JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity};
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
 use crate::draft::Draft;
 use crate::lifecycle;
-use crate::record::{JobStatus, Replica};
+use crate::record::{JobStatus, Replica, Survivor};
 use crate::training;
 
 /// The reason of events that replicas cause.
@@ -29,7 +29,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, reports: &ReportReplicas) -> Accepte
 
 fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
     let id = report.id;
+    let is_paused = draft.replica(id).is_some_and(|one| one.survivor == Survivor::Paused);
     let phase = match &report.what {
+        // Its agent repeats what it saw when the processes started.
+        Reported::Ready { .. } | Reported::Running if is_paused => return,
         Reported::Ready { store_port, free_port } => {
             ReplicaPhase::Ready { store_port: *store_port, free_port: *free_port }
         }

@@ -42,6 +42,7 @@ fn fire(draft: &mut Draft<'_>, key: TimerKey) {
             lifecycle::stop(draft, key.job, AfterStop::Release);
         }
         TimerKind::Training => training::timer_fired(draft, key.job),
+        TimerKind::Resize => lifecycle::resize(draft, key.job),
         TimerKind::Evict => lifecycle::evict_from_tainted(draft, key.job),
         TimerKind::Backoff | TimerKind::Drain => {}
     }

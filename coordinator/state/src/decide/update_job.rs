@@ -34,7 +34,17 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     if is_final && (!old.suspend && new.suspend || job.gang != update.gang) {
         return Err(Reason::Finished { job: job.key });
     }
-    if job.gang != update.gang {
+    let scaled = GangSpec { elastic: update.gang.elastic.clone(), ..job.gang.clone() };
+    let is_scaled = job.gang != scaled && scaled == update.gang;
+    if job.gang.elastic != update.gang.elastic {
+        draft.require_resources()?;
+    }
+    if is_scaled {
+        if !old.suspend && !new.suspend && !job.external {
+            draft.within_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
+        }
+        job.gang = scaled;
+    } else if job.gang != update.gang {
         job.gang = replaced(draft, id, &job.gang, &update.gang).ok_or_else(|| {
             let why = format!("replicas of {} are still being stopped; repeat the change", job.key);
             Reason::StalePlan { why }
@@ -59,6 +69,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     if !external {
         take_effect(draft, id, &old, &new);
+    }
+    if is_scaled {
+        lifecycle::resize(draft, id);
     }
     Ok(id)
 }

@@ -1,7 +1,7 @@
 //! While a gang is placed its tally counts its replicas.
 
 use super::{Violation, violated};
-use crate::record::RoleTally;
+use crate::record::{RoleTally, Survivor};
 use crate::state::State;
 
 pub(super) fn check(state: &State) -> Result<(), Violation> {
@@ -10,7 +10,8 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         for (_, replica) in state.replicas_of(*id) {
             *counted[replica.role.0].slot(&replica.phase) += 1;
         }
-        if counted != gang.tally {
+        let paused = state.replicas_of(*id).filter(|(_, one)| one.survivor == Survivor::Paused);
+        if counted != gang.tally || paused.count() != gang.paused as usize {
             return violated(
                 "tallies count",
                 format!("job {id}: tally {:?}, counted {counted:?}", gang.tally),

@@ -33,6 +33,11 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let (Some(job), Some(status)) = (state.job(*id), state.status(*id)) else {
             continue;
         };
+        let resizes =
+            gang.phase == GangPhase::Running && job.gang.size() != *job.gang.sizes().end();
+        if at(TimerKind::Resize).is_some() != resizes {
+            return violated(NAME, format!("job {id}: resize timer {:?}", at(TimerKind::Resize)));
+        }
         if at(TimerKind::Evict) != eviction(state, *id) {
             let (has, want) = (at(TimerKind::Evict), eviction(state, *id));
             return violated(NAME, format!("job {id}: eviction timer {has:?}, not {want:?}"));

@@ -1,9 +1,10 @@
 //! Phases move only along the drawn graphs, fences only grow, time does not go back, and what has ended
 //! well stays so.
 
-use muster_model::{GangPhase, JobPhase};
+use muster_model::{GangPhase, JobPhase, ReplicaPhase};
 
 use super::{Violation, violated};
+use crate::record::Survivor;
 use crate::state::State;
 
 const NAME: &str = "phases move along the graph";
@@ -46,7 +47,10 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
         let Some(new) = after.replica(*id) else {
             continue;
         };
-        if new.fence == old.fence && !old.phase.can_become(&new.phase) {
+        // A survivor is ready once more; it may be dismissed in the same decision.
+        let pauses =
+            old.survivor == Survivor::Able && matches!(new.phase, ReplicaPhase::Ready { .. });
+        if new.fence == old.fence && !pauses && !old.phase.can_become(&new.phase) {
             return violated(NAME, format!("replica {id}: {:?} to {:?}", old.phase, new.phase));
         }
     }

@@ -6,6 +6,7 @@ use muster_model::{GangPhase, Rank};
 
 use super::{Violation, violated};
 use crate::lifecycle::keeps;
+use crate::record::{Replica, Survivor};
 use crate::state::State;
 
 const NAME: &str = "gangs are whole";
@@ -27,13 +28,15 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 return violated(NAME, format!("job {id} runs too many ranks at a time"));
             }
             let mut others = state.replicas_of(*id).filter(|(_, one)| !keeps(&job.gang, one));
-            if let Some((replica, record)) = others.find(|(_, record)| record.fence != gang.fence())
+            if let Some((replica, record)) =
+                others.find(|(_, record)| record.current_fence() != gang.fence())
             {
-                let (has, want) = (record.fence, gang.fence());
+                let (has, want) = (record.current_fence(), gang.fence());
                 return violated(NAME, format!("replica {replica} has fence {has}, not {want}"));
             }
         }
-        let live = state.replicas_of(*id).find(|(_, record)| !record.phase.is_exited());
+        let waits = |one: &Replica| one.survivor == Survivor::Paused && gang.phase.is_placed();
+        let live = state.replicas_of(*id).find(|(_, one)| !one.phase.is_exited() && !waits(one));
         match (gang.phase, live) {
             (
                 GangPhase::Waiting | GangPhase::Released | GangPhase::Backoff { .. },

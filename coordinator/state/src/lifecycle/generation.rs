@@ -1,11 +1,13 @@
 //! Opening generations: all replicas prepare, and when every one of them is ready they start together.
 
-use muster_model::{Content, Fence, GangPhase, JobId, Lack, Peer, ReplicaPhase};
+use muster_model::{AfterStop, Content, Fence, GangPhase, JobId, Lack, Peer, ReplicaPhase};
 
-use super::{placement, set_gang_phase};
+use super::{placement, replace, set_gang_phase, stop};
 use crate::contents;
 use crate::draft::Draft;
-use crate::record::{Contents, OpenRendezvous, Replica, RoleTally, TimerKind, replica_id};
+use crate::record::{
+    Contents, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
+};
 use crate::training;
 
 /// What the next generation of a gang takes from ConfigMaps and Secrets.
@@ -37,8 +39,11 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
             tally.succeeded += 1;
             continue;
         }
-        tally.assigned += 1;
-        let replica = Replica { fence, phase: ReplicaPhase::Assigned, serving: false, ..old };
+        let replica = match old.survivor {
+            Survivor::Paused => Replica { kept_for: Some(fence), ..old },
+            _ => Replica::assigned(old.role, old.node, fence),
+        };
+        *tally.slot(&replica.phase) += 1;
         draft.set_replica(id, Some(replica));
     }
     draft.set_gang(job, Some(gang));
@@ -90,11 +95,22 @@ fn peers(draft: &Draft<'_>, job: JobId) -> Vec<Vec<Peer>> {
 /// The delay before a restart is over.
 pub(crate) fn restart_now(draft: &mut Draft<'_>, job: JobId) {
     draft.cancel_timer(job, TimerKind::Backoff);
-    match next_contents(draft, job) {
-        Ok(contents) if placement::is_usable(draft, job) => {
-            prepare_generation(draft, job, contents);
+    // Its place is for others while it waits for what is not there.
+    let Ok(contents) = next_contents(draft, job) else {
+        return stop(draft, job, AfterStop::Requeue);
+    };
+    if draft.the_job(job).gang.at_a_time.is_none() {
+        let Some(nodes) = replace::next_nodes(draft, job) else {
+            return stop(draft, job, AfterStop::Requeue);
+        };
+        // Survivors cannot take another rank or world size.
+        if draft.the_gang(job).paused > 0 && nodes.len() != draft.the_job(job).gang.size() as usize
+        {
+            return stop(draft, job, AfterStop::Resize);
         }
-        // Its place is for others while it waits for what is not there.
-        _ => placement::give_up(draft, job),
+        placement::move_to(draft, job, &nodes);
+    } else if !placement::is_usable(draft, job) {
+        return stop(draft, job, AfterStop::Requeue);
     }
+    prepare_generation(draft, job, contents);
 }

@@ -6,19 +6,24 @@ mod finish;
 mod generation;
 mod judge;
 mod placement;
+mod replace;
 mod replica;
+mod resize;
 mod settle;
 mod stop;
+mod survivors;
 mod suspend;
 mod timers;
 
 pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, taints_changed};
 pub(crate) use finish::{deadline_passed, delete, let_go};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now};
-pub(crate) use placement::keeps;
+pub(crate) use placement::{keeps, next_attempt};
 pub(crate) use replica::replica_moved;
+pub(crate) use resize::resize;
 pub(crate) use settle::settle;
 pub(crate) use stop::stop;
+pub(crate) use survivors::{dismiss, survival_reported};
 pub(crate) use suspend::{resume, suspend};
 pub(crate) use timers::{activate, set_deadline, set_time_to_live};
 
@@ -45,6 +50,7 @@ pub(crate) fn set_gang_phase(draft: &mut Draft<'_>, job: JobId, phase: GangPhase
         gang.since = draft.now;
         draft.set_gang(job, Some(gang));
         evict::set_eviction(draft, job);
+        resize::set_timer(draft, job);
     }
 }
 

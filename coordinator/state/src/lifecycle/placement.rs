@@ -1,31 +1,80 @@
 //! A gang's placement: whether it can be used again, and giving it up.
 
+use muster_model::all_reduce::PREFLIGHT;
 use muster_model::{
-    GangPhase, GangSpec, JobId, JobPhase, NodeId, NodeRules, Obstacle, Rank, ReplicaId,
-    ReplicaPhase,
+    Fence, GangPhase, GangSpec, JobId, JobPhase, NodeId, NodeRules, Rank, ReplicaId, RoleSpec,
+    TaintEffect, Tolerated, Toleration,
 };
 
 use super::settle::settle;
 use super::{set_gang_phase, set_job_phase};
 use crate::draft::Draft;
-use crate::record::{Replica, RoleTally};
+use crate::narrate;
+use crate::record::{Job, Replica, RoleTally, replica_id};
 
-/// Whether a gang may start again where it is: every node of the placement is there and reachable, and no operator keeps
-/// the gang off it. Labels may have changed since: like Kubernetes, only a new placement looks at them.
-pub(super) fn is_usable(draft: &Draft<'_>, job: JobId) -> bool {
-    let spec = &draft.the_job(job).gang;
-    let rules: Vec<NodeRules> = spec.roles.iter().map(|role| role.pod.node_rules()).collect();
-    let places = draft.replica_ids(job).into_iter().filter_map(|id| draft.replica(id));
-    let mut places = places.filter(|replica| !keeps(spec, replica));
-    places.all(|replica| is_open(draft, replica.node, &rules[replica.role.0]))
+/// The key of the taint that keeps a node free to replace others.
+pub(super) const SPARE: &str = "muster.dev/spare";
+
+/// The rules of a role whose gang has a place already.
+pub(super) fn rules_with_spares(role: &RoleSpec) -> NodeRules {
+    let mut rules = role.pod.node_rules();
+    for effect in [TaintEffect::NoSchedule, TaintEffect::PreferNoSchedule].map(Some) {
+        let key = Some(SPARE.to_owned());
+        rules.tolerations.push(Toleration { key, value: Tolerated::Any, effect, lasts: None });
+    }
+    rules
 }
 
-/// Whether a node that a gang is on already takes one more of its replicas.
-fn is_open(draft: &Draft<'_>, node: NodeId, rules: &NodeRules) -> bool {
-    draft.node(node).is_some_and(|node| match node.obstacle(rules) {
-        None | Some(Obstacle::Label { .. } | Obstacle::Affinity) => true,
-        Some(Obstacle::Unreachable | Obstacle::Cordoned | Obstacle::Taint(_)) => false,
+/// Whether a replica may start again where it is: its node is there and reachable, and no operator keeps it off. Labels may
+/// have changed since: like Kubernetes, only a new placement looks at them.
+pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
+    draft.replica(id).is_some_and(|replica| {
+        let tolerations =
+            rules_with_spares(draft.the_job(id.job).gang.role(replica.role)).tolerations;
+        let rules = NodeRules { tolerations, ..NodeRules::default() };
+        draft.node(replica.node).is_some_and(|node| node.obstacle(&rules).is_none())
     })
+}
+
+/// Whether all replicas that have to run again may do so where they are.
+pub(super) fn is_usable(draft: &Draft<'_>, job: JobId) -> bool {
+    let is_done = |id| draft.replica(id).is_some_and(|one| keeps(&draft.the_job(job).gang, one));
+    draft.replica_ids(job).into_iter().all(|id| is_done(id) || may_stay(draft, id))
+}
+
+/// Begins a placement, for a gang of this size. Its first generation replaces the fence that is answered.
+pub(crate) fn next_attempt(draft: &mut Draft<'_>, job: JobId, spec: GangSpec) -> Fence {
+    let mut gang = draft.the_gang(job).clone();
+    gang.attempt = gang.attempt.next();
+    let asks =
+        |role: &RoleSpec| role.pod.annotations.get(PREFLIGHT).is_some_and(|value| value == "true");
+    gang.unchecked = spec.roles.iter().any(asks) && draft.require_resources().is_ok();
+    let fence = gang.fence();
+    draft.set_gang(job, Some(gang));
+    if spec.size() != draft.the_job(job).gang.size() {
+        let resized = Job { gang: spec, ..draft.the_job(job).clone() };
+        draft.set_job(job, Some(resized));
+    }
+    fence
+}
+
+/// Gives the ranks these nodes. Those that move or go have ended.
+pub(super) fn move_to(draft: &mut Draft<'_>, job: JobId, nodes: &[NodeId]) {
+    let node_of = |draft: &Draft<'_>, id| draft.replica(id).map(|one| one.node);
+    let old = draft.replica_ids(job);
+    if old.iter().filter_map(|id| node_of(draft, *id)).eq(nodes.iter().copied()) {
+        return;
+    }
+    old.into_iter().skip(nodes.len()).for_each(|id| draft.set_replica(id, None));
+    let spec = draft.the_job(job).gang.resized(nodes.len() as u32);
+    let fence = next_attempt(draft, job, spec.clone());
+    for ((rank, role, _), node) in spec.ranks().zip(nodes) {
+        let id = replica_id(job, rank);
+        if node_of(draft, id) != Some(*node) {
+            draft.set_replica(id, Some(Replica::assigned(role, *node, fence)));
+        }
+    }
+    narrate::placed(draft, job, nodes);
 }
 
 /// Whether a replica has done its part for good: where replicas do not need each other, a restart is none for it.
@@ -43,15 +92,13 @@ pub(super) fn pass_on(draft: &mut Draft<'_>, id: ReplicaId) {
     }
     // Ranks run in their order, so that those before it have records.
     let rank = Rank(gang.tally.iter().map(RoleTally::total).sum());
-    let follows =
-        rank.0 < spec.size() && is_open(draft, old.node, &spec.role(old.role).pod.node_rules());
+    let follows = rank.0 < spec.size() && may_stay(draft, id);
     draft.set_replica(id, Some(Replica { holds: false, ..old.clone() }));
     if follows {
         gang.tally[old.role.0].assigned += 1;
         let fence = gang.fence();
         draft.set_gang(id.job, Some(gang));
-        let next =
-            Replica { phase: ReplicaPhase::Assigned, holds: true, fence, serving: false, ..old };
+        let next = Replica::assigned(old.role, old.node, fence);
         draft.set_replica(ReplicaId { rank, ..id }, Some(next));
     }
 }

@@ -10,7 +10,7 @@ use super::settle::settle;
 use super::{finish, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::narrate;
-use crate::record::{Failure, Replica};
+use crate::record::{Failure, Replica, Survivor};
 use crate::training;
 
 /// Moves one replica and everything that follows from it.
@@ -22,18 +22,14 @@ pub(crate) fn replica_moved(draft: &mut Draft<'_>, id: ReplicaId, phase: Replica
     if old.phase == phase || !old.phase.can_become(&phase) {
         return;
     }
-    let mut gang = draft.the_gang(id.job).clone();
-    let tally = &mut gang.tally[old.role.0];
-    *tally.slot(&old.phase) -= 1;
-    *tally.slot(&phase) += 1;
     let will_run_again = !matches!(
-        gang.phase,
+        draft.the_gang(id.job).phase,
         GangPhase::Draining { .. }
             | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue }
     );
-    draft.set_gang(id.job, Some(gang));
+    let survivor = if phase.is_exited() { Survivor::No } else { old.survivor };
     let holds = old.holds && (will_run_again || !phase.is_exited());
-    draft.set_replica(id, Some(Replica { phase: phase.clone(), holds, ..old }));
+    write(draft, id, Replica { phase: phase.clone(), holds, survivor, ..old });
 
     if matches!(phase, ReplicaPhase::Running { .. }) {
         show_running(draft, id);
@@ -48,6 +44,19 @@ pub(crate) fn replica_moved(draft: &mut Draft<'_>, id: ReplicaId, phase: Replica
         }
     }
     settle(draft, id.job);
+}
+
+/// Changes a replica, and what its gang counts of it.
+pub(super) fn write(draft: &mut Draft<'_>, id: ReplicaId, new: Replica) {
+    let Some(old) = draft.replica(id).filter(|old| **old != new) else { return };
+    let mut gang = draft.the_gang(id.job).clone();
+    let tally = &mut gang.tally[old.role.0];
+    *tally.slot(&old.phase) -= 1;
+    *tally.slot(&new.phase) += 1;
+    gang.paused -= u32::from(old.survivor == Survivor::Paused);
+    gang.paused += u32::from(new.survivor == Survivor::Paused);
+    draft.set_gang(id.job, Some(gang));
+    draft.set_replica(id, Some(new));
 }
 
 /// The end of a rank that was stopped although nobody here had ordered it: a shim that got SIGTERM, as at a shutdown of its
@@ -69,7 +78,7 @@ fn not_as_ordered(draft: &Draft<'_>, job: JobId, phase: ReplicaPhase) -> Replica
 
 /// A job runs once a replica of its deciding role does. A very short program may be seen only
 /// after its end.
-fn show_running(draft: &mut Draft<'_>, id: ReplicaId) {
+pub(super) fn show_running(draft: &mut Draft<'_>, id: ReplicaId) {
     let job = draft.the_job(id.job);
     let deciding = job.gang.success.role();
     let is_deciding = draft.replica(id).is_some_and(|replica| replica.role == deciding);

@@ -2,7 +2,7 @@
 
 use muster_model::{AfterStop, GangPhase, JobId, JobPhase, SuccessRule};
 
-use super::{finish, generation, judge, placement, set_job_phase, stop};
+use super::{finish, generation, judge, placement, set_job_phase, stop, survivors};
 use crate::draft::Draft;
 use crate::record::{Gang, replica_id};
 use crate::training;
@@ -39,13 +39,19 @@ pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
             finish::succeed(draft, job);
         }
         // Likewise, the gang was to leave its nodes.
-        GangPhase::Stopping { next: AfterStop::Requeue }
+        GangPhase::Stopping { next: AfterStop::Requeue | AfterStop::Resize }
             if has_succeeded(draft, job) && draft.the_status(job).phase == JobPhase::Restarting =>
         {
             finish::succeed(draft, job);
         }
         GangPhase::Draining { .. } if gang.all_exited() => finish::release(draft, job),
         GangPhase::Stopping { next } if gang.all_exited() => stopped(draft, job, next),
+        GangPhase::Stopping { next: AfterStop::Judge } if gang.all_left() => {
+            let waits = survivors::dismiss_unfit(draft, job);
+            if !waits {
+                stopped(draft, job, AfterStop::Judge);
+            }
+        }
         _ => {}
     }
 }
@@ -55,6 +61,7 @@ fn stopped(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     match next {
         AfterStop::Judge => judge::judge(draft, job),
         AfterStop::Release => finish::release(draft, job),
+        AfterStop::Resize => generation::restart_now(draft, job),
         AfterStop::Requeue => placement::give_up(draft, job),
     }
 }

@@ -3,7 +3,7 @@
 use muster_model::{AfterStop, GangPhase, JobId};
 
 use super::settle::settle;
-use super::{finish, placement, set_gang_phase};
+use super::{finish, placement, set_gang_phase, survivors};
 use crate::draft::Draft;
 use crate::record::TimerKind;
 use crate::training;
@@ -30,9 +30,12 @@ pub(crate) fn stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
 }
 
 fn begin(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
+    if draft.the_gang(job).phase == GangPhase::Running {
+        survivors::dismiss_adopting(draft, job);
+    }
     training::stopping(draft, job, next);
     set_gang_phase(draft, job, GangPhase::Stopping { next });
-    if next != AfterStop::Judge {
+    if matches!(next, AfterStop::Release | AfterStop::Requeue) {
         placement::free_exited(draft, job);
     }
     settle(draft, job);

@@ -9,7 +9,7 @@ use super::record::Hang;
 use super::{Edit, edit};
 use crate::draft::Draft;
 use crate::lifecycle;
-use crate::record::{Failure, Gang};
+use crate::record::{Failure, Gang, replica_id};
 
 /// How long the stacks of the other replicas are waited for.
 const STACKS_WITHIN: Millis = Millis(15_000);
@@ -79,6 +79,8 @@ impl Edit<'_, '_> {
 
 pub(super) fn restart_when_known(draft: &mut Draft<'_>, job: JobId) {
     let Some(failure) = edit(draft, job, |edit| edit.diagnose()).flatten() else { return };
+    // The others cannot pause while they wait for it.
+    lifecycle::dismiss(draft, replica_id(job, failure.rank));
     let gang =
         Gang { failure: Some(failure), stop_grace: Some(GRACE), ..draft.the_gang(job).clone() };
     draft.set_gang(job, Some(gang));

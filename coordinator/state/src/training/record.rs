@@ -99,6 +99,7 @@ impl Training {
                 .as_ref()
                 .map(|_| SaveRequest { id: self.requested, step: self.agreed() }),
             wants_stacks: self.hang.is_some(),
+            recovery: None,
         }
     }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    ConditionType, ContainerSpec, Exit, ExitStatus, Fence, GangPhase, GangSpec, GenerationContext,
-    JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, Millis, Namespace, Naming, NodeId,
-    NodeName, Placement, PodSpec, Reason, Rendezvous, ReplicaId, RequestId, Resources,
-    RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy, SuccessRule,
-    Timestamp, Toleration, Uid,
+    ConditionType, ContainerSpec, Elastic, Exit, ExitStatus, Fence, GangPhase, GangSpec,
+    GenerationContext, JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, Millis, Namespace,
+    Naming, NodeId, NodeName, Placement, PodSpec, Reason, Rendezvous, ReplicaId, RequestId,
+    Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy,
+    SuccessRule, Timestamp, Toleration, Uid,
 };
 use muster_state::{
     Accepted, Apply, BindGang, Body, Changes, Command, CordonNode, CreateJob, CutOff, DeleteJob,
@@ -57,6 +57,8 @@ pub(crate) struct Shape {
     pub(crate) selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) at_a_time: Option<u32>,
+    /// The fewest workers of an elastic gang.
+    pub(crate) least: Option<u32>,
 }
 
 impl Shape {
@@ -70,6 +72,7 @@ impl Shape {
             selector: BTreeMap::new(),
             tolerations: Vec::new(),
             at_a_time: None,
+            least: None,
         }
     }
 
@@ -111,6 +114,11 @@ impl Shape {
             scheduling: SchedulingPolicy::default(),
             at_a_time: self.at_a_time,
             metrics: None,
+            elastic: self.least.map(|least| Elastic {
+                least,
+                wanted: self.workers,
+                variables: BTreeMap::new(),
+            }),
         }
     }
 }

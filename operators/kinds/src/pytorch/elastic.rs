@@ -1,9 +1,15 @@
 //! `spec.elasticPolicy`.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use muster_model::{FieldError, FieldPath, Problem};
+use serde_json::Value;
+
 use super::{MASTER, SPECS, WORKER};
 use crate::findings::Findings;
 use crate::node::Node;
-use crate::roles::Replicas;
+use crate::roles::{self, Replicas};
 use crate::schema::{
     Object,
     Type::{Any, Flag, Int32, List, Object as Obj, Text},
@@ -23,7 +29,7 @@ pub(super) static SCHEMA: Object = Object {
         used("rdzvId", Text),
         used("rdzvPort", Int32),
         used("standalone", Flag),
-        instead("metrics", List(&Any), "the number of replicas stays as it is"),
+        instead("metrics", List(&Any), "the gang grows to Worker.replicas when there is room"),
     ],
 };
 
@@ -54,6 +60,48 @@ impl Elastic<'_> {
             || self.port.is_some()
             || self.standalone
     }
+
+    /// How many Workers the gang may have, if there is a choice. The policy counts the Master, too.
+    pub(super) fn sizes(
+        &self,
+        all: &[Replicas<'_>],
+        variables: BTreeMap<String, u32>,
+    ) -> Option<muster_model::Elastic> {
+        let (total, wanted) =
+            (roles::total(all), all.iter().find(|one| one.role == WORKER)?.count());
+        let least = u32::try_from(self.min).ok()?.saturating_sub(total.saturating_sub(wanted));
+        (self.min < self.max && (self.min..=self.max).contains(&i64::from(total)))
+            .then_some(muster_model::Elastic { least, wanted, variables })
+    }
+}
+
+/// The field that scaling changes.
+pub(crate) const WORKERS: &str = "spec.pytorchReplicaSpecs.Worker.replicas";
+
+/// The numbers of Workers that the policy of an accepted manifest allows, if it has a range.
+fn allowed_workers(manifest: &Value) -> Option<RangeInclusive<i64>> {
+    let (policy, roles) = (&manifest["spec"]["elasticPolicy"], manifest["spec"].get(SPECS)?);
+    let (min, max) = (policy["minReplicas"].as_i64()?, policy["maxReplicas"].as_i64()?);
+    let masters = i64::from(roles[MASTER].is_object());
+    (min < max).then(|| (min - masters).max(1)..=max - masters)
+}
+
+fn workers(manifest: &Value) -> i64 {
+    manifest["spec"][SPECS][WORKER]["replicas"].as_i64().unwrap_or(1)
+}
+
+/// Whether the number of Workers may change while the job runs.
+pub(crate) fn scales(manifest: &Value) -> bool {
+    allowed_workers(manifest).is_some_and(|range| range.contains(&workers(manifest)))
+}
+
+/// Refuses to scale a job out of its range.
+pub(crate) fn check_scale(stored: &Value, new: &Value) -> Option<FieldError> {
+    let range =
+        allowed_workers(stored).filter(|range| scales(stored) && !range.contains(&workers(new)))?;
+    let path = WORKERS.split('.').fold(FieldPath::root(), |path, name| path.field(name));
+    let advice = format!("elasticPolicy allows {} to {} Workers", range.start(), range.end());
+    Some(FieldError::new(path, Problem::Forbidden, advice))
 }
 
 /// Reads the policy; `None` when the job has none.

@@ -1,5 +1,7 @@
 //! The variables that every container of a PyTorchJob is given.
 
+use std::collections::BTreeMap;
+
 use muster_model::{EnvTemplate, Template, Variable};
 
 use super::elastic::Elastic;
@@ -24,7 +26,9 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
     let text = |value: &dyn ToString| Template::text(value.to_string());
     let is_launcher = matches!(plan.launch, Launch::Launcher { .. });
     // A program that is the whole gang may start ranks of its own, which meet as they like.
-    let is_alone = plan.total == 1 && plan.launch.processes() == 1;
+    let is_alone = plan.total == 1
+        && plan.launch.processes() == 1
+        && plan.elastic.is_none_or(|elastic| elastic.max == 1);
     // A launcher binds the port itself; any other program finds the gang's store there.
     let port = match is_launcher || is_alone {
         true => Variable::FreePort,
@@ -104,6 +108,15 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         });
     }
     all
+}
+
+/// The variables that follow the size of an elastic gang, each as a multiple of it. torchrun is told the exact number of
+/// nodes then, or it would wait 30 s for more.
+pub(super) fn multiples(launch: Launch) -> BTreeMap<String, u32> {
+    let ranks = launch.ranks_per_replica();
+    [("WORLD_SIZE", ranks), ("ROLE_WORLD_SIZE", ranks), ("GROUP_WORLD_SIZE", 1), ("PET_NNODES", 1)]
+        .map(|(name, factor)| (name.to_owned(), factor))
+        .into()
 }
 
 /// What torchrun tells each process that it starts (`torch/distributed/elastic/agent/server`), for

@@ -39,9 +39,10 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
     let generation =
         generation.ok_or_else(|| ApiStatus::bad_request("generation must be a number"))?;
     // Where an earlier generation ran is not known, so all nodes are asked.
-    let replica = state
-        .replica(ReplicaId { job: job.id, rank })
-        .filter(|replica| replica.fence.generation.0 == generation);
+    let replica = state.replica(ReplicaId { job: job.id, rank }).filter(|replica| {
+        (replica.fence.generation.0..=replica.current_fence().generation.0).contains(&generation)
+    });
+    let generation = replica.map_or(generation, |replica| replica.fence.generation.0);
 
     let follow = !is_whole && replica.is_some_and(|replica| !replica.phase.is_exited());
     let request = LogRequest {

@@ -1,0 +1,44 @@
+//! An elastic gang that runs changes its size: it saves a checkpoint, stops, and starts again. That is no failure.
+
+use muster_model::{AfterStop, ConditionType, GangPhase, JobId, JobPhase, Severity};
+
+use super::{replace, set_condition, set_job_phase, stop};
+use crate::draft::Draft;
+use crate::record::TimerKind;
+
+fn runs_with_another_size(draft: &Draft<'_>, job: JobId) -> bool {
+    let spec = &draft.the_job(job).gang;
+    draft.the_gang(job).phase == GangPhase::Running && spec.size() != *spec.sizes().end()
+}
+
+/// (Re)sets the time at which a gang tries for the size that it wants.
+pub(super) fn set_timer(draft: &mut Draft<'_>, job: JobId) {
+    if runs_with_another_size(draft, job) {
+        draft.set_timer(job, TimerKind::Resize, draft.now.plus(draft.policy.grow_every));
+    } else {
+        draft.cancel_timer(job, TimerKind::Resize);
+    }
+}
+
+/// Stops a gang that is too large, or that is too small and finds room.
+pub(crate) fn resize(draft: &mut Draft<'_>, job: JobId) {
+    set_timer(draft, job);
+    let is_ending = draft.the_gang(job).tally.iter().any(|role| role.exited() > 0);
+    if is_ending || !runs_with_another_size(draft, job) {
+        return;
+    }
+    let spec = &draft.the_job(job).gang;
+    let (size, wanted) = (spec.size(), *spec.sizes().end());
+    let next = match size > wanted {
+        true => wanted,
+        false => replace::next_nodes(draft, job).map_or(0, |nodes| nodes.len() as u32).max(size),
+    };
+    if next != size {
+        let message =
+            format!("The gang restarts to go from {size} to {next} replicas; this is no failure.");
+        draft.event(job, Severity::Normal, "Resizing".into(), message.clone());
+        set_job_phase(draft, job, JobPhase::Restarting);
+        set_condition(draft, job, ConditionType::Restarting, true, message);
+        stop(draft, job, AfterStop::Resize);
+    }
+}
