@@ -102,6 +102,8 @@ pub(crate) fn command_of(binary: &Path) -> Command {
     {
         command.env_remove(name);
     }
+    // Tests reach nothing but the package index.
+    command.env("UV_PYTHON_DOWNLOADS", "never");
     // The machine may have a container engine, which is none of the tests' business.
     command.env("MUSTER_RUNTIME", "process").env_remove("MUSTER_ENGINE").stdin(Stdio::null());
     command

@@ -41,14 +41,8 @@ pub(crate) struct UvSetup<'a> {
 
 impl<'a> UvSetup<'a> {
     pub(crate) fn new(uv: &'a Uv, interpreter: &'a Interpreter, ground: &Ground<'a>) -> Self {
-        let mut variables = ground.machine.for_tools();
-        variables.extend(ground.pip.for_uv(ground.machine));
-        for (name, value) in [("UV_NO_PROGRESS", "1"), ("UV_PYTHON_DOWNLOADS", "never")] {
-            variables.insert(name.into(), value.into());
-        }
-        if let Some(cache) = own_cache(ground.machine, ground.root) {
-            variables.insert("UV_CACHE_DIR".into(), cache.into());
-        }
+        let mut variables = ground.for_uv();
+        variables.insert("UV_PYTHON_DOWNLOADS".into(), "never".into());
         Self { uv, interpreter, variables, cancel: ground.cancel }
     }
 }
@@ -76,6 +70,19 @@ pub(crate) struct Ground<'a> {
     pub(crate) pip: &'a PipConfig,
     pub(crate) root: &'a Path,
     pub(crate) cancel: &'a Cancel,
+}
+
+impl Ground<'_> {
+    /// The variables to start uv with.
+    pub(crate) fn for_uv(&self) -> Variables {
+        let mut variables = self.machine.for_tools();
+        variables.extend(self.pip.for_uv(self.machine));
+        variables.insert("UV_NO_PROGRESS".into(), "1".into());
+        if let Some(cache) = own_cache(self.machine, self.root) {
+            variables.insert("UV_CACHE_DIR".into(), cache.into());
+        }
+        variables
+    }
 }
 
 /// One build.

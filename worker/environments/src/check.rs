@@ -63,6 +63,8 @@ if question['cuda'] and 'torch' in sys.modules:
     answer['cuda'] = [torch.version.cuda or '', bool(torch.cuda.is_available())]
 if question['cuda'] and 'tensorflow' in sys.modules:
     answer['tensorflow'] = bool(sys.modules['tensorflow'].config.list_physical_devices('GPU'))
+if question['cuda'] and 'paddle' in sys.modules:
+    answer['paddle'] = bool(sys.modules['paddle'].is_compiled_with_cuda())
 print('MUSTER ' + json.dumps(answer), flush=True)
 ";
 
@@ -81,7 +83,23 @@ struct Answer {
     cuda: Option<(String, bool)>,
     /// Whether TensorFlow finds a GPU.
     tensorflow: Option<bool>,
+    /// Whether Paddle was built for GPUs.
+    paddle: Option<bool>,
 }
+
+impl Answer {
+    /// Says so if the framework would train on the CPU beside a GPU.
+    fn notice(&self) -> Option<String> {
+        let torch =
+            self.cuda.as_ref().and_then(|(built_for, found)| cuda_notice(built_for, *found));
+        torch
+            .or_else(|| (self.tensorflow == Some(false)).then(|| TENSORFLOW_WITHOUT_CUDA.into()))
+            .or_else(|| (self.paddle == Some(false)).then(|| PADDLE_WITHOUT_CUDA.into()))
+    }
+}
+
+const PADDLE_WITHOUT_CUDA: &str = "this machine has a GPU, but the package paddlepaddle was built without CUDA; run the \
+     image itself with muster.dev/runtime: container";
 
 /// The packages of TensorFlow come without CUDA, and those with CUDA as extras exist since 2.14.
 const TENSORFLOW_WITHOUT_CUDA: &str = "this machine has a GPU, but TensorFlow does not find it: there are no packages with \
@@ -160,15 +178,7 @@ impl Check<'_> {
                 output: ended.output,
             });
         }
-        Ok(Checked {
-            packages: answer.packages,
-            notice: answer
-                .cuda
-                .and_then(|(built_for, found)| cuda_notice(&built_for, found))
-                .or_else(|| {
-                    (answer.tensorflow == Some(false)).then(|| TENSORFLOW_WITHOUT_CUDA.into())
-                }),
-        })
+        Ok(Checked { notice: answer.notice(), packages: answer.packages })
     }
 
     fn modules(&self) -> Vec<String> {
@@ -208,5 +218,18 @@ mod tests {
         assert!(too_new.contains("CUDA 13.2"), "{too_new}");
         let without = cuda_notice("", false).expect("a notice");
         assert!(without.contains("without CUDA"), "{without}");
+    }
+
+    #[test]
+    fn tensorflow_and_paddle_without_cuda_are_told() {
+        for (module, told) in
+            [("tensorflow", TENSORFLOW_WITHOUT_CUDA), ("paddle", PADDLE_WITHOUT_CUDA)]
+        {
+            for finds in [false, true] {
+                let answer = serde_json::json!({"packages": {}, "missing": [], module: finds});
+                let answer: Answer = serde_json::from_value(answer).expect("an answer");
+                assert_eq!(answer.notice().as_deref(), (!finds).then_some(told));
+            }
+        }
     }
 }

@@ -23,7 +23,7 @@ pub enum Error {
     },
     /// Another Python than the one that nothing can replace.
     #[error(
-        "Python {wanted} is not on this machine, which has {found}; install it (uv python install {wanted}), or ask for another version"
+        "Python {wanted} is not on this machine, which has {found}, and could not be fetched; install it (uv python install {wanted}), or ask for another version"
     )]
     OtherPython {
         /// What was asked for.

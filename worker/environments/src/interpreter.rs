@@ -1,7 +1,7 @@
 //! Which Python an environment is made with.
 //!
 //! The machine's `python3` if it is what the image wants; else one of the wanted version, looked for in
-//! PATH (`python3.11`), in the usual system folders, among pyenv's and among uv's own; else the machine's
+//! PATH (`python3.11`), in the usual system folders, among pyenv's, uv's and the store's; else the machine's
 //! `python3` after all, with a notice. Every candidate is run, not only looked at: pyenv's shims are
 //! there for versions that are not installed.
 
@@ -53,6 +53,8 @@ pub(crate) struct Choice {
 /// Finds interpreters, and remembers its choices for a while: asking a Python costs up to 100 ms.
 #[derive(Debug, Default)]
 pub(crate) struct Interpreters {
+    /// The folder of those that the store has fetched.
+    fetched: Option<PathBuf>,
     chosen: Mutex<BTreeMap<String, (Instant, Choice)>>,
 }
 
@@ -75,6 +77,15 @@ print('MUSTER ' + json.dumps({
 }))";
 
 impl Interpreters {
+    pub(crate) fn new(fetched: PathBuf) -> Self {
+        Self { fetched: Some(fetched), ..Self::default() }
+    }
+
+    /// Another Python has come.
+    pub(crate) fn forget(&self) {
+        self.chosen.lock().unwrap_or_else(|e| e.into_inner()).clear();
+    }
+
     /// The interpreter for a wish.
     pub(crate) fn choose(
         &self,
@@ -92,7 +103,7 @@ impl Interpreters {
                 return Ok(choice.clone());
             }
         }
-        let search = Search { machine, cancel };
+        let search = Search { machine, cancel, fetched: self.fetched.clone() };
         let choice = search.choose(wish)?;
         let mut chosen = self.chosen.lock().unwrap_or_else(|e| e.into_inner());
         chosen.insert(key, (Instant::now(), choice.clone()));
@@ -103,6 +114,7 @@ impl Interpreters {
 struct Search<'a> {
     machine: &'a Machine,
     cancel: &'a Cancel,
+    fetched: Option<PathBuf>,
 }
 
 impl Search<'_> {
@@ -182,7 +194,10 @@ impl Search<'_> {
         let uv = uv.or_else(|| {
             Some(self.machine.folder("XDG_DATA_HOME", ".local/share")?.join("uv/python"))
         });
-        for root in [pyenv.map(|root| root.join("versions")), uv].into_iter().flatten() {
+        for root in [pyenv.map(|root| root.join("versions")), uv, self.fetched.clone()]
+            .into_iter()
+            .flatten()
+        {
             let mut installed: Vec<PathBuf> = fs::read_dir(root)
                 .into_iter()
                 .flatten()

@@ -89,7 +89,8 @@ impl ImageMap {
 
     /// The rules of a file, followed by the built-in ones.
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read_to_string(path)
+        let text = std::fs::read(path)
+            .and_then(crate::decode_text)
             .map_err(|source| Error::Read { path: path.to_owned(), source })?;
         Ok(Self::parse(&text, &path.display().to_string())?)
     }

@@ -168,11 +168,12 @@ fn files(machine: &Machine) -> Vec<PathBuf> {
     let folders: Vec<PathBuf> = std::env::split_paths(system).collect();
     files.extend(folders.iter().rev().map(|folder| folder.join("pip/pip.conf")));
     files.push(PathBuf::from("/etc/pip.conf"));
-    if let Some(home) = machine.home() {
-        files.push(home.join(".pip/pip.conf"));
-    }
-    if let Some(folder) = machine.folder("XDG_CONFIG_HOME", ".config") {
-        files.push(folder.join("pip/pip.conf"));
+    // A file that is named takes the place of the user's.
+    if !chosen.is_some_and(|file| Path::new(file).exists()) {
+        files.extend(machine.home().map(|home| home.join(".pip/pip.conf")));
+        files.extend(
+            machine.folder("XDG_CONFIG_HOME", ".config").map(|one| one.join("pip/pip.conf")),
+        );
     }
     files.extend(chosen.map(PathBuf::from));
     files

@@ -35,6 +35,8 @@ pub enum Phase {
     },
     /// uv is fetched into Muster's own folder, once per machine.
     FetchingUv,
+    /// A Python of this version or range is fetched, once per machine.
+    FetchingPython(String),
     /// The empty environment is made.
     Creating,
     /// The versions to install are worked out.
@@ -84,6 +86,7 @@ impl fmt::Display for Phase {
             }
             Self::Waiting { builder: None } => f.write_str("waiting for another process"),
             Self::FetchingUv => f.write_str("fetching uv"),
+            Self::FetchingPython(wanted) => write!(f, "fetching Python {wanted}"),
             Self::Creating => f.write_str("creating"),
             Self::Resolving => f.write_str("resolving"),
             Self::Downloading { package, size, done, total } => {

@@ -4,6 +4,7 @@
 //! ROOT/torch-2.4.1-py311-0123456789ab/   an environment; complete.json in it says that it is whole
 //! ROOT/.state/0123456789ab/              its locks, its users, when it was used last
 //! ROOT/.tools/uv                         uv, where the machine has none
+//! ROOT/.tools/python/                    Pythons that the machine lacks
 //! ROOT/.cache/uv                         uv's cache, where the user's is on another disk
 //! ROOT/.trash/                           what is being deleted
 //! ```
@@ -27,6 +28,7 @@ use crate::machine::Machine;
 use crate::marker::{Marker, looks_whole};
 use crate::pip_config::PipConfig;
 use crate::progress::{Phase, Progress, Reporter};
+use crate::python_download;
 use crate::recipe::{Recipe, TorchBackend, needs_torch};
 use crate::requirement::Requirement;
 use crate::spec::{EnvironmentSpec, Gpu};
@@ -83,7 +85,8 @@ impl EnvironmentStore {
         fs::create_dir_all(&state).map_err(Error::io("create", &state))?;
         // Environments hold their path: it must not depend on where this process stands.
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
-        Ok(Self { root, machine, interpreters: Interpreters::default() })
+        let interpreters = Interpreters::new(python_download::folder(&root));
+        Ok(Self { root, machine, interpreters })
     }
 
     /// Where a user's store lies if nobody says otherwise: `$XDG_DATA_HOME/muster/environments`, or
@@ -111,20 +114,16 @@ impl EnvironmentStore {
         let mut reporter = Reporter::new(progress);
         let pip = PipConfig::read(&self.machine);
         let cancel = &context.cancel;
-        let choice = self.interpreters.choose(spec.python.as_ref(), &self.machine, cancel)?;
+        let ground = Ground { machine: &self.machine, pip: &pip, root: &self.root, cancel };
+        let choice = self.python(spec.python.as_ref(), &ground, &mut reporter)?;
         if let Some(PythonWish::Exactly(wanted)) = spec.python.filter(|_| spec.needs_python)
             && wanted != choice.interpreter.minor()
         {
             let found = choice.interpreter.version;
             return Err(Error::OtherPython { wanted, found });
         }
-        let call = Call {
-            ground: Ground { machine: &self.machine, pip: &pip, root: &self.root, cancel },
-            spec,
-            context,
-            requirements: spec.packages_for(&context.gpu),
-            choice,
-        };
+        let call =
+            Call { ground, spec, context, requirements: spec.packages_for(&context.gpu), choice };
         let mut environment = call.ensure(&mut reporter)?;
         if let Some(notice) = call.choice.notice
             && !environment.notices.contains(&notice)
@@ -133,6 +132,27 @@ impl EnvironmentStore {
         }
         reporter.phase(Phase::Done);
         Ok(environment)
+    }
+
+    /// The wanted Python if it is there or can be fetched, or else another.
+    fn python(
+        &self,
+        wish: Option<&PythonWish>,
+        ground: &Ground<'_>,
+        reporter: &mut Reporter<'_>,
+    ) -> Result<Choice, Error> {
+        let choose = || self.interpreters.choose(wish, ground.machine, ground.cancel);
+        let found = choose();
+        let other = match &found {
+            Ok(Choice { interpreter, notice: Some(_) }) => Some(interpreter),
+            Err(Error::NoPython { .. }) => None,
+            _ => return found,
+        };
+        if !python_download::fetch(wish, other, ground, reporter)? {
+            return found;
+        }
+        self.interpreters.forget();
+        choose()
     }
 }
 

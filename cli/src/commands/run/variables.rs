@@ -10,7 +10,7 @@ pub(super) fn read(
 ) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for file in files {
-        match std::fs::read_to_string(file) {
+        match std::fs::read(file).and_then(muster_environments::decode_text) {
             Ok(text) => lines(&text, file, &mut all, wrong),
             Err(error) => wrong.push(format!("--env-file {}: {error}", file.display())),
         }
@@ -61,12 +61,15 @@ fn lines(text: &str, file: &Path, all: &mut Vec<(String, String)>, wrong: &mut V
     }
 }
 
-/// A value without the quotation marks around it; `None` if only one is there.
+/// A value without the quotation marks around it and the comment behind it; `None` if only one is there.
 fn unquoted(value: &str) -> Option<&str> {
     let Some(mark) = value.chars().next().filter(|mark| ['"', '\''].contains(mark)) else {
-        return Some(value);
+        return Some(value.split_once(" #").map_or(value, |(value, _)| value.trim_end()));
     };
-    value[1..].strip_suffix(mark)
+    let commented = value[1..]
+        .split_once(mark)
+        .filter(|(_, rest)| rest.starts_with(' ') && rest.trim_start().starts_with('#'));
+    commented.map(|(value, _)| value).or_else(|| value[1..].strip_suffix(mark))
 }
 
 fn is_name(name: &str) -> bool {
@@ -98,5 +101,12 @@ mod tests {
                 "--env-file x.env, line 9: this is no NAME=VALUE; comments begin with #",
             ]
         );
+    }
+
+    #[test]
+    fn a_comment_is_no_part_of_a_value() {
+        for (written, value) in [("1  # checked", "1"), ("a#b", "a#b"), ("'a # b' # c", "a # b")] {
+            assert_eq!(unquoted(written), Some(value));
+        }
     }
 }

@@ -99,3 +99,21 @@ fn pip_config_file_can_turn_the_files_off() {
     let (_home, machine) = machine(conf, &[("PIP_CONFIG_FILE", "/dev/null")]);
     assert_eq!(PipConfig::read(&machine), PipConfig::default());
 }
+
+#[test]
+fn a_named_file_takes_the_place_of_the_users() {
+    let named = tempfile::NamedTempFile::new().expect("a file");
+    for (file, counts) in [(named.path().to_str().expect("text"), false), ("/nonexistent", true)] {
+        let (_home, machine) = machine("[global]\npre = true\n", &[("PIP_CONFIG_FILE", file)]);
+        assert_eq!(PipConfig::read(&machine).flag("pre"), counts);
+    }
+}
+
+#[test]
+fn uv_believes_the_certificates_that_pip_believes() {
+    for name in ["PIP_CERT", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"] {
+        let (_home, machine) =
+            machine("", &[("PIP_CONFIG_FILE", "/dev/null"), (name, "/ours.pem")]);
+        assert_eq!(for_uv(&machine)["SSL_CERT_FILE"], "/ours.pem");
+    }
+}

@@ -85,16 +85,16 @@ fn content(path: &Path) -> std::io::Result<String> {
     if !std::fs::metadata(path)?.is_file() {
         return Err(std::io::Error::other("it is no file"));
     }
-    let mut text = String::new();
-    File::open(path)?.take(MAX_BYTES).read_to_string(&mut text)?;
-    Ok(text)
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    crate::decode_text(bytes)
 }
 
 /// The lines of a file without comments, each with its number. A backslash at the end goes on with the next one.
 fn items(text: &str) -> Vec<(usize, String)> {
     let mut items = Vec::new();
     let mut begun: Option<(usize, String)> = None;
-    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         let line = line.split_once(" #").map_or(line, |(line, _)| line).trim();
         let line = if line.starts_with('#') { "" } else { line };
         let (number, before) = begun.take().unwrap_or((index + 1, String::new()));

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use muster_environments::{BuildContext, EnvironmentSpec, Error, Machine, PythonWish};
+use muster_environments::{BuildContext, EnvironmentSpec, Error, Machine, Phase, PythonWish};
 
 use crate::support::Site;
 
@@ -102,4 +102,56 @@ fn a_root_that_cannot_be_made_is_named() {
     let error = muster_environments::EnvironmentStore::open(Path::new("/proc/nonexistent/x"))
         .expect_err("no folder can be made there");
     assert!(error.to_string().contains("/proc/nonexistent/x"), "{error}");
+}
+
+/// Writes a list of builds for uv with one archive, whose Python is this machine's, and prints its version.
+const MIRROR: &str = r#"
+import json, pathlib, platform, shutil, sys
+major, minor, patch = sys.version_info[:3]
+name = f'python{major}.{minor}'
+for folder in 'bin', f'lib/{name}':
+    pathlib.Path('python', folder).mkdir(parents=True)
+program = pathlib.Path('python/bin', name)
+program.write_text(f'#!/bin/sh\nexec {sys.executable} "$@"\n')
+program.chmod(0o755)
+pathlib.Path(f'python/lib/{name}/_sysconfigdata__linux.py').write_text('# system configuration generated and used by the sysconfig module\nbuild_time_vars = {}\n')
+archive = pathlib.Path(shutil.make_archive('python', 'gztar', '.', 'python')).resolve()
+build = dict(name='cpython', arch={'family': platform.machine()}, os='linux', libc='gnu', major=major, minor=minor, patch=patch, url=archive.as_uri())
+pathlib.Path('builds.json').write_text(json.dumps({'only': build}))
+print(f'{major}.{minor}')
+"#;
+
+#[test]
+fn a_missing_python_is_fetched_once_and_a_failure_is_remembered() {
+    let mirror = tempfile::tempdir().expect("a temporary folder");
+    let made =
+        std::process::Command::new("python3").args(["-c", MIRROR]).current_dir(&mirror).output();
+    let version = String::from_utf8(made.expect("a Python").stdout).expect("text");
+    let home = mirror.path().to_str().expect("text");
+    let empty = format!("{home}/empty");
+    let builds = format!("{home}/builds.json");
+    let site = |downloads| {
+        let nowhere = ["HOME", "PYENV_ROOT", "UV_PYTHON_INSTALL_DIR"].map(|name| (name, &*empty));
+        let uv = [
+            ("PATH", ""),
+            ("UV_PYTHON_DOWNLOADS", downloads),
+            ("UV_PYTHON_DOWNLOADS_JSON_URL", &*builds),
+        ];
+        Site::with(&[nowhere, uv].concat())
+    };
+    let Some(forbidden) = site("never") else { return };
+    assert!(matches!(forbidden.ensure(""), Err(Error::NoPython { .. })));
+    let site = site("automatic").expect("there is a uv");
+    for (wanted, exists) in [(version.trim(), true), ("3.99", false)] {
+        let spec =
+            EnvironmentSpec { python: PythonWish::parse(wanted), ..EnvironmentSpec::default() };
+        let mut fetches = [false; 2];
+        for fetches in &mut fetches {
+            let built = site.store.ensure(&spec, &BuildContext::default(), &mut |progress| {
+                *fetches |= progress.phase == Phase::FetchingPython(wanted.into());
+            });
+            assert_eq!(built.expect("an environment").notices.is_empty(), exists);
+        }
+        assert_eq!(fetches, [true, false], "{wanted}");
+    }
 }

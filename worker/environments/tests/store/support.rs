@@ -156,6 +156,7 @@ pub(crate) fn this_machine() -> BTreeMap<OsString, OsString> {
     let mut variables: BTreeMap<OsString, OsString> = std::env::vars_os().collect();
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("uv-cache");
     variables.insert("UV_CACHE_DIR".into(), cache.into());
+    variables.insert("UV_PYTHON_DOWNLOADS".into(), "never".into());
     for other in ["MUSTER_UV", "UV_TORCH_BACKEND"] {
         variables.remove(&OsString::from(other));
     }

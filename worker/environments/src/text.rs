@@ -1,0 +1,34 @@
+//! Text files as editors and shells save them. PowerShell's `pip freeze > requirements.txt` writes UTF-16.
+
+use std::io;
+
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark: without the mark, and with `\n` for every line end.
+pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = bytes.as_chunks() else { return None };
+        char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    let text =
+        text.ok_or_else(|| io::Error::other("its encoding is not known; save it as UTF-8"))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_windows_read_like_others() {
+        let text = "\u{feff}ä\r\nb\rc\n";
+        let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+        for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(decode_text(bytes).expect("text"), "ä\nb\nc\n");
+        }
+        assert!(decode_text(vec![0xe4]).is_err() && decode_text(vec![0xff, 0xfe, 0]).is_err());
+    }
+}
