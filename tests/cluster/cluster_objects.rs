@@ -184,6 +184,15 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
     assert!(can(bot, &["get", "pods"]) && can(bot, &["get", "pods", "--subresource=log"]));
     assert!(!can(bot, &["delete", "pods"]) && !can(bot, &["get", "configmaps"]));
     assert!(can("ada", &["create", "pytorchjobs"]) && !can("ada", &["create", "rolebindings"]));
+    clients
+        .run(&["create", "rolebinding", "staff", "-n", "team", "--role=reads", "--group=staff"])
+        .ok();
+    assert!(can("bob", &["get", "pods", "--as-group=guests", "--as-group=staff"]));
+    assert!(!can("bob", &["get", "pods", "--as-group=guests"]));
+    assert!(!can("bob", &["delete", "pods", "--as-group=staff"]));
+    let for_another =
+        clients.run(&["create", "token", "bot", "-n", "team", "--audience=vault"]).ok();
+    assert!(for_another.stderr.contains("spec.audiences: not acted on"));
     assert_eq!(clients.run(&["auth", "can-i", "*", "*"]).ok().stdout.trim(), "yes");
     let review = clients.place.data().join("review.json");
     let asks = json!({
@@ -215,6 +224,8 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
     assert!(refused.stderr.contains(&expected), "{refused:?}");
     assert!(as_bot(&["create", "-f", &review]).stderr.contains("cannot create resource"));
     assert!(as_bot(&["get", "pods", "--as=ada"]).stderr.contains("cannot impersonate"));
+    let raised = as_bot(&["get", "pods", "--as", bot, "--as-group=system:masters"]);
+    assert!(raised.stderr.contains("cannot impersonate"), "{raised:?}");
     clients.run(&["delete", "rolebinding", "bots", "-n", "team"]).ok();
     assert_ne!(as_bot(&["get", "pods"]).code, 0);
     clients.run(&["delete", "serviceaccount", "bot", "-n", "team"]).ok();
@@ -292,4 +303,46 @@ fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
         ])
         .ok();
     clients.run(&["delete", "pytorchjob", "moves"]).ok();
+}
+
+#[test]
+fn kubectl_is_not_left_waiting() {
+    let Some(clients) = Clients::of(Place::up()) else { return };
+    let run = |line: &str| clients.run(&line.split(' ').collect::<Vec<_>>()).ok().stdout;
+    let large = Job::shell("large", 0, "true").each_template(|template| {
+        template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": 5000}});
+    });
+    clients.run(&["create", "-f", &clients.write(large)]).ok();
+    muster_tests::until("an event says why the pod waits", || {
+        let said = run("describe pod large-master-0");
+        (said.contains("FailedScheduling") && said.contains("5000 cpu")).then_some(())
+    });
+    // The deadline of a job without a place, awaited by somebody who may see this job alone.
+    run("create role one --verb=get,list,watch --resource=pytorchjobs --resource-name=large");
+    run("create rolebinding one --role=one --user=ada");
+    run(
+        r#"patch pytorchjob large --type=merge -p {"spec":{"runPolicy":{"activeDeadlineSeconds":1}}}"#,
+    );
+    run("wait --for=condition=Failed pytorchjob/large --timeout=60s --as=ada");
+
+    let deaf = [
+        "run",
+        "deaf",
+        "--image=busybox",
+        r#"--overrides={"spec":{"terminationGracePeriodSeconds":600}}"#,
+    ];
+    clients
+        .run(
+            &[&deaf[..], &["--command", "--", "sh", "-c", "trap '' TERM; echo begun; sleep 600"]]
+                .concat(),
+        )
+        .ok();
+    clients.place.wait_for_logs("deaf", "begun", 1);
+    run("delete pod deaf --now --timeout=60s");
+
+    run("run bare --image=busybox --restart=Never --command -- true");
+    run("create job short --image=busybox -- true");
+    for condition in ["--for=condition=complete", "--for=condition=Succeeded"] {
+        clients.place.muster(&["wait", "job/short", "pod/bare", condition]).ok();
+    }
 }

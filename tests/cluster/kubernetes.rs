@@ -405,6 +405,13 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
     assert!(run(&["get", "pytorchjob", "nope"]).stderr.contains("NotFound"));
     let said = run(&["exec", "far-worker-0", "--", "sh", "-c", "echo $RANK; exit 4"]);
     assert_eq!((said.code, &*said.stdout), (4, "1\n"), "{said:?}");
+    // The leader learns of impersonated groups.
+    for words in [&["get", "pods"][..], &["exec", "far-worker-0", "--", "true"]] {
+        run(&[&["--as=bob", "--as-group=system:masters"], words].concat()).ok();
+        assert!(
+            run(&[&["--as=bob", "--as-group=guests"], words].concat()).stderr.contains("Forbidden")
+        );
+    }
     members.places[leader].kill(Role::Coordinator);
     // Clients try again by themselves while nobody leads.
     let listed = until("kubectl lists the job", || {
@@ -420,6 +427,8 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
 fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
     let Some(clients) = Clients::of(Place::up()) else { return };
     clients.run(&["create", "configmap", "settings", "--from-literal=a=b"]).ok();
+    let only_news = "/api/v1/configmaps?watch=1&timeoutSeconds=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
+    assert_eq!(clients.run(&["get", "--raw", only_news]).ok().stdout, "");
     let exists = clients.run(&["create", "configmap", "settings", "--from-literal=a=b"]);
     assert!(exists.stderr.contains("already exists"), "{exists:?}");
     clients

@@ -148,6 +148,7 @@ def plain():
         page = jobs.list_namespaced_custom_object(*where, limit=2, _continue=token)
         names += [item["metadata"]["name"] for item in page["items"]]
         assert len(page["items"]) <= 2
+        assert page["metadata"].get("remainingItemCount", 0) == 5 - len(names), page["metadata"]
         token = page["metadata"].get("continue", "")
         if not token:
             break

@@ -214,18 +214,28 @@ impl Goal {
             Self::Condition { name, value } => {
                 let conditions =
                     json["status"]["conditions"].as_array().cloned().unwrap_or_default();
-                conditions.iter().any(|condition| {
-                    let is = |key: &str, wanted: &str| {
-                        condition[key]
-                            .as_str()
-                            .is_some_and(|text| text.eq_ignore_ascii_case(wanted))
-                    };
-                    let is_success =
-                        |text: &str| SUCCESS.iter().any(|one| one.eq_ignore_ascii_case(text));
-                    let is_type = is("type", name)
-                        || (is_success(name) && condition["type"].as_str().is_some_and(is_success));
-                    is_type && is("status", value)
-                })
+                // A pod has no conditions for its end.
+                let ends: &[&str] = match &*summary.phase {
+                    "Succeeded" => &SUCCESS,
+                    "Failed" => &["Failed"],
+                    _ => &[],
+                };
+                let is_its_end = value.eq_ignore_ascii_case("True")
+                    && ends.iter().any(|one| one.eq_ignore_ascii_case(name));
+                is_its_end
+                    || conditions.iter().any(|condition| {
+                        let is = |key: &str, wanted: &str| {
+                            condition[key]
+                                .as_str()
+                                .is_some_and(|text| text.eq_ignore_ascii_case(wanted))
+                        };
+                        let is_success =
+                            |text: &str| SUCCESS.iter().any(|one| one.eq_ignore_ascii_case(text));
+                        let is_type = is("type", name)
+                            || (is_success(name)
+                                && condition["type"].as_str().is_some_and(is_success));
+                        is_type && is("status", value)
+                    })
             }
         };
         let over = matches!(&*summary.phase, "Succeeded" | "Failed") || end(&json).is_some();

@@ -27,6 +27,8 @@ pub enum Caller {
     User {
         /// The name.
         name: String,
+        /// The groups that an admin has named who acts as this user. Users have none of their own.
+        groups: Arc<[String]>,
         /// What the user may do.
         grants: Arc<[Grant]>,
         /// What the user may do besides over HTTP.
@@ -98,6 +100,14 @@ impl Caller {
         )))
     }
 
+    /// See [`Self::User`].
+    pub(crate) fn named_groups(&self) -> &[String] {
+        match self {
+            Self::User { groups, .. } => groups,
+            _ => &[],
+        }
+    }
+
     /// Whether a rule of a role allows something.
     pub(crate) fn is_allowed(&self, action: Action<'_>) -> bool {
         match self {
@@ -126,7 +136,12 @@ mod tests {
     fn a_refusal_says_what_is_missing() {
         let team = Namespace::new("team").unwrap();
         let grants = [Grant { namespace: Some(team.clone()), role: AccessRole::Viewer }];
-        let ada = Caller::User { name: "ada".into(), grants: grants.into(), rules: [].into() };
+        let ada = Caller::User {
+            name: "ada".into(),
+            groups: [].into(),
+            grants: grants.into(),
+            rules: [].into(),
+        };
         assert!(ada.require(AccessRole::Viewer, Some(&team), "list jobs").is_ok());
         let refused = ada.require(AccessRole::Editor, Some(&team), "delete jobs").unwrap_err();
         let said = refused.message();

@@ -90,17 +90,17 @@ impl Guard {
                          admin of the cluster for a new one",
                     )
                 })?;
-                self.bound(name.clone(), grants)
+                self.bound(name.clone(), grants, &[])
             }
         })
     }
 
     /// A caller for whom another member vouches: a user, or, without a name, the owner.
-    pub(crate) fn vouched(&self, user: &str) -> Caller {
+    pub(crate) fn vouched(&self, user: &str, groups: &[String]) -> Caller {
         if user.is_empty() {
             return Caller::Owner;
         }
-        self.user_named(user)
+        self.user_named(user, groups)
     }
 
     /// Changes when rights may have. That is a moment after the state has.
@@ -109,17 +109,17 @@ impl Guard {
     }
 
     /// A user, with what is granted now.
-    fn user_named(&self, name: &str) -> Caller {
+    pub(crate) fn user_named(&self, name: &str, groups: &[String]) -> Caller {
         let grants = self.grants_of(&TokenId(format!("user-{name}"))).unwrap_or_default();
-        self.bound(name.to_owned(), grants)
+        self.bound(name.to_owned(), grants, groups)
     }
 
     /// A user, with what bindings give besides.
-    fn bound(&self, name: String, mut grants: Vec<Grant>) -> Caller {
+    fn bound(&self, name: String, mut grants: Vec<Grant>, groups: &[String]) -> Caller {
         let auth = self.authorities.snapshot();
-        grants.extend(auth.rbac.grants(&name));
-        let rules = auth.rbac.rules(&name).into();
-        Caller::User { name, grants: grants.into(), rules }
+        grants.extend(auth.rbac.grants(&name, groups));
+        let rules = auth.rbac.rules(&name, groups).into();
+        Caller::User { name, groups: groups.into(), grants: grants.into(), rules }
     }
 
     fn grants_of(&self, id: &TokenId) -> Option<Vec<Grant>> {
@@ -176,7 +176,7 @@ impl Guard {
         let TokenPurpose::User { grants } = &token.purpose else {
             return Err(nobody("this token is for joining, and not a user's"));
         };
-        Ok(self.bound(self.account(name)?, grants.clone()))
+        Ok(self.bound(self.account(name)?, grants.clone(), &[]))
     }
 }
 
@@ -241,7 +241,12 @@ mod tests {
         let agent = Caller::Agent { node: "n".into(), agent: "a".into() };
         let joiner = Caller::Joiner { token: TokenId("join-x".into()), hash: [0; 32] };
         let viewer = Grant { namespace: None, role: AccessRole::Viewer };
-        let user = Caller::User { name: "u".into(), grants: Arc::new([viewer]), rules: [].into() };
+        let user = Caller::User {
+            name: "u".into(),
+            groups: [].into(),
+            grants: Arc::new([viewer]),
+            rules: [].into(),
+        };
         let cases = [
             ("/muster.v1.Peers/Deliver", [true, false, false, false]),
             ("/muster.v1.Agents/Session", [false, true, false, false]),

@@ -138,12 +138,18 @@ impl AccountToken {
     }
 }
 
-/// The groups that a user is in.
-pub(crate) fn groups_of(user: &str) -> Vec<String> {
-    let mut groups = vec!["system:authenticated".to_owned()];
-    if let Some((namespace, _)) = user.strip_prefix(ACCOUNT).and_then(|rest| rest.split_once(':')) {
+/// The groups that a user is in. As on Kubernetes, `named` ones take the place of a service account's.
+pub(crate) fn groups_of(user: &str, named: &[String]) -> Vec<String> {
+    let mut groups = named.to_vec();
+    if named.is_empty()
+        && let Some((namespace, _)) =
+            user.strip_prefix(ACCOUNT).and_then(|rest| rest.split_once(':'))
+    {
         groups.push("system:serviceaccounts".into());
         groups.push(format!("system:serviceaccounts:{namespace}"));
+    }
+    if !groups.iter().any(|one| one == "system:authenticated" || one == "system:unauthenticated") {
+        groups.push("system:authenticated".into());
     }
     groups
 }
@@ -214,27 +220,29 @@ impl Rbac {
         Self { bindings, accounts }
     }
 
-    fn of_user(&self, user: &str) -> impl Iterator<Item = &Binding> {
+    fn of_user(&self, user: &str, groups: &[String]) -> impl Iterator<Item = &Binding> {
         let mut names = vec![user.to_owned()];
-        names.extend(groups_of(user).iter().map(|group| format!("@{group}")));
+        names.extend(groups_of(user, groups).iter().map(|group| format!("@{group}")));
         self.bindings
             .iter()
             .filter(move |one| one.subjects.iter().any(|subject| names.contains(subject)))
     }
 
     /// The roles that somebody has by bindings.
-    pub(crate) fn grants(&self, user: &str) -> Vec<Grant> {
+    pub(crate) fn grants(&self, user: &str, groups: &[String]) -> Vec<Grant> {
         let grant = |binding: &Binding| match binding.given {
             Given::Role(role) => Some(Grant { namespace: binding.namespace.clone(), role }),
             Given::Rules(_) => None,
         };
-        self.of_user(user).filter_map(grant).collect()
+        let masters = groups.iter().find(|group| *group == "system:masters");
+        let everything = masters.map(|_| Grant { namespace: None, role: AccessRole::Admin });
+        self.of_user(user, groups).filter_map(grant).chain(everything).collect()
     }
 
     /// The rules that somebody has by bindings.
-    pub(crate) fn rules(&self, user: &str) -> Vec<GrantedRule> {
+    pub(crate) fn rules(&self, user: &str, groups: &[String]) -> Vec<GrantedRule> {
         let mut found = Vec::new();
-        for binding in self.of_user(user) {
+        for binding in self.of_user(user, groups) {
             if let Given::Rules(rules) = &binding.given {
                 let namespace = &binding.namespace;
                 let given = rules.iter().cloned();
@@ -332,10 +340,10 @@ mod tests {
             ("roles", "team", "reads", rules),
         ]);
         let team = Namespace::new("team").unwrap();
-        let grants = rbac.grants("ada");
+        let grants = rbac.grants("ada", &[]);
         assert_eq!(Grant::role_in(&grants, Some(&team)), Some(AccessRole::Editor));
         assert_eq!(Grant::role_in(&grants, None), Some(AccessRole::Editor), "not an admin");
-        let bot = rbac.rules(&account_user("team", "bot"));
+        let bot = rbac.rules(&account_user("team", "bot"), &[]);
         let action = Action {
             verb: "get",
             group: "",
@@ -351,7 +359,7 @@ mod tests {
             Action { namespace: None, ..action },
         ];
         assert!(!others.iter().any(|action| bot[0].allows(*action)));
-        assert!(rbac.rules("ada").is_empty());
+        assert!(rbac.rules("ada", &[]).is_empty());
     }
 
     #[test]
@@ -368,7 +376,7 @@ mod tests {
         ]);
         let action = Action { verb: "get", group: "", resource: "pods", name: "", namespace: None };
         let may =
-            |verb| rbac.rules("ada").iter().any(|rule| rule.allows(Action { verb, ..action }));
+            |verb| rbac.rules("ada", &[]).iter().any(|rule| rule.allows(Action { verb, ..action }));
         assert!(may("get") && may("list") && !may("delete"));
     }
 }

@@ -46,6 +46,6 @@ pub(super) fn user(caller: &Caller) -> String {
 pub(super) fn groups(caller: &Caller) -> Vec<String> {
     match caller {
         Caller::Owner => vec!["system:masters".into(), "system:authenticated".into()],
-        other => groups_of(&user(other)),
+        other => groups_of(&user(other), other.named_groups()),
     }
 }

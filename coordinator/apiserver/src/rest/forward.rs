@@ -26,6 +26,9 @@ const OUTBOUND: usize = 64;
 const TOLD: [HeaderName; 4] =
     [header::ACCEPT, header::ACCEPT_ENCODING, header::CONTENT_TYPE, header::USER_AGENT];
 
+/// The groups of an impersonated user, as JSON. Members set it; a client's own is not passed on.
+const GROUPS: &str = "muster-groups";
+
 const FORWARD: TaskKind =
     TaskKind { name: "rest-forward", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
@@ -55,11 +58,12 @@ pub(super) async fn to_leader(
         let value = received.headers.get(name)?.to_str().ok()?;
         Some((name.as_str().to_owned(), value.to_owned()))
     };
+    let groups = (GROUPS.to_owned(), serde_json::json!(received.caller.named_groups()).to_string());
     let request = wire::ForwardRequest {
         user,
         method: received.method.to_string(),
         path: received.target.clone(),
-        headers: TOLD.iter().filter_map(text).collect(),
+        headers: TOLD.iter().filter_map(text).chain([groups]).collect(),
         body: received.bytes,
     };
     let mut client = context.dial.client(address).map_err(|error| unreachable(&error))?;
@@ -95,13 +99,15 @@ pub async fn forwarded(
     request: wire::ForwardRequest,
 ) -> Result<ReceiverStream<Result<wire::ForwardAnswer, Status>>, Status> {
     let invalid = |_| Status::invalid_argument("this is no request");
+    let groups: Option<Vec<String>> =
+        request.headers.get(GROUPS).and_then(|text| serde_json::from_str(text).ok());
     let mut headers = HeaderMap::new();
     for (name, value) in request.headers {
         let name = HeaderName::try_from(name).map_err(|_| invalid(()))?;
         headers.insert(name, HeaderValue::try_from(value).map_err(|_| invalid(()))?);
     }
     let received = Received {
-        caller: context.guard.vouched(&request.user),
+        caller: context.guard.vouched(&request.user, &groups.unwrap_or_default()),
         method: Method::try_from(&*request.method).map_err(|_| invalid(()))?,
         target: request.path,
         headers,

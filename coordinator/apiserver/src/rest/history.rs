@@ -4,6 +4,7 @@
 //! of a Raft entry can go on behind it: a version is the entry's index times [`PER_INDEX`], plus its number in the entry.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use muster_apimachinery::ApiStatus;
@@ -50,6 +51,8 @@ pub(super) struct Change {
 #[derive(Debug)]
 pub(super) struct History {
     objects: BTreeMap<Key, Entry>,
+    /// How many there are of a resource in a namespace.
+    counts: BTreeMap<(Resource, String), usize>,
     changes: VecDeque<Arc<Change>>,
     /// How much memory these keep, about, and how much they may.
     bytes: usize,
@@ -68,6 +71,7 @@ impl History {
         let version = applied.saturating_mul(PER_INDEX).max(1);
         Self {
             objects: BTreeMap::new(),
+            counts: BTreeMap::new(),
             changes: VecDeque::new(),
             bytes: 0,
             room: KEPT_BYTES,
@@ -96,7 +100,17 @@ impl History {
         let version = version.and_then(|version| version.parse().ok()).unwrap_or(1);
         let version = version.clamp(1, self.version);
         stamp(&mut object, version);
-        self.objects.insert(key, Entry { version, object: Arc::new(object), replica });
+        self.insert(key, Entry { version, object: Arc::new(object), replica });
+    }
+
+    /// Answers what was there.
+    fn insert(&mut self, key: Key, entry: Entry) -> Option<Entry> {
+        let collection = (key.0, key.1.clone());
+        let before = self.objects.insert(key, entry);
+        if before.is_none() {
+            *self.counts.entry(collection).or_default() += 1;
+        }
+        before
     }
 
     /// An object as it is now. One that looks as before has not changed.
@@ -107,26 +121,27 @@ impl History {
             if *before.object == object {
                 return;
             }
+            // What has another uid is another object: the one before is gone.
+            if before.object["metadata"]["uid"] != object["metadata"]["uid"] {
+                self.remove(&key);
+            }
         }
         let version = self.next();
         stamp(&mut object, version);
         let object = Arc::new(object);
         let resource = key.0;
-        // What has another uid is another object: the one before is gone.
-        let uid = |object: &Value| object["metadata"]["uid"].clone();
-        let replaced = self.objects.get(&key).is_some_and(|old| uid(&old.object) != uid(&object));
-        if replaced {
-            self.remove(&key);
-        }
-        let version = if replaced { self.next() } else { version };
         let entry = Entry { version, object: Arc::clone(&object), replica };
-        let before = self.objects.insert(key, entry).map(|entry| entry.object);
+        let before = self.insert(key, entry).map(|entry| entry.object);
         self.push(Change { version, resource, before, object, gone: false, bytes: 0 });
     }
 
     /// An object that is gone.
     pub(super) fn remove(&mut self, key: &Key) {
         let Some(entry) = self.objects.remove(key) else { return };
+        let collection = (key.0, key.1.clone());
+        if let Some(count @ 2..) = self.counts.remove(&collection) {
+            self.counts.insert(collection, count - 1);
+        }
         let version = self.next();
         let mut last = (*entry.object).clone();
         stamp(&mut last, version);
@@ -162,9 +177,29 @@ impl History {
         resource: Resource,
         namespace: Option<&'h str>,
     ) -> impl Iterator<Item = (&'h Key, &'h Entry)> {
-        let from = (resource, namespace.unwrap_or_default().to_owned(), String::new());
+        self.list_after(resource, namespace, None)
+    }
+
+    /// As [`Self::list`], behind a place.
+    pub(super) fn list_after<'h>(
+        &'h self,
+        resource: Resource,
+        namespace: Option<&'h str>,
+        after: Option<Key>,
+    ) -> impl Iterator<Item = (&'h Key, &'h Entry)> {
+        let first = (resource, namespace.unwrap_or_default().to_owned(), String::new());
+        let from =
+            after.filter(|after| *after > first).map_or(Bound::Included(first), Bound::Excluded);
         let within = move |key: &Key| key.0 == resource && namespace.is_none_or(|one| key.1 == one);
-        self.objects.range(from..).take_while(move |(key, _)| within(key))
+        self.objects.range((from, Bound::Unbounded)).take_while(move |(key, _)| within(key))
+    }
+
+    /// How many objects [`Self::list`] has.
+    pub(super) fn count(&self, resource: Resource, namespace: Option<&str>) -> usize {
+        let all = self.counts.range((resource, namespace.unwrap_or_default().to_owned())..);
+        let within = all
+            .take_while(|(key, _)| key.0 == resource && namespace.is_none_or(|one| key.1 == one));
+        within.map(|(_, count)| count).sum()
     }
 
     /// The changes of a resource after a version, some at a time, and the version up to which that is all. Whoever
@@ -260,10 +295,28 @@ mod tests {
             changes.iter().map(|c| (c.before.is_some(), c.gone)).collect();
         assert_eq!(told, [(false, false), (true, true), (false, false), (true, true)]);
         assert!(changes.windows(2).all(|pair| pair[0].version < pair[1].version));
-        assert_eq!(
-            changes[3].object["metadata"]["resourceVersion"],
-            changes[3].version.to_string()
-        );
+        for change in changes {
+            assert_eq!(change.object["metadata"]["resourceVersion"], change.version.to_string());
+        }
+    }
+
+    #[test]
+    fn a_list_goes_on_behind_a_place_and_within_its_namespace() {
+        let mut history = History::new(1);
+        let other: Key = (maps(), "another".into(), "x".into());
+        history.load(other.clone(), object("x", 1), None);
+        for (name, uid, value) in
+            [("a", "u", 1), ("a", "u", 2), ("a", "v", 1), ("b", "b", 1), ("c", "c", 1)]
+        {
+            history.put(key(name), object(uid, value), None);
+        }
+        history.remove(&key("b"));
+        let counts = [None, Some("default"), Some("none")].map(|one| history.count(maps(), one));
+        assert_eq!(counts, [3, 2, 0]);
+        for (after, rest) in [(other, "ac"), (key("a"), "c"), (key("b"), "c"), (key("c"), "")] {
+            let found = history.list_after(maps(), Some("default"), Some(after));
+            assert_eq!(found.map(|(key, _)| &*key.2).collect::<String>(), rest);
+        }
     }
 
     #[test]

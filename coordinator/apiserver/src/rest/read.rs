@@ -253,7 +253,8 @@ pub(super) async fn get(context: &RestContext, asked: &Asked) -> Result<Answer, 
 struct Page {
     objects: Vec<Arc<Value>>,
     next: Option<Key>,
-    remaining: usize,
+    /// How many objects all pages have together, without selectors.
+    total: usize,
     version: u64,
 }
 
@@ -263,36 +264,41 @@ fn page(
     asked: &Asked,
     filter: &Filter,
     limit: usize,
-    after: Option<&Key>,
+    after: Option<&Continue>,
 ) -> Page {
     let target = &asked.target;
     let filter = filter.with_events_of_gang(history, asked);
     let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
-    let all = history.list(target.resource.collection(), namespace);
-    let mut page =
-        Page { objects: Vec::new(), next: None, remaining: 0, version: history.version() };
-    let wanted = all.filter(|(key, entry)| {
-        after.is_none_or(|after| *key > after) && filter.matches(&entry.object)
-    });
-    for (key, entry) in wanted {
-        if page.objects.len() < limit {
-            page.next = Some(key.clone());
-            page.objects.push(Arc::clone(&entry.object));
-        } else {
-            page.remaining += 1;
-        }
+    let resource = target.resource.collection();
+    let all = history.list_after(resource, namespace, after.map(|after| after.last.clone()));
+    let mut wanted = all.filter(|(_, entry)| filter.matches(&entry.object));
+    let (mut objects, mut last) = (Vec::new(), None);
+    for (key, entry) in wanted.by_ref().take(limit) {
+        last = Some(key);
+        objects.push(Arc::clone(&entry.object));
     }
-    if page.remaining == 0 {
-        page.next = None;
-    }
-    page
+    let next = wanted.next().and(last).cloned();
+    Page { objects, next, total: history.count(resource, namespace), version: history.version() }
 }
 
-/// Where a list goes on: the version of its first page, and the last object of the page before.
-fn go_on(text: &str, resource: Resource) -> Option<(u64, Key)> {
-    let mut parts = text.splitn(3, '/');
-    let version = parts.next()?.parse().ok()?;
-    Some((version, (resource, parts.next()?.into(), parts.next()?.into())))
+/// Where a list goes on.
+struct Continue {
+    /// The version of its first page.
+    version: u64,
+    /// The last object of the page before.
+    last: Key,
+    /// How many objects came before. With it a page tells how many remain without walking over them.
+    listed: usize,
+}
+
+fn go_on(text: &str, resource: Resource) -> Option<Continue> {
+    let mut parts = text.splitn(4, '/');
+    Some(Continue {
+        version: parts.next()?.parse().ok()?,
+        last: (resource, parts.next()?.into(), parts.next()?.into()),
+        // Tokens of version 0.1 end here.
+        listed: parts.next().unwrap_or("0").parse().ok()?,
+    })
 }
 
 /// Refuses options that say nothing together, as API servers do.
@@ -330,9 +336,7 @@ pub(super) async fn list(context: &RestContext, asked: &Asked) -> Result<Answer,
             ApiStatus::bad_request("continue: this is no token that a list of Muster gave")
         })?),
     };
-    let read = context
-        .feed
-        .scan(|history| page(history, asked, &filter, limit, after.as_ref().map(|(_, key)| key)));
+    let read = context.feed.scan(|history| page(history, asked, &filter, limit, after.as_ref()));
     let page = read.await.map_err(|error| driver_status(&error))?;
     if after.is_none()
         && let Some(wanted) = since(&asked.query)?
@@ -345,12 +349,13 @@ pub(super) async fn list(context: &RestContext, asked: &Asked) -> Result<Answer,
             return Err(ApiStatus::expired(wanted, page.version));
         }
     }
-    let version = after.map_or(page.version, |(version, _)| version);
+    let version = after.as_ref().map_or(page.version, |after| after.version);
+    let listed = after.map_or(0, |after| after.listed).saturating_add(page.objects.len());
     let mut about = json!({"resourceVersion": version.to_string()});
     if let Some((_, namespace, name)) = &page.next {
-        about["continue"] = format!("{version}/{namespace}/{name}").into();
+        about["continue"] = format!("{version}/{namespace}/{name}/{listed}").into();
         if !["labelSelector", "fieldSelector"].iter().any(|one| asked.query.get(one).is_some()) {
-            about["remainingItemCount"] = page.remaining.into();
+            about["remainingItemCount"] = page.total.saturating_sub(listed).max(1).into();
         }
     }
     Ok(aside(page.objects.len(), || {

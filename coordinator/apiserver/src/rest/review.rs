@@ -1,8 +1,6 @@
 //! What somebody may do, and who somebody is: `kubectl auth can-i` and `kubectl auth whoami`, and the same about others for
 //! services that ask.
 
-use std::sync::Arc;
-
 use muster_apimachinery::{ApiStatus, ResourceInfo, Verb};
 use muster_kinds::Resource;
 use muster_model::Namespace;
@@ -57,12 +55,12 @@ fn namespace_of(value: &Value) -> Option<Namespace> {
 
 /// Whom a review is about.
 fn subject(context: &RestContext, spec: &Value) -> Result<Caller, ApiStatus> {
-    match spec["user"].as_str() {
-        Some(OWNER) => Ok(Caller::Owner),
-        Some(name) if !name.is_empty() => Ok(context.guard.vouched(name)),
-        _ => {
-            Err(ApiStatus::bad_request("spec.user: name a user; groups alone have no rights here"))
-        }
+    let groups = spec["groups"].as_array().into_iter().flatten();
+    let groups: Vec<String> = groups.filter_map(Value::as_str).map(str::to_owned).collect();
+    match spec["user"].as_str().unwrap_or_default() {
+        OWNER => Ok(Caller::Owner),
+        "" if groups.is_empty() => Err(ApiStatus::bad_request("spec: name a user or groups")),
+        name => Ok(context.guard.user_named(name, &groups)),
     }
 }
 
@@ -108,12 +106,10 @@ fn access(caller: &Caller, spec: &Value, within: Option<&Namespace>) -> Value {
 fn rules(asked: &Asked, spec: &Value) -> Value {
     let namespace = namespace_of(spec);
     let mut rules = Vec::new();
-    let by_role = match &asked.caller {
-        Caller::User { name, grants, .. } => {
-            Caller::User { name: name.clone(), grants: Arc::clone(grants), rules: [].into() }
-        }
-        other => other.clone(),
-    };
+    let mut by_role = asked.caller.clone();
+    if let Caller::User { rules, .. } = &mut by_role {
+        *rules = [].into();
+    }
     let parts = |info: &'static ResourceInfo| {
         let parts = info.subresources.iter().map(|part| (part.name, part.verbs));
         std::iter::once(("", info.verbs)).chain(parts)

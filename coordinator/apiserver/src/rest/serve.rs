@@ -262,9 +262,9 @@ fn impersonated(
             Some(name) => Err(ApiStatus::bad_request(format!("{name} needs Impersonate-User"))),
         };
     };
-    if let Some(other) = others.find(|name| name.as_str() != "impersonate-user") {
-        let message =
-            format!("{other}: only users can be impersonated, with the groups that they have");
+    let known = ["impersonate-user", "impersonate-group"];
+    if let Some(other) = others.find(|name| !known.contains(&name.as_str())) {
+        let message = format!("{other}: only users and groups can be impersonated");
         return Err(ApiStatus::bad_request(message));
     }
     let user = user.to_str().ok().filter(|user| !user.is_empty());
@@ -276,8 +276,11 @@ fn impersonated(
         );
         return Err(ApiStatus::new(StatusReason::Forbidden, message));
     }
-    tracing::info!(target: "audit", user = access::user(&caller), r#as = user);
-    Ok(context.guard.vouched(user))
+    let groups = headers.get_all("impersonate-group").into_iter();
+    let groups: Vec<String> =
+        groups.map(|one| String::from_utf8_lossy(one.as_bytes()).into()).collect();
+    tracing::info!(target: "audit", user = access::user(&caller), r#as = user, ?groups);
+    Ok(context.guard.user_named(user, &groups))
 }
 
 /// Discovery and schemas.

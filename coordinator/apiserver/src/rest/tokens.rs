@@ -68,5 +68,10 @@ pub(super) async fn create(context: &RestContext, asked: &Asked) -> Result<Answe
         "token": token.shown(),
         "expirationTimestamp": rfc3339(end),
     });
-    Ok(answer::json(201, &request))
+    let mut answer = answer::json(201, &request);
+    if !request["spec"]["audiences"][0].is_null() {
+        let warning = "spec.audiences: not acted on; whoever has the token can use it at this API";
+        answer::warn(&mut answer, &[warning.into()]);
+    }
+    Ok(answer)
 }

@@ -84,7 +84,7 @@ pub(super) async fn watch(context: &RestContext, asked: Asked) -> Result<Answer,
         return Err(too_new(since, now));
     }
     let (events, stream) = mpsc::channel(OUTBOUND);
-    let replays = since.is_none() || initial;
+    let replays = initial || since.is_none() && asked.query.get("sendInitialEvents").is_none();
     let watch = Watch {
         context: context.clone(),
         asked,

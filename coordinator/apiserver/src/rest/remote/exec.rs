@@ -37,6 +37,8 @@ const WINDOW: u64 = 128 << 10;
 const ALIVE: Duration = Duration::from_secs(10);
 /// Who vouches for a user names him here; nobody is the owner of the data directory.
 const USER: &str = "muster-user-bin";
+/// Once for each group of an impersonated user.
+const GROUP: &str = "muster-group-bin";
 
 pub(super) async fn serve(
     context: &RestContext,
@@ -108,6 +110,9 @@ async fn at_leader(
     if let Caller::User { name, .. } = caller {
         request.metadata_mut().insert_bin(USER, MetadataValue::from_bytes(name.as_bytes()));
     }
+    for group in caller.named_groups() {
+        request.metadata_mut().append_bin(GROUP, MetadataValue::from_bytes(group.as_bytes()));
+    }
     let answer = client.exec(request).await.map_err(|status| {
         let reason = match status.code() {
             Code::NotFound => StatusReason::NotFound,
@@ -130,7 +135,13 @@ pub async fn forwarded_program(
 ) -> Result<Outputs, Status> {
     let named = request.metadata().get_bin(USER).and_then(|value| value.to_bytes().ok());
     let name = named.map(|name| String::from_utf8_lossy(&name).into_owned());
-    let caller = context.guard.vouched(&name.unwrap_or_default());
+    let groups: Vec<String> = request
+        .metadata()
+        .get_all_bin(GROUP)
+        .iter()
+        .filter_map(|value| String::from_utf8(value.to_bytes().ok()?.into()).ok())
+        .collect();
+    let caller = context.guard.vouched(&name.unwrap_or_default(), &groups);
     let (open, inputs) = first_input(request.into_inner()).await?;
     here(context, &caller, &open, inputs).await.map_err(|status| {
         let code = match status.reason {

@@ -123,7 +123,7 @@ async fn keep_rendered(
 ) -> Option<()> {
     let (watcher, mut states) = (context.hub.watch(), context.driver.states());
     let rights = || match &wanted.caller {
-        Caller::User { name, .. } => Some(context.guard.vouched(name)),
+        Caller::User { name, groups, .. } => Some(context.guard.vouched(name, groups)),
         _ => None,
     };
     let mut changes_of_rights = context.guard.changes();
