@@ -119,6 +119,18 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
         });
         format!("\n---\n{job}")
     };
+    let mistyped = runtime.to_string().replace("numNodes", "numNods").replace("command", "comand");
+    let refused = place.muster(&["apply", "-f", &write(&place, "mistyped.yaml", &[mistyped])]);
+    for meant in ["numNodes", "command"] {
+        assert!(
+            refused.code != 0 && refused.stderr.contains(&format!("did you mean {meant:?}")),
+            "{refused:?}"
+        );
+    }
+    let apart = |file, text: String| write(&place, file, &[text.replace("\"own\"", "\"apart\"")]);
+    let (first, second) = (apart("1.yaml", runtime.to_string()), apart("2.yaml", job("apart")));
+    place.muster(&["apply", "-f", &first, "-f", &second]).ok();
+    place.muster(&["delete", "-f", &second]).ok();
     let all = write(&place, "all.yaml", &[runtime.to_string(), job("team")]);
     let applied = place.muster(&["apply", "-f", &all]).ok().stdout;
     assert_eq!(applied, "clustertrainingruntime/own created\ntrainjob/refers created\n");

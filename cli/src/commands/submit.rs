@@ -1,6 +1,7 @@
 //! Submits manifests.
 
 use muster_client::{Client, Error as ClientError, api};
+use muster_kinds::{Runtimes, parse_documents};
 
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -61,18 +62,43 @@ pub(crate) async fn check_all(
         return Ok(());
     }
     let mut bad = Vec::new();
-    for manifest in manifests {
+    let check = async |manifest: &Manifest| {
         let how = How { dry_run: true, ..How::default() };
         let mut refused = submit(client, manifest, namespace, how).await?.refused;
         refused.retain(|refusal| BAD_MANIFEST.contains(&&*refusal.code));
-        if !refused.is_empty() {
-            bad.push((manifest, refused));
+        Ok::<_, Failure>(refused)
+    };
+    for (index, manifest) in manifests.iter().enumerate() {
+        let refused = check(manifest).await?;
+        if refused.is_empty() {
+            continue;
+        }
+        match with_runtimes(manifest, &manifests[..index]) {
+            Some(together) if check(&together).await?.is_empty() => {}
+            _ => bad.push((manifest, refused)),
         }
     }
     let Some((_, first)) = bad.first() else { return Ok(()) };
     let code = first.first().map_or("M1001", |first| &*first.code).to_owned();
     let texts: Vec<String> = bad.iter().map(|(manifest, all)| sentences(manifest, all)).collect();
     Err(Failure::refused(&code, format!("{}\nnothing was applied", texts.join("\n"))))
+}
+
+/// A manifest behind the runtimes of earlier files, which are there by the time that it is applied.
+fn with_runtimes(manifest: &Manifest, earlier: &[Manifest]) -> Option<Manifest> {
+    let read = |one: &Manifest| parse_documents(&one.bytes).ok();
+    let mut all: Vec<_> = earlier.iter().filter_map(read).flatten().collect();
+    all.retain(|one| Runtimes::is_runtime(&one.value));
+    if all.is_empty() {
+        return None;
+    }
+    all.extend(read(manifest)?);
+    Some(Manifest {
+        name: manifest.name.clone(),
+        bytes: all.iter().flat_map(|one| format!("{}\n", one.value).into_bytes()).collect(),
+        directory: manifest.directory.clone(),
+        folder: manifest.folder.clone(),
+    })
 }
 
 /// Shows warnings.

@@ -4,5 +4,5 @@ mod defaults;
 mod job;
 mod pod;
 
-pub(crate) use self::job::BatchJob;
+pub(crate) use self::job::{BatchJob, SPEC as JOB_SPEC};
 pub(crate) use self::pod::BarePod;

@@ -119,6 +119,26 @@ pub(crate) fn check(value: &Value, schema: &'static Object, path: &FieldPath, to
     }
 }
 
+/// Finds unknown fields, and nothing else.
+pub(crate) fn check_names(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
+    match (kind, value) {
+        (Type::Object(schema), Value::Object(entries)) => {
+            for (key, value) in entries {
+                match schema.fields.iter().find(|field| field.name == key) {
+                    Some(field) => check_names(value, field.kind, &path.field(key), to),
+                    None => to.unknown_field(&path.field(key), key, schema.names()),
+                }
+            }
+        }
+        (Type::List(item), Value::Array(items)) => {
+            for (index, value) in items.iter().enumerate() {
+                check_names(value, *item, &path.index(index), to);
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Checks a whole manifest but for its metadata and status. `fields` are its others.
 pub(crate) fn check_manifest(
     manifest: &Value,

@@ -57,7 +57,7 @@ static FACTS: Facts = Facts {
 
 const TOGETHER: &str = "Muster starts all completions again together";
 
-static SPEC: Object = Object {
+pub(crate) static SPEC: Object = Object {
     name: "JobSpec",
     fields: &[
         used("template", Obj(&POD_TEMPLATE)),

@@ -4,8 +4,10 @@ use muster_apimachinery::ResourceInfo;
 
 use crate::findings::Findings;
 use crate::node::Node;
+use crate::plain::JOB_SPEC;
 use crate::resource::Definition;
-use crate::schema::{Field, Type::Any, used};
+use crate::schema::Type::{Any, List, Object as Obj};
+use crate::schema::{Field, Object, check_names, used};
 use crate::trainjob::runtimes;
 
 pub(super) struct TrainingRuntime;
@@ -31,14 +33,88 @@ impl Definition for TrainingRuntime {
     }
 }
 
-/// The fields of a runtime. The rest is checked with each job that refers to it.
+/// The fields of a runtime. Values are checked with each job that refers to it, which may patch them.
 pub(super) const FIELDS: &[Field] = &[used("spec", Any)];
 
 pub(super) fn check(runtime: &Node<'_>, to: &mut Findings) {
     let spec = runtime.field("spec");
     match spec.value() {
         Some(value) if !value.is_object() => to.wrong_type(spec.path(), "an object", value),
-        Some(_) => {}
+        Some(value) => check_names(value, Obj(&SPEC), spec.path(), to),
         None => to.required(spec.path(), "describe the runtime"),
     }
 }
+
+static SPEC: Object = Object {
+    name: "TrainingRuntimeSpec",
+    fields: &[
+        used("podGroupPolicy", Any),
+        used("mlPolicy", Obj(&POLICY)),
+        used("template", Obj(&JOB_SET)),
+    ],
+};
+
+static POLICY: Object = Object {
+    name: "MLPolicy",
+    fields: &[
+        used("numNodes", Any),
+        used("jax", Any),
+        used("xgboost", Any),
+        used("flux", Any),
+        used("torch", Obj(&TORCH)),
+        used("mpi", Obj(&MPI)),
+    ],
+};
+
+static TORCH: Object = Object {
+    name: "TorchMLPolicySource",
+    fields: &[used("numProcPerNode", Any), used("elasticPolicy", Any), used("envInjection", Any)],
+};
+
+static MPI: Object = Object {
+    name: "MPIMLPolicySource",
+    fields: &[
+        used("numProcPerNode", Any),
+        used("mpiImplementation", Any),
+        used("sshAuthMountPath", Any),
+        used("runLauncherAsNode", Any),
+    ],
+};
+
+static JOB_SET: Object = Object {
+    name: "JobSetTemplateSpec",
+    fields: &[used("metadata", Any), used("spec", Obj(&JOB_SET_SPEC))],
+};
+
+static JOB_SET_SPEC: Object = Object {
+    name: "JobSetSpec",
+    fields: &[
+        used("activeDeadlineSeconds", Any),
+        used("coordinator", Any),
+        used("failurePolicy", Any),
+        used("managedBy", Any),
+        used("network", Any),
+        used("startupPolicy", Any),
+        used("successPolicy", Any),
+        used("suspend", Any),
+        used("ttlSecondsAfterFinished", Any),
+        used("volumeClaimPolicies", Any),
+        used("replicatedJobs", List(&Obj(&REPLICATED_JOB))),
+    ],
+};
+
+static REPLICATED_JOB: Object = Object {
+    name: "ReplicatedJob",
+    fields: &[
+        used("name", Any),
+        used("groupName", Any),
+        used("replicas", Any),
+        used("dependsOn", Any),
+        used("template", Obj(&JOB)),
+    ],
+};
+
+static JOB: Object = Object {
+    name: "JobTemplateSpec",
+    fields: &[used("metadata", Any), used("spec", Obj(&JOB_SPEC))],
+};

@@ -55,9 +55,7 @@ impl Runtimes {
         manifests: impl IntoIterator<Item = &'m Value>,
         namespace: &Namespace,
     ) -> Self {
-        let is_runtime =
-            |manifest: &&Value| [CLUSTER, NAMESPACED].iter().any(|kind| manifest["kind"] == **kind);
-        let mut more = manifests.into_iter().filter(is_runtime).peekable();
+        let mut more = manifests.into_iter().filter(|one| Self::is_runtime(one)).peekable();
         if more.peek().is_none() {
             return self;
         }
@@ -69,6 +67,12 @@ impl Runtimes {
             keyed(manifest)
         }));
         Self { all: Arc::new(all) }
+    }
+
+    /// Whether a manifest is that of a runtime.
+    #[must_use]
+    pub fn is_runtime(manifest: &Value) -> bool {
+        [CLUSTER, NAMESPACED].iter().any(|kind| manifest["kind"] == **kind)
     }
 
     /// Their manifests, those of the cluster first, by name.
