@@ -10,7 +10,7 @@ mod status;
 mod suggestion;
 mod trial;
 
-use muster_kinds::experiment::{ExperimentSpec, ResumePolicy, description};
+use muster_kinds::experiment::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
 use muster_model::{FOLDER, Millis, ObjectKey};
 use muster_state::{Owned, State, Step};
 use muster_tuning::Search;
@@ -22,8 +22,6 @@ pub use asked::{Proposal, Reply};
 use known::Known;
 use status::{ExperimentStatus, Tally};
 
-/// How experiments are stored.
-const RESOURCE: &str = "experiments.kubeflow.org";
 /// The phase of those that have ended.
 const COMPLETED: &str = "Completed";
 /// When to look again for something that somebody still has to make, such as a ConfigMap.
@@ -44,9 +42,9 @@ impl Experiments {
     /// The folders that experiments start their trials in, unless they have ended.
     pub fn folders(state: &State) -> impl Iterator<Item = String> {
         let none = String::new;
-        let first = ObjectKey { resource: RESOURCE.into(), namespace: none(), name: none() };
+        let first = ObjectKey { resource: EXPERIMENTS.into(), namespace: none(), name: none() };
         let all = state.tables().objects.range(first..);
-        let all = all.take_while(|(key, _)| key.resource == RESOURCE);
+        let all = all.take_while(|(key, _)| key.resource == EXPERIMENTS);
         let open = all.filter(|(_, one)| one.phase != COMPLETED && one.json.contains(FOLDER));
         open.filter_map(|(_, experiment)| {
             let object: Value = serde_json::from_str(&experiment.json).ok()?;
@@ -66,7 +64,7 @@ struct Experiment<'v> {
 
 impl Controller for Experiments {
     fn resource(&self) -> &'static str {
-        RESOURCE
+        EXPERIMENTS
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {

@@ -14,16 +14,17 @@ mod records;
 mod storage;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use muster_kinds::pipeline::{RUNS, RunSpec, RunStatus, state};
+use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::{Millis, ObjectKey, Timestamp, Uid};
-use muster_pipelines::{Pipeline, Platform, Progress, Run, Step as PipelineStep, TaskState};
+use muster_pipelines::{Pipeline, Progress, Run, Step as PipelineStep, TaskState};
 use muster_state::{CreateJob, Object, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, Outcome, Question, View};
-use known::Known;
+use known::{Known, Read};
 pub use progress::{RunProgress, run_progress, run_spec};
 
 /// So many steps begin with one command, so that it fits into an entry.
@@ -57,9 +58,10 @@ impl Controller for Runs {
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         let mut status = RunStatus::read(view.object.status.as_deref());
-        let Some((spec, pipeline)) = self.known.read(&view.object.uid, &view.object.json) else {
+        let Some(read) = self.known.read(&view.object.uid, &view.object.json) else {
             return Outcome::default();
         };
+        let Read { spec, pipeline, .. } = &*read;
         let is_over = state::is_final(&status.state) && status.retries == spec.retries;
         if is_over || view.object.deleting.is_some() {
             self.known.forget(&view.object.uid);
@@ -77,7 +79,7 @@ impl Controller for Runs {
             let root = roots.into_iter().find(|root| !root.is_empty());
             status.pipeline_root = root.cloned().unwrap_or_default();
         }
-        let run = facts(view.key, view.object, &spec, &pipeline, &status);
+        let run = facts(view.key, view.object, &read, &status);
         // A run that is tried again has all of its time again.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
         let since = running.and_then(|last| timestamp(&last.since)).unwrap_or(view.now);
@@ -86,7 +88,7 @@ impl Controller for Runs {
             let why = "it took longer than activeDeadlineSeconds of its pipeline allows";
             return stop(view, status, state::FAILED, why.into());
         }
-        match next(view, &pipeline, &run, &mut status) {
+        match next(view, pipeline, &run, &mut status) {
             Ok(next) => {
                 let wake = next.wake.into_iter().chain(ends).min();
                 Outcome { step: follow(view, status, next), wake, ..Outcome::default() }
@@ -219,13 +221,8 @@ fn active(view: &View<'_>) -> Vec<Owned> {
 }
 
 /// What is known of a run from its beginning.
-fn facts(
-    key: &ObjectKey,
-    object: &Object,
-    spec: &RunSpec,
-    pipeline: &Pipeline,
-    status: &RunStatus,
-) -> Run {
+fn facts(key: &ObjectKey, object: &Object, read: &Read, status: &RunStatus) -> Run {
+    let Read { spec, pipeline, platform } = read;
     let created = rfc3339(object.created);
     Run {
         id: object.uid.0.clone(),
@@ -242,7 +239,7 @@ fn facts(
         },
         created,
         retries: spec.retries,
-        platform: Platform::read(&spec.platform_spec),
+        platform: Arc::clone(platform),
         // They were checked when the run came.
         parameters: pipeline.parameters(&spec.parameters).unwrap_or_default(),
     }

@@ -1,6 +1,7 @@
 //! A run of a pipeline.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -33,7 +34,7 @@ pub struct Run {
     /// All parameters ([`crate::Pipeline::parameters`]).
     pub parameters: Parameters,
     /// What its pipeline says of the platform.
-    pub platform: Platform,
+    pub platform: Arc<Platform>,
 }
 
 impl Run {

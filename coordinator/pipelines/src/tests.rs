@@ -368,7 +368,7 @@ fn a_step_with_other_settings_is_not_the_same() {
     let platform =
         crate::Platform::read(&json!({"platforms": {"kubernetes": {"deploymentSpec": executors}}}));
     let fingerprint = |stage: &str| {
-        let run = Run { platform: platform.clone(), ..fresh(json!({"stage": stage})) };
+        let run = Run { platform: platform.clone().into(), ..fresh(json!({"stage": stage})) };
         pipeline.progress(&run, &|_| None).start.remove(0).fingerprint
     };
     assert_eq!(fingerprint("dev"), fingerprint("dev"));

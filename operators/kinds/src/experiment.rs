@@ -22,3 +22,5 @@ pub use template::{TemplateError, TemplateText, TrialName};
 
 /// How trials are stored.
 pub const TRIALS: &str = "trials.kubeflow.org";
+/// The same of experiments.
+pub const EXPERIMENTS: &str = "experiments.kubeflow.org";

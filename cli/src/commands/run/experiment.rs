@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
-use muster_kinds::experiment::counted;
+use muster_kinds::experiment::{EXPERIMENTS, counted};
 use muster_kinds::parse_documents;
 use serde_json::Value;
 
@@ -16,7 +16,6 @@ use crate::files::Manifest;
 use crate::output::{Spinner, line, print_value, say, talks_to_a_person};
 use crate::target::is_job;
 
-const KIND: &str = "experiments.kubeflow.org";
 /// Without a terminal, progress is printed at most this often.
 const PAUSE: Duration = Duration::from_secs(5);
 
@@ -83,7 +82,7 @@ fn condition(experiment: &Value, kind: &str) -> Option<String> {
 /// The experiment as it is at its end.
 async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure> {
     let request = api::WatchRequest {
-        kind: KIND.into(),
+        kind: EXPERIMENTS.into(),
         namespace: experiment.namespace.clone(),
         name: experiment.name.clone(),
         ..api::WatchRequest::default()

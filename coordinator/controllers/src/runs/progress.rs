@@ -2,10 +2,10 @@
 
 use muster_kinds::pipeline::{RunSpec, RunStatus, state};
 use muster_model::{ObjectKey, Uid};
-use muster_pipelines::{Pipeline, Progress, TaskState};
+use muster_pipelines::{Progress, TaskState};
 use muster_state::State;
 
-use super::known::Stored;
+use super::known::{Read, Stored};
 use super::{facts, records};
 
 /// See the module.
@@ -21,10 +21,10 @@ pub struct RunProgress {
 #[must_use]
 pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
     let object = state.tables().objects.get(key)?;
-    let Stored { spec } = serde_json::from_str(&object.json).ok()?;
-    let pipeline = Pipeline::read(&spec.pipeline_spec).ok()?;
+    let read = Read::of(&object.json)?;
     let status = RunStatus::read(object.status.as_deref());
-    let run = facts(key, object, &spec, &pipeline, &status);
+    let run = facts(key, object, &read, &status);
+    let Read { spec, pipeline, .. } = read;
     let look = |path: &str| records::of(state, &run, &status, path);
     let mut progress = pipeline.progress(&run, &look);
     if state::is_final(status.state_after(spec.retries)) {

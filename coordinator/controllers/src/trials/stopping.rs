@@ -1,6 +1,8 @@
 //! Stops a trial that gets nowhere: asked at every report of its metrics.
 
-use muster_kinds::experiment::{Comparison, ObjectiveType, StoppingRule, TrialSpec, settings};
+use muster_kinds::experiment::{
+    Comparison, EXPERIMENTS, ObjectiveType, StoppingRule, TrialSpec, settings,
+};
 use muster_model::{Sample, Uid};
 use muster_state::{Index, Object, Owned};
 use muster_tuning::Goal;
@@ -102,7 +104,7 @@ pub(super) fn reason(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
 pub(super) fn experiment<'v>(view: &View<'v>) -> Option<&'v Object> {
     let owners = view.state.owners_of(&Owned::Object(view.key.clone()));
     let mut keys = owners.iter().filter_map(|uid| view.state.object_by_uid(uid));
-    view.state.tables().objects.get(keys.find(|key| key.resource == "experiments.kubeflow.org")?)
+    view.state.tables().objects.get(keys.find(|key| key.resource == EXPERIMENTS)?)
 }
 
 /// What a trial has told of a metric.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_controllers::{Answer, db_manager, stopping_services};
-use muster_kinds::experiment::{Comparison, StoppingRule};
+use muster_kinds::experiment::{Comparison, EXPERIMENTS, StoppingRule};
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
 use muster_proto::katib::early_stopping_client::EarlyStoppingClient;
@@ -14,7 +14,7 @@ use super::{connect, describe};
 
 /// The rules for the next trial of an experiment.
 pub(crate) async fn rules(state: Arc<State>, namespace: String, name: String) -> Answer {
-    let key = ObjectKey { resource: "experiments.kubeflow.org".into(), namespace, name };
+    let key = ObjectKey { resource: EXPERIMENTS.into(), namespace, name };
     let own = Arc::clone(&state);
     let described = tokio::task::spawn_blocking(move || describe(&own, &key)).await;
     let wire::GetSuggestionsRequest { experiment, trials, .. } =
