@@ -47,6 +47,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is almost full."
           description: A member with less than 4 MB takes no changes and should not lead. Free some space there.
+      - alert: MusterNodeDiskIsFull
+        expr: max(muster_nodes_with_full_disk) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Nodes take no new jobs because their disks are full.
+          description: See their taints with `muster nodes`, and free some space there.
       - alert: MusterCertificateIsNotRenewed
         expr: muster_certificate_expiry_timestamp_seconds - time() < 4 * 3600
         for: 10m

@@ -96,6 +96,14 @@ fn hostile_documents_are_refused_quickly() {
 }
 
 #[test]
+fn a_variable_that_linux_does_not_take_is_named() {
+    let place = Place::up();
+    let job = Job::shell("long", 0, "true").env("LONG_ONE", &"x".repeat(200_000));
+    let said = place.muster(&["run", &job.write(place.data()).to_string_lossy()]).stderr;
+    assert!(said.contains("LONG_ONE") && said.contains("at most 131071"), "{said}");
+}
+
+#[test]
 fn a_command_that_does_not_exist_fails_the_job_at_once() {
     let place = Place::up();
     let job = Job::new("typo", 1, &["trainn", "--fast"]);
@@ -312,6 +320,33 @@ fn a_full_disk_refuses_changes_and_loses_nothing() {
     assert_eq!(place.object("before")["metadata"]["name"], "before");
     drop(place);
     drop(unmount);
+}
+
+#[test]
+fn a_node_with_a_full_disk_takes_no_job_until_there_is_room() {
+    let mut place = Place::new();
+    let disk = place.data().join("agent");
+    fs::create_dir(&disk).expect("a directory");
+    let mounted = std::process::Command::new("mount")
+        .args(["-t", "tmpfs", "-o", "size=32m", "tmpfs"])
+        .arg(&disk)
+        .status();
+    if !mounted.is_ok_and(|status| status.success()) {
+        return eprintln!("skipped: a small file system cannot be mounted here (root is needed)");
+    }
+    let _unmount = Unmount(disk.clone());
+    fs::write(disk.join("ballast"), vec![1; 31 << 20]).expect("room");
+    place.start(Role::Up);
+    until("the node is counted as full", || {
+        place.get_http("/metrics")?.contains("muster_nodes_with_full_disk 1").then_some(())
+    });
+    let job = Job::shell("waits", 0, "true").write(place.data());
+    place.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
+    until("the job says why it waits", || {
+        place.muster(&["explain", "waits"]).stdout.contains("disk-pressure").then_some(())
+    });
+    fs::remove_file(disk.join("ballast")).expect("the ballast");
+    assert_eq!(place.wait_for_phase("waits", "Succeeded")["restarts"], 0);
 }
 
 struct Unmount(PathBuf);

@@ -199,7 +199,9 @@ fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     let token = std::fs::read(first.data().join("token")).expect("a token");
     std::fs::remove_dir_all(first.data().join("coordinator")).expect("it was there");
     let directory = first.data().to_string_lossy().into_owned();
-    members.agent.muster(&["restore", &backup, "--data-dir", &directory]).ok();
+    let restored = members.agent.muster(&["restore", &backup, "--data-dir", &directory]).ok();
+    let said = restored.stdout + &restored.stderr;
+    assert!(said.contains("counting; those that have ended since then run again"), "{said}");
     assert_eq!(
         members.agent.muster(&["restore", &backup, "--data-dir", &directory]).code,
         3,

@@ -128,7 +128,7 @@ async fn metrics(State(context): State<HttpContext>) -> impl IntoResponse {
     context.metrics.sessions.set(gauge(context.hub.session_count()));
     context.metrics.watchers.set(gauge(context.hub.watcher_count()));
     context.metrics.log_readers.set(gauge(context.logs.reader_count()));
-    context.metrics.count_jobs(&context.driver.applied());
+    context.metrics.count(&context.driver.applied());
     let kind =
         [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];
     match context.metrics.encode() {

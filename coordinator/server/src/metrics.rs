@@ -15,6 +15,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
+/// The taint of nodes whose disk is full, as in Kubernetes: they take no new gangs.
+pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
+
 const PHASES: [&str; 7] =
     ["Suspended", "Queued", "Starting", "Running", "Restarting", "Succeeded", "Failed"];
 
@@ -65,6 +68,7 @@ pub(crate) struct Metrics {
     turned_away: Family<RefusalLabel, Counter>,
     expiry: Gauge,
     disk_free: Gauge,
+    full_nodes: Gauge,
     watched: Arc<Mutex<Watched>>,
 }
 
@@ -87,6 +91,7 @@ impl Metrics {
             turned_away: Family::default(),
             expiry: Gauge::default(),
             disk_free: Gauge::default(),
+            full_nodes: Gauge::default(),
             watched: Arc::default(),
         };
         let m = &metrics;
@@ -94,6 +99,7 @@ impl Metrics {
         registry.register("watchers", "Watches", m.watchers.clone());
         registry.register("log_readers", "Logs being read", m.log_readers.clone());
         registry.register("jobs", "Jobs by phase", m.jobs.clone());
+        registry.register("nodes_with_full_disk", "Nodes whose disk is full", m.full_nodes.clone());
         registry.register("door_connections", "Open connections", m.connections.clone());
         registry.register("door_accepted", "Connections let in", m.accepted.clone());
         registry.register("door_refused", "Connections not let in", m.turned_away.clone());
@@ -139,8 +145,12 @@ impl Metrics {
         self.watched().disk = dir;
     }
 
-    /// Counts jobs by phase, and sums their goodput up.
-    pub(crate) fn count_jobs(&self, state: &State) {
+    /// Counts full nodes and jobs by phase, and sums the goodput up.
+    pub(crate) fn count(&self, state: &State) {
+        let nodes = state.tables().nodes.iter();
+        let full =
+            nodes.filter(|(_, node)| node.taints.iter().any(|one| one.taint.key == DISK_PRESSURE));
+        self.full_nodes.set(i64::try_from(full.count()).unwrap_or(i64::MAX));
         let mut counts: BTreeMap<&'static str, i64> = PHASES.map(|phase| (phase, 0)).into();
         for (_, status) in state.tables().statuses.iter() {
             *counts.entry(status.phase.as_str()).or_default() += 1;

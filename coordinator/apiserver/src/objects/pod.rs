@@ -2,8 +2,8 @@
 
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, GangPhase, GangSpec, Lack, Rank, ReplicaId, ReplicaPhase,
-    RestartPolicy, RoleSpec, SourceKind, Wait,
+    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, Lack, Rank, ReplicaId,
+    ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration, Wait,
 };
 use muster_proto::v1 as wire;
 use muster_state::{Job, Replica, State};
@@ -79,13 +79,15 @@ fn pending_pod(
     if job.gang.at_a_time.is_some_and(|most| id.rank.0 >= most) {
         return None;
     }
+    let mut annotations = job.gang.role(role).pod.annotations.clone();
+    annotations.insert("muster.dev/rank".into(), id.rank.to_string());
     let metadata = json!({
         "name": pod_name(job, id.rank),
         "namespace": job.key.namespace,
         "uid": pod_uid(job, id.rank, attempt.next()),
         "creationTimestamp": rfc3339(job.created),
         "labels": replica_labels(&job.key, &job.gang, id.rank),
-        "annotations": {"muster.dev/rank": id.rank.to_string()},
+        "annotations": annotations,
         "ownerReferences": owner(job),
     });
     // As a kubelet says it; for a claim that is not there Kubernetes has no place either.
@@ -144,6 +146,9 @@ fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
     if !pod.init_containers.is_empty() {
         spec["initContainers"] = containers(&pod.init_containers).into();
     }
+    if !pod.tolerations.is_empty() {
+        spec["tolerations"] = pod.tolerations.iter().map(toleration).collect();
+    }
     if !pod.node_selector.is_empty() {
         spec["nodeSelector"] = json!(pod.node_selector);
     }
@@ -151,6 +156,23 @@ fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
         spec["priorityClassName"] = class.as_str().into();
     }
     spec
+}
+
+fn toleration(toleration: &Toleration) -> Value {
+    let mut shown = match &toleration.value {
+        Tolerated::Any => json!({"operator": "Exists"}),
+        Tolerated::Value(value) => json!({"operator": "Equal", "value": value}),
+    };
+    if let Some(key) = &toleration.key {
+        shown["key"] = key.as_str().into();
+    }
+    if let Some(effect) = toleration.effect {
+        shown["effect"] = effect.as_str().into();
+    }
+    if let Some(lasts) = toleration.lasts {
+        shown["tolerationSeconds"] = (lasts.0 / 1000).into();
+    }
+    shown
 }
 
 fn container(container: &ContainerSpec) -> Value {
@@ -268,18 +290,23 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let main = role.pod.main_container();
     let beside = role.pod.containers.iter().filter(|one| one.name != main.name);
     // Of the others it is only known that they start and stop with the main one.
-    let beside = beside.map(|one| shown(one, is_running, beside_state(&replica.phase)));
+    let beside =
+        beside.map(|one| shown(one, is_running, beside_state(&replica.phase, gang.opened)));
     let statuses: Vec<Value> =
-        std::iter::once(shown(main, is_ready, container_state(&replica.phase)))
+        std::iter::once(shown(main, is_ready, container_state(&replica.phase, gang.opened)))
             .chain(beside)
             .collect();
-    let is_prepared = replica.phase != ReplicaPhase::Assigned;
+    let mut is_reached = replica.phase != ReplicaPhase::Assigned;
     let first = role.pod.init_containers.iter().map(|one| {
-        let state = match is_prepared {
-            true => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
-            false => json!({"waiting": {"reason": "PodInitializing"}}),
+        let state = match replica.phase.exit().map(|exit| &exit.status) {
+            Some(ExitStatus::InitFailed { container, status }) if *container == one.name => {
+                is_reached = false;
+                json!({"terminated": {"exitCode": status.code(), "reason": status.reason()}})
+            }
+            _ if is_reached => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
+            _ => json!({"waiting": {"reason": "PodInitializing"}}),
         };
-        shown(one, is_prepared, state)
+        shown(one, is_reached, state)
     });
     let first: Vec<Value> = first.collect();
     let condition = |kind: &str, holds: bool| {
@@ -320,7 +347,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     }))
 }
 
-fn container_state(phase: &ReplicaPhase) -> Value {
+fn container_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
     match phase {
         ReplicaPhase::Assigned => json!({"waiting": {"reason": "ContainerCreating"}}),
         ReplicaPhase::Ready { .. } => json!({"waiting": {"reason": "WaitingForGang"}}),
@@ -328,19 +355,20 @@ fn container_state(phase: &ReplicaPhase) -> Value {
         ReplicaPhase::Exited { exit, at } => json!({"terminated": {
             "exitCode": exit.status.code(),
             "reason": exit.status.reason(),
-            "message": exit.status.to_string(),
+            "message": exit.message.clone().unwrap_or_else(|| exit.status.to_string()),
+            "startedAt": opened.map(rfc3339),
             "finishedAt": rfc3339(*at),
         }}),
     }
 }
 
 /// The state of a container whose end does not matter.
-fn beside_state(phase: &ReplicaPhase) -> Value {
+fn beside_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
     match phase {
         ReplicaPhase::Exited { at, .. } => {
             let finished = rfc3339(*at);
             json!({"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": finished}})
         }
-        other => container_state(other),
+        other => container_state(other, opened),
     }
 }

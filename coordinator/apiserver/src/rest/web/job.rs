@@ -1,8 +1,6 @@
 //! The page of a job: its ranks, and which of them ended which generation.
 
-use muster_model::{
-    ConditionType, Event, EventId, GangPhase, Millis, ReplicaId, Severity, Timestamp,
-};
+use muster_model::{Event, EventId, GangPhase, Millis, ReplicaId, Severity, Timestamp};
 use muster_state::{Job, Owned};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -33,7 +31,7 @@ struct FailureRow {
     rank: String,
     cause: String,
     at: Timestamp,
-    /// Not known if the event of its start is not kept any more.
+    /// Not known if it was never started.
     lasted: Option<Millis>,
 }
 
@@ -58,7 +56,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "job": jobs::row(view, job.id),
         "generation": gang.generation,
         "ranks": if may_list("Pod") { ranks(view, job) } else { Vec::new() },
-        "failures": failures(view, job, &events),
+        "failures": failures(view, job),
         "events": event_rows.collect::<Vec<_>>(),
         "progress": progress.and_then(|progress| serde_json::from_str::<Value>(&progress.json).ok()),
         "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::ahead_of(view, job.id)),
@@ -92,66 +90,31 @@ fn ranks<'v>(view: View<'v>, job: &Job) -> Vec<RankRow<'v>> {
     rows.collect()
 }
 
-/// The gang knows the failure of its current generation. Earlier ones are only in the events of restarts.
-fn failures(view: View<'_>, job: &Job, events: &[&Event]) -> Vec<FailureRow> {
-    let restarting = ConditionType::Restarting.reason(&job.key.kind, true);
-    let (mut rows, mut began) = (Vec::new(), None);
-    for event in events {
-        if event.reason.0 == restarting {
-            rows.extend(restart(job, event, began));
-        }
-        if event.reason.0 == restarting || event.reason.0 == "Scheduled" {
-            began = Some(event.last);
-        }
-    }
+fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
+    let judged = view.state.status(job.id).into_iter().flat_map(|status| &status.failures);
+    let rows = judged.map(|one| FailureRow {
+        generation: one.generation.0,
+        rank: job.gang.rank_name(one.rank),
+        cause: shortened(&one.cause),
+        at: one.at,
+        lasted: one.lasted,
+    });
+    let mut rows: Vec<FailureRow> = rows.collect();
+    // While the other ranks stop, only the gang knows of it.
     if let Some(gang) = view.state.gang(job.id)
         && let Some(failure) = &gang.failure
         && rows.last().is_none_or(|last| last.generation != gang.generation.0)
     {
-        // The verdict, once there is one, has the last word on who is to blame.
-        let failed = ConditionType::Failed.reason(&job.key.kind, true);
-        let verdict = events.iter().rfind(|event| event.reason.0 == failed);
-        let verdict = verdict
-            .and_then(|event| Some((named_rank(job, &event.message)?, shortened(&event.message))));
-        let (rank, cause) = verdict.unwrap_or_else(|| {
-            let rank = job.gang.rank_name(failure.rank);
-            let cause = shortened(&format!("{rank}: {}", failure.status));
-            (rank, cause)
-        });
-        let lasted = began.or(gang.opened).map(|began| gang.since.since(began));
+        let rank = job.gang.rank_name(failure.rank);
         rows.push(FailureRow {
             generation: gang.generation.0,
+            cause: shortened(&format!("{rank}: {}", failure.status)),
             rank,
-            cause,
             at: gang.since,
-            lasted,
+            lasted: gang.opened.map(|opened| gang.since.since(opened)),
         });
     }
     rows
-}
-
-/// Reads "RANK ended with ...; the whole gang starts again as generation N ...".
-fn restart(job: &Job, event: &Event, began: Option<Timestamp>) -> Option<FailureRow> {
-    let (before, next) = event.message.rsplit_once(" as generation ")?;
-    let next: u32 = next.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
-    let (cause, _) = before.rsplit_once("; ")?;
-    Some(FailureRow {
-        generation: next.checked_sub(1)?,
-        rank: named_rank(job, cause)?,
-        cause: shortened(cause),
-        at: event.last,
-        lasted: began.map(|began| event.last.since(began)),
-    })
-}
-
-/// The first word of a sentence that is the name of a rank.
-fn named_rank(job: &Job, sentence: &str) -> Option<String> {
-    let is_role = |name: &str| job.gang.roles.iter().any(|role| role.name.lower() == name);
-    let is_rank = |word: &&str| {
-        word.rsplit_once('-')
-            .is_some_and(|(role, index)| is_role(role) && index.parse::<u32>().is_ok())
-    };
-    sentence.split([' ', '(', ')', ',', ':']).find(is_rank).map(str::to_owned)
 }
 
 /// The run of a step, or the experiment of a trial.
