@@ -20,7 +20,7 @@ fn a_gang_in_containers_survives_its_agent() {
     let gate = place.data().join("gate");
     std::fs::create_dir(&gate).expect("the place is new");
     let script = "echo rank $RANK of $WORLD_SIZE in $(ls /bin | wc -l) programs; \
-                  while [ ! -e /gate/open ]; do sleep 0.1; done; echo through the gate";
+                  while [ ! -e /gate/open ]; do sleep 0.1; done; printf $HOSTNAME > /dev/termination-log; echo through the gate";
     let job = Job::shell("boxed", 1, script).image(PODMAN_IMAGE).each_template(|template| {
         template["spec"]["volumes"] =
             serde_json::json!([{"name": "gate", "hostPath": {"path": gate}}]);
@@ -52,6 +52,11 @@ fn a_gang_in_containers_survives_its_agent() {
     std::fs::write(gate.join("open"), "").expect("it can be written");
     place.start(Role::Agent);
     let job = place.wait_for_phase("boxed", "Succeeded");
+    let pod = place.muster(&["get", "pod", "boxed-master-0", "-o", "json"]).ok().json();
+    assert_eq!(
+        pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"],
+        "boxed-master-0"
+    );
     assert_eq!(job["generation"], 1, "{job:#}");
     place.wait_for_logs("boxed", "through the gate", 2);
 }

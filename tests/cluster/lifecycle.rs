@@ -390,3 +390,53 @@ fn the_http_door_tells_health_and_metrics() {
         (counted && metrics.contains("muster_agent_sessions 1")).then_some(())
     });
 }
+
+#[test]
+fn a_missing_module_is_named_last_and_tried_twice_unless_the_job_allows_more() {
+    let place = Place::up();
+    let error = "ModuleNotFoundError: No module named 'nobody_has_it'";
+    let job = |name| Job::shell(name, 0, "echo started; python3 -c 'import nobody_has_it'");
+    let limited = job("limited").with("/spec/runPolicy", json!({"backoffLimit": 2}));
+    for (job, starts) in [(job("plain"), 2), (limited, 3)] {
+        let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]);
+        assert_eq!(
+            (outcome.code, outcome.stdout.matches("started").count()),
+            (1, starts),
+            "{outcome:#?}"
+        );
+        assert!(
+            outcome.stderr.lines().last().is_some_and(|line| line.contains(error)),
+            "{outcome:#?}"
+        );
+    }
+    assert!(place.object("plain")["status"].to_string().contains(error));
+    assert!(place.muster(&["describe", "plain"]).ok().stdout.contains(error));
+}
+
+#[test]
+fn a_pod_shows_its_termination_message_and_knows_its_host_name() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: only root gives replicas their own /tmp and names");
+    }
+    let place = Place::up();
+    let tolerations = json!([{"key": "a", "operator": "Exists", "effect": "NoSchedule"}]);
+    for (name, path) in [("usual", None), ("named", Some("/tmp/last-words"))] {
+        let file = path.unwrap_or("/dev/termination-log");
+        let script = format!("getent hosts $HOSTNAME && printf $HOSTNAME > {file}");
+        submit(
+            &place,
+            Job::shell(name, 0, &script).each_template(|template| {
+                template["spec"]["containers"][0]["terminationMessagePath"] = json!(path);
+                template["spec"]["tolerations"] = tolerations.clone();
+            }),
+        );
+        place.wait_for_phase(name, "Succeeded");
+        let name = format!("{name}-master-0");
+        let pod = place.muster(&["get", "pod", &name, "-o", "json"]).ok().json();
+        let ended = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
+        assert_eq!(ended["message"], name, "{pod:#}");
+        assert!(ended["startedAt"].is_string(), "{pod:#}");
+        assert_eq!(pod["spec"]["tolerations"], tolerations);
+        assert_ne!(std::fs::read_to_string(file).unwrap_or_default(), name, "it is on the machine");
+    }
+}

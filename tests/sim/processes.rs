@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use muster_agent_core::Observation;
-use muster_model::{Exit, ExitStatus, LaunchSpec, Millis, Resources, TrainingOrder};
+use muster_model::{Exit, ExitStatus, Fence, LaunchSpec, Millis, Resources, TrainingOrder};
 
 use crate::dice::Dice;
 use crate::plan::Programs;
@@ -62,10 +62,12 @@ pub(crate) struct Shim {
     pub(crate) spec: LaunchSpec,
     pub(crate) stage: Stage,
     /// It was told to stop; told again, nothing changes.
-    stopping: bool,
+    pub(crate) stopping: bool,
     instance: u64,
     /// When its shim kills it, unless that is put off.
     pub(crate) deadline: Option<SimTime>,
+    /// The generation that its program is in; none while it is paused.
+    pub(crate) under: Option<Fence>,
     pub(crate) training: Option<Box<TrainingOrder>>,
 }
 
@@ -130,6 +132,7 @@ impl Processes {
             instance,
             deadline: None,
             training: None,
+            under: Some(key.1),
         };
         self.shims.insert(key, shim);
         let after = self.dice.span(Span::millis(5), self.programs.preparation);
@@ -193,7 +196,7 @@ impl Processes {
             }
             Step::Started if shim.stage == Stage::Starting => {
                 shim.stage = Stage::Running;
-                let after = self.dice.span(Span::millis(20), programs.longest);
+                let after = self.dice.span(programs.shortest, programs.longest);
                 let ending = match self.dice.hits(programs.fails) {
                     false => Ending::Code(0),
                     true => {
@@ -216,7 +219,7 @@ impl Processes {
             }
             Step::Ends(ending) | Step::Stopped(ending) => ending.status(),
         };
-        shim.stage = Stage::Exited(Exit { status, after_stop: shim.stopping });
+        shim.stage = Stage::Exited(Exit { status, after_stop: shim.stopping, message: None });
         (shim.seen(), None)
     }
 
@@ -244,7 +247,7 @@ impl Processes {
             true => ExitStatus::Signal(9),
             false => ExitStatus::NeverStarted,
         };
-        shim.stage = Stage::Exited(Exit { status, after_stop: true });
+        shim.stage = Stage::Exited(Exit { status, after_stop: true, message: None });
         shim.seen()
     }
 
@@ -254,7 +257,7 @@ impl Processes {
         let running: Vec<Key> = running.map(|(key, _)| *key).collect();
         let key = self.dice.pick(&running)?;
         let shim = self.shims.get_mut(&key)?;
-        let exit = Exit { status: ExitStatus::Signal(9), after_stop: shim.stopping };
+        let exit = Exit { status: ExitStatus::Signal(9), after_stop: shim.stopping, message: None };
         shim.stage = Stage::Exited(exit.clone());
         Some((key, Observation::Exited(exit)))
     }
@@ -268,8 +271,11 @@ impl Processes {
     pub(crate) fn reboot(&mut self) {
         self.agent_died();
         for shim in self.shims.values_mut().filter(|shim| !shim.has_ended()) {
-            shim.stage =
-                Stage::Exited(Exit { status: ExitStatus::Lost, after_stop: shim.stopping });
+            shim.stage = Stage::Exited(Exit {
+                status: ExitStatus::Lost,
+                after_stop: shim.stopping,
+                message: None,
+            });
         }
     }
 

@@ -92,6 +92,9 @@ pub struct ContainerSpec {
     /// Who runs it, if it runs from its image.
     #[serde(default, skip_serializing_if = "SecurityContext::is_empty")]
     pub security: SecurityContext,
+    /// `terminationMessagePath`, if the manifest has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message_path: Option<String>,
 }
 
 /// `imagePullPolicy`.

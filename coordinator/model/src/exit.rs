@@ -47,6 +47,9 @@ pub struct Exit {
     pub status: ExitStatus,
     /// Whether it ended after its agent had been ordered to stop it.
     pub after_stop: bool,
+    /// The termination message of its main container, or else the exception that it failed with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }
 
 /// The likely cause of a failure. It determines whether restarts are limited when there is no `backoffLimit`.

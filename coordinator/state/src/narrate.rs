@@ -154,6 +154,17 @@ pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, why: &str) -> String {
     message
 }
 
+/// The rank that ends first need not be the one that failed first.
+pub(crate) fn blamed_fault<'d>(
+    draft: &'d Draft<'_>,
+    job: JobId,
+    failure: &Failure,
+) -> Option<&'d training::FirstFault> {
+    let is_own = failure.status.cause() == Cause::Program
+        && !matches!(failure.status, ExitStatus::Unhealthy { .. });
+    training::first_fault(draft, job).filter(|_| is_own)
+}
+
 pub(crate) fn blamed(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
     let name = draft.the_job(job).gang.rank_name(failure.rank);
     let others = match failure.count {
@@ -161,10 +172,7 @@ pub(crate) fn blamed(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String
         2 => " (and another rank failed)".into(),
         more => format!(" (and {} other ranks failed)", more - 1),
     };
-    let is_own = failure.status.cause() == Cause::Program
-        && !matches!(failure.status, ExitStatus::Unhealthy { .. });
-    // The rank that ends first need not be the one that failed first.
-    if let Some(first) = training::first_fault(draft, job).filter(|_| is_own) {
+    if let Some(first) = blamed_fault(draft, job, failure) {
         let when = first.fault.step.map(|step| format!(" after step {step}")).unwrap_or_default();
         return format!("{} failed{when} with {}{others}", first.place, first.fault.what);
     }
@@ -174,7 +182,10 @@ pub(crate) fn blamed(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String
         | ExitStatus::Unhealthy { .. }) => {
             format!("{name} {status}{others}")
         }
-        status => format!("{name} ended with {status}{others}"),
+        status => match &failure.message {
+            Some(message) => format!("{name} ended with {status}{others}: {message}"),
+            None => format!("{name} ended with {status}{others}"),
+        },
     }
 }
 
@@ -219,6 +230,13 @@ pub(crate) fn fails_in_a_row(
 ) -> String {
     format!(
         "{}; the program has failed {streak} times in a row. Set runPolicy.backoffLimit to allow more.",
+        blamed(draft, job, failure)
+    )
+}
+
+pub(crate) fn fails_at_start(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
+    format!(
+        "{}; it is not started again, because the start before failed the same way.",
         blamed(draft, job, failure)
     )
 }

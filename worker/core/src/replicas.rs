@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use muster_model::{
     Exit, ExitStatus, Fence, GenerationContext, LaunchSpec, Metric, Millis, Progress, ReplicaId,
-    TrainingReport,
+    Survival, TrainingReport,
 };
 
 /// An order from the coordinator.
@@ -145,6 +145,18 @@ impl Replicas {
         live.map(|((id, fence), local)| (*id, *fence, &*local.spec))
     }
 
+    /// The witnesses of a replica. A survivor has none from when its gang may have moved: the leader counts on others then.
+    #[must_use]
+    pub fn witnesses(&self, id: ReplicaId, fence: Fence) -> &[String] {
+        let has_moved = |report: &TrainingReport| {
+            matches!(report.survival, Survival::Paused { .. })
+                || report.adopted.is_some_and(|adopted| adopted.attempt != fence.attempt)
+        };
+        let local = self.known.get(&(id, fence));
+        let local = local.filter(|local| !local.training.as_deref().is_some_and(has_moved));
+        local.map_or(&[], |local| &local.spec.witnesses)
+    }
+
     /// Whether any replica has not ended.
     #[must_use]
     pub fn any_live(&self) -> bool {
@@ -221,7 +233,7 @@ impl Replicas {
             // One that runs goes on: it was understood when it was begun.
             Order::Unreadable(why) if !self.known.contains_key(&key) => {
                 let status = ExitStatus::StartFailed { why, permanent: true };
-                let exit = Exit { status, after_stop: false };
+                let exit = Exit { status, after_stop: false, message: None };
                 actions.push(Action::Report(id, fence, Observation::Exited(exit)));
             }
             Order::Unreadable(_) => {}
@@ -282,7 +294,8 @@ impl Replicas {
         match self.known.get_mut(&key) {
             Some(local) if local.stage == Stage::Held => {
                 self.known.remove(&key);
-                let exit = Exit { status: ExitStatus::NeverStarted, after_stop: true };
+                let exit =
+                    Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None };
                 actions.push(Action::Report(id, fence, Observation::Exited(exit)));
             }
             Some(local) if matches!(local.stage, Stage::Exited(_)) => {}
@@ -406,7 +419,7 @@ impl Local {
 }
 
 fn lost(id: ReplicaId, fence: Fence, after_stop: bool) -> Action {
-    let exit = Exit { status: ExitStatus::Lost, after_stop };
+    let exit = Exit { status: ExitStatus::Lost, after_stop, message: None };
     Action::Report(id, fence, Observation::Exited(exit))
 }
 

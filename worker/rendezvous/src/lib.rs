@@ -16,7 +16,7 @@
 //!
 //! # The protocol
 //! Little-endian; strings are a length of eight bytes and the bytes. torch 2.2 and newer open with a magic
-//! number (`VALIDATE`), torch 2.5 and newer also with their process id (`PING`); older ones number the operations
+//! number (`VALIDATE`), torch 2.4.1 and newer also with their process id (`PING`); older ones number the operations
 //! differently (`protocol/greeting.rs`). Operations 0 to 18 are served;
 //! a newer one closes the connection, as upstream's server does, and is reported. Upstream:
 //! `torch/csrc/distributed/c10d/TCPStore.cpp`, `TCPStoreBackend.hpp`, `TCPStoreLibUvBackend.cpp` in

@@ -9,7 +9,7 @@ pub type EventSink = Box<dyn FnMut(Event) + Send>;
 
 /// How a server behaves.
 pub struct Options {
-    /// How many processes the job has. Used for clients that do not say who they are (torch before 2.5, or
+    /// How many processes the job has. Used for clients that do not say who they are (torch before 2.4.1, or
     /// [`Options::distinct_pids`] unset); the rules are at the top of `store/inits.rs`.
     pub world_size: Option<u32>,
     /// Whether each round of `init_process_group` gets a namespace of its own. Without it the store behaves

@@ -4,7 +4,7 @@
 //! mounted while the replica is prepared, and gets its names when the generation opens, because addresses are final only
 //! then.
 //!
-//! Every gang of several replicas has it: a program may construct names that the manifest does not contain, and a
+//! Every replica has it: a program may use `HOSTNAME`, or construct names that the manifest does not contain, and a
 //! namespace costs less than a millisecond. An agent that is not root needs a user namespace for it, in which `sudo` and
 //! `ssh` do not work. It makes one only if the manifest names a replica.
 
@@ -31,16 +31,14 @@ const LOCALHOST: &str = "127.0.0.1 localhost\n::1 localhost\n";
 const METRICS: &str = "katib-db-manager.kubeflow katib-db-manager.kubeflow.svc \
     katib-db-manager.kubeflow.svc.cluster.local";
 
-/// Makes the file without the names of replicas; `None` for a gang of one replica that does not send metrics.
+/// Makes the file without the names of replicas; `None` for a replica without names that does not send metrics.
 pub(super) fn prepare(
     launch: &Launch,
     directory: &Path,
     metrics: Option<Ipv4Addr>,
 ) -> Result<Option<HostsFile>, Failure> {
     let named = launch::mentioned(&launch.spec);
-    let has_names =
-        !launch.spec.naming.is_empty() && (launch.spec.gang_size > 1 || named.is_some());
-    if !has_names && metrics.is_none() {
+    if launch.spec.naming.is_empty() && metrics.is_none() {
         return Ok(None);
     }
     write(launch, directory, metrics, "").map_err(failed)?;
@@ -105,8 +103,20 @@ fn write(
 /// that tell others their address by it (Paddle's launcher, JAX on CPUs, torch's RPC) would not meet.
 fn own_name(address: &str) -> Option<String> {
     let address: IpAddr = address.parse().ok()?;
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    (!address.is_loopback()).then(|| format!("{address} {}\n", name.trim()))
+    let name = machine_name()?;
+    (!address.is_loopback()).then(|| format!("{address} {name}\n"))
+}
+
+fn machine_name() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
+}
+
+/// Sets `HOSTNAME` unless the manifest does. Scripts use it as an address, so it is the replica's name only where that resolves.
+pub(super) fn announce(environment: &mut Vec<(String, String)>, launch: &Launch, resolves: bool) {
+    if launch::value_of(environment, "HOSTNAME").is_none() {
+        let name = if resolves { Some(launch.spec.name.clone()) } else { machine_name() };
+        environment.extend(name.map(|name| ("HOSTNAME".to_owned(), name)));
+    }
 }
 
 fn failed(error: io::Error) -> Failure {

@@ -69,6 +69,11 @@ impl Tags {
         }
         Self(text)
     }
+
+    /// Whether they are of the main container.
+    pub(crate) fn is_main(&self) -> bool {
+        !self.0.starts_with(":c=")
+    }
 }
 
 /// Appends a line to a buffer.

@@ -47,7 +47,9 @@ pub(super) struct Namespaces {
     volumes: Volumes,
     /// Notices for the job's events.
     pub(super) notices: Vec<String>,
-    /// Why the containers do not see the hosts file.
+    /// Whether the containers see the hosts file.
+    pub(super) has_hosts: bool,
+    /// Why they do not.
     pub(super) no_hosts: Option<String>,
     /// Why they do not see the files of the job's kind at their own paths.
     pub(super) no_files: Option<String>,
@@ -215,7 +217,7 @@ impl Namespaces {
 
     /// Answers whether anything was mounted.
     fn mount_common(&mut self, common: &Common, backing: &Path) -> bool {
-        let (mut has_scratch, mut has_hosts) = (false, false);
+        let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
             match scratch.mount(&backing.join("own"), &backing.join("scratch")) {
                 Ok(()) => has_scratch = true,
@@ -228,7 +230,7 @@ impl Namespaces {
         if let Some(hosts) = &common.hosts {
             let (flags, none) = (MsFlags::MS_BIND, None::<&str>);
             match mount(Some(&hosts.path), hosts::PATH, none, flags, none) {
-                Ok(()) => has_hosts = true,
+                Ok(()) => self.has_hosts = true,
                 Err(error) => {
                     self.no_hosts = Some(format!("{} cannot be replaced: {error}", hosts::PATH));
                 }
@@ -240,7 +242,7 @@ impl Namespaces {
                 Err(failure) => self.no_files = Some(failure.why),
             }
         }
-        has_scratch || has_hosts || self.files
+        has_scratch || self.has_hosts || self.files
     }
 
     /// The namespace of a container; `None` when it is the shim's own.

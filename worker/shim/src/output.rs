@@ -11,6 +11,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use crate::collector::{self, wall_clock};
+use crate::exception::Tail;
 use crate::log_file::LogFile;
 use crate::log_line::{self, Head, Stamp, Stream, Tags};
 use crate::metrics::Metrics;
@@ -30,6 +31,8 @@ pub(super) struct Output {
     log: LogFile,
     sources: Vec<Source>,
     chunk: Box<[u8]>,
+    /// That of the first process of the main container that has ended with one.
+    pub(super) exception: Option<String>,
 }
 
 #[derive(Debug)]
@@ -38,11 +41,13 @@ struct Source {
     lines: Lines,
     /// Its lines again, if metrics are read from them.
     measured: Option<collector::Lines>,
+    /// Only of the main container's standard error.
+    tail: Option<Tail>,
 }
 
 impl Output {
     pub(super) fn new(log: LogFile) -> Self {
-        Self { log, sources: Vec::new(), chunk: Box::default() }
+        Self { log, sources: Vec::new(), chunk: Box::default(), exception: None }
     }
 
     /// Adds the pipes of a process. `measured`: whether metrics are read from them.
@@ -61,7 +66,8 @@ impl Output {
             rustix::fs::fcntl_setfl(&pipe, flags | OFlags::NONBLOCK)?;
             let lines = Lines::new(stream, tags.clone());
             let measured = measured.then(collector::Lines::default);
-            self.sources.push(Source { pipe, lines, measured });
+            let tail = (stream == Stream::Stderr && tags.is_main()).then(Tail::default);
+            self.sources.push(Source { pipe, lines, measured, tail });
         }
         Ok(())
     }
@@ -83,12 +89,14 @@ impl Output {
                 Ok(0) => {
                     source.lines.flush(out, &stamp);
                     source.measure_rest(metrics.as_deref_mut());
+                    self.exception =
+                        self.exception.take().or_else(|| source.tail.as_mut()?.exception());
                     self.sources.swap_remove(index);
                     continue;
                 }
                 Ok(length) => {
                     source.lines.push(&self.chunk[..length], out, &stamp, now);
-                    source.measure(&self.chunk[..length], metrics.as_deref_mut());
+                    source.inspect(&self.chunk[..length], metrics.as_deref_mut());
                 }
                 Err(Errno::AGAIN | Errno::INTR) => {}
                 Err(_) => {
@@ -116,13 +124,14 @@ impl Output {
                 let chunk = &self.chunk[..length];
                 let out = self.log.buffer();
                 source.lines.push(chunk, out, &stamp, Instant::now());
-                source.measure(chunk, metrics.as_deref_mut());
+                source.inspect(chunk, metrics.as_deref_mut());
                 if self.log.is_full() {
                     notice = notice.or(self.log.flush());
                 }
             }
             source.lines.flush(self.log.buffer(), &stamp);
             source.measure_rest(metrics.as_deref_mut());
+            self.exception = self.exception.take().or_else(|| source.tail.as_mut()?.exception());
         }
         self.sources.clear();
         notice.or(self.log.flush())
@@ -136,7 +145,10 @@ impl Output {
 }
 
 impl Source {
-    fn measure(&mut self, chunk: &[u8], metrics: Option<&mut Metrics>) {
+    fn inspect(&mut self, chunk: &[u8], metrics: Option<&mut Metrics>) {
+        if let Some(tail) = &mut self.tail {
+            tail.push(chunk);
+        }
         if let (Some(lines), Some(metrics)) = (&mut self.measured, metrics) {
             let now = wall_clock();
             lines.push(chunk, |line| metrics.line(now, line));

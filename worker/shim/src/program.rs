@@ -110,6 +110,7 @@ fn locate(
         }
     }
     training::announce(&mut environment, container.plan, &own.with_file_name(TRAINING));
+    crate::hosts::announce(&mut environment, launch, namespaces.has_hosts);
     check_lengths(&container.spec.name, &argv, &environment)?;
     let look = || -> Result<Program, Failure> {
         let (user, directory, notice) = match &container.plan.image {

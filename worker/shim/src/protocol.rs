@@ -137,8 +137,11 @@ mod tests {
         assert_eq!(read::<Order>(&line(&lease)), Some(lease));
         assert_eq!(read::<Order>(&line(&Order::Lease(None))), Some(Order::Lease(None)));
 
-        let exited =
-            Report::Stage(Stage::Exited(Exit { status: ExitStatus::Signal(9), after_stop: true }));
+        let exited = Report::Stage(Stage::Exited(Exit {
+            status: ExitStatus::Signal(9),
+            after_stop: true,
+            message: None,
+        }));
         assert_eq!(
             line(&exited),
             b"{\"v\":1,\"stage\":{\"exited\":{\"status\":{\"Signal\":9},\"after_stop\":true}}}\n"

@@ -56,11 +56,17 @@ fn record(state: &State, id: JobId) -> Record {
             }
         }
         JobPhase::Failed => {
-            let message = status.conditions.last().map(|last| last.message.clone());
-            // Whether a step is tried again is not for its job to say.
-            let message = message
-                .unwrap_or_default()
-                .replace("; no restarts are allowed (backoffLimit: 0)", "");
+            // Only the cause: whether a step is tried again is not for its job to say.
+            let generation = state.gang(id).map(|gang| gang.generation);
+            let message =
+                match status.failures.last().filter(|last| Some(last.generation) == generation) {
+                    Some(last) => format!("{}.", last.cause),
+                    None => status
+                        .conditions
+                        .last()
+                        .map(|last| last.message.clone())
+                        .unwrap_or_default(),
+                };
             let message = storage::explain(&message).unwrap_or(message);
             let last_lines = files(state, &job.uid).remove(TROUBLE).unwrap_or_default();
             let why = match &*last_lines {

@@ -159,13 +159,13 @@ impl World {
                     ));
                     if code != GOES_ON {
                         let status = ExitStatus::Code(code);
-                        report(Reported::Exited(Exit { status, after_stop: false }));
+                        report(Reported::Exited(Exit { status, after_stop: false, message: None }));
                         self.ran.push(job.key.name.to_string());
                     }
                 }
                 Order::Stop { .. } => {
                     let status = ExitStatus::Signal(15);
-                    report(Reported::Exited(Exit { status, after_stop: true }));
+                    report(Reported::Exited(Exit { status, after_stop: true, message: None }));
                 }
                 _ => {}
             }

@@ -29,6 +29,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     }
     let mut gang = create.gang.clone();
     if draft.require_resources().is_err() {
+        for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
+            for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
+                container.message_path = None;
+            }
+        }
         // Members of before would lead without knowing of it: all run at the same time, as there.
         gang.at_a_time = None;
         gang.elastic = None;
@@ -68,6 +73,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             restarts: 0,
             streak: 0,
             program_streak: 0,
+            failures: Vec::new(),
             progress: None,
         }),
     );

@@ -28,7 +28,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, cut: &CutOff) -> Accepted {
         }
         narrate::given_up(draft, *job, &name);
         for id in live {
-            let exit = Exit { status: ExitStatus::Lost, after_stop: false };
+            let exit = Exit { status: ExitStatus::Lost, after_stop: false, message: None };
             let at = draft.now;
             lifecycle::replica_moved(draft, id, ReplicaPhase::Exited { exit, at });
         }

@@ -19,7 +19,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, remove: &RemoveNode) -> Result<Accep
     for replica in replicas {
         let live = draft.replica(replica).is_some_and(|replica| !replica.phase.is_exited());
         if live {
-            let exit = Exit { status: ExitStatus::Lost, after_stop: false };
+            let exit = Exit { status: ExitStatus::Lost, after_stop: false, message: None };
             let at = draft.now;
             lifecycle::replica_moved(draft, replica, ReplicaPhase::Exited { exit, at });
         }

@@ -37,7 +37,11 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
             ReplicaPhase::Ready { store_port: *store_port, free_port: *free_port }
         }
         Reported::Running => ReplicaPhase::Running { since: draft.now },
-        Reported::Exited(exit) => ReplicaPhase::Exited { exit: exit.clone(), at: draft.now },
+        Reported::Exited(exit) => {
+            let mut exit = exit.clone();
+            exit.message.take_if(|_| draft.require_resources().is_err());
+            ReplicaPhase::Exited { exit, at: draft.now }
+        }
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
         Reported::Progress(progress) => return set_progress(draft, id.job, progress),
         Reported::Metrics(metrics) => return set_metrics(draft, id.job, metrics),

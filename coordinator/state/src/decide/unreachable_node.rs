@@ -30,7 +30,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, gone: &NodeUnreachable) -> Accepted 
         use muster_model::{Exit, ExitStatus, ReplicaPhase};
         let at = draft.now;
         for id in draft.base.replicas_on(gone.node) {
-            let exit = Exit { status: ExitStatus::Lost, after_stop: false };
+            let exit = Exit { status: ExitStatus::Lost, after_stop: false, message: None };
             crate::lifecycle::replica_moved(draft, id, ReplicaPhase::Exited { exit, at });
         }
     }

@@ -61,7 +61,7 @@ impl Edit<'_, '_> {
         let message = format!("The gang hangs, with {why}: {}.", parts.join("; "));
         self.draft.event(self.job, Severity::Warning, "Hang".into(), message);
         let rank = silent.or(Some(hang.groups.0.first()?.named.first()?.replica))?;
-        Some(Failure { rank, status: ExitStatus::Unhealthy { why }, count: 1 })
+        Some(Failure { rank, status: ExitStatus::Unhealthy { why }, count: 1, message: None })
     }
 
     fn describe(&self, group: &StackGroup) -> String {

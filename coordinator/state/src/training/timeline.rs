@@ -56,6 +56,9 @@ pub struct Span {
 /// See [`Span::fault`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstFault {
+    /// The replica.
+    #[serde(default)]
+    pub rank: Option<Rank>,
     /// The replica and its node.
     pub place: String,
     /// The error.
@@ -169,7 +172,11 @@ pub(super) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
             span.fault.is_none() && (fault.step.is_none() || fault.step >= span.saved)
         };
         if let Some(fault) = report.fault.as_ref().filter(is_news) {
-            span.fault = Some(FirstFault { place: name(draft, id), fault: fault.clone() });
+            span.fault = Some(FirstFault {
+                rank: Some(id.rank),
+                place: name(draft, id),
+                fault: fault.clone(),
+            });
         }
     });
 }

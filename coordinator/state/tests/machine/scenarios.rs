@@ -532,7 +532,7 @@ fn a_report_with_an_old_fence_is_dropped() {
     world.end(rank(job, 1), ExitStatus::Signal(9));
     world.settle();
     let before = world.state.clone();
-    let exit = muster_model::Exit { status: ExitStatus::Code(0), after_stop: false };
+    let exit = muster_model::Exit { status: ExitStatus::Code(0), after_stop: false, message: None };
     world.report(old.node, rank(job, 0), old.fence, muster_state::Reported::Exited(exit));
     assert_eq!(world.state.tables(), before.tables());
 }

@@ -295,18 +295,26 @@ impl World {
                 (Order::Prepare(_), Some(other)) => other,
                 (Order::Run(context), Some(Local::Ready)) => Local::Running(context.clone()),
                 (Order::Run(_), Some(Local::Running(context))) => match outcome(ordered.id) {
-                    Some(status) => Local::Exited(Exit { status, after_stop: false }),
+                    Some(status) => {
+                        Local::Exited(Exit { status, after_stop: false, message: None })
+                    }
                     None => Local::Running(context),
                 },
-                (Order::Run(_), _) => {
-                    Local::Exited(Exit { status: ExitStatus::Lost, after_stop: false })
-                }
-                (Order::Stop { .. }, Some(Local::Running(_))) => {
-                    Local::Exited(Exit { status: ExitStatus::Signal(15), after_stop: true })
-                }
-                (Order::Stop { .. }, _) => {
-                    Local::Exited(Exit { status: ExitStatus::NeverStarted, after_stop: true })
-                }
+                (Order::Run(_), _) => Local::Exited(Exit {
+                    status: ExitStatus::Lost,
+                    after_stop: false,
+                    message: None,
+                }),
+                (Order::Stop { .. }, Some(Local::Running(_))) => Local::Exited(Exit {
+                    status: ExitStatus::Signal(15),
+                    after_stop: true,
+                    message: None,
+                }),
+                (Order::Stop { .. }, _) => Local::Exited(Exit {
+                    status: ExitStatus::NeverStarted,
+                    after_stop: true,
+                    message: None,
+                }),
                 (Order::Clear, _) => continue,
             };
             let what = match &next {
@@ -344,12 +352,12 @@ impl World {
 
     /// Ends one running replica.
     pub(crate) fn end(&mut self, id: ReplicaId, status: ExitStatus) {
-        self.end_as(id, Exit { status, after_stop: false });
+        self.end_as(id, Exit { status, after_stop: false, message: None });
     }
 
     /// Ends one replica as if it had been told to stop.
     pub(crate) fn end_stopped(&mut self, id: ReplicaId, status: ExitStatus) {
-        self.end_as(id, Exit { status, after_stop: true });
+        self.end_as(id, Exit { status, after_stop: true, message: None });
     }
 
     /// Ends replicas of one node in one report.
@@ -358,7 +366,7 @@ impl World {
         let mut reports = Vec::new();
         for (id, status) in ends {
             let replica = self.state.replica(id).expect("the replica exists");
-            let (fence, exit) = (replica.fence, Exit { status, after_stop: false });
+            let (fence, exit) = (replica.fence, Exit { status, after_stop: false, message: None });
             assert_eq!(*node.get_or_insert(replica.node), replica.node);
             reports.push(ReplicaReport { id, fence, what: Reported::Exited(exit) });
         }
@@ -390,6 +398,10 @@ impl World {
 
     pub(crate) fn suspend(&mut self, name: &str, suspend: bool) -> Result<Accepted, Reason> {
         self.change(name, |gang| gang.run_policy.suspend = suspend)
+    }
+
+    pub(crate) fn scale(&mut self, name: &str, wanted: u32) -> Result<Accepted, Reason> {
+        self.change(name, |gang| gang.elastic.iter_mut().for_each(|one| one.wanted = wanted))
     }
 
     pub(crate) fn change(

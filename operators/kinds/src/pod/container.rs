@@ -45,6 +45,7 @@ pub(super) fn read(
         pull: pull_policy(&node.field("imagePullPolicy"), to),
         // This, too.
         security: SecurityContext::default(),
+        message_path: node.field("terminationMessagePath").nonempty().map(str::to_owned),
     }
 }
 

@@ -41,6 +41,14 @@ pub(super) fn read(container: &Node<'_>, spec: &Node<'_>, to: &mut Findings) -> 
             }
             Some(_) => {}
         }
+        let value = node.field("value");
+        if name.text().is_some_and(|name| name.ends_with("_SOCKET_IFNAME"))
+            && value.text() == Some("eth0")
+        {
+            let advice = "replicas use the network of their node, which may have no eth0; leave the variable out, and the \
+                          agent names the interface";
+            to.note(value.path(), advice);
+        }
         if let Some(source) = source(&node, container, spec, to) {
             let name = name.text().unwrap_or_default().to_owned();
             variables.push(EnvVar { name, source });

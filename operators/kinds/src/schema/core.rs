@@ -133,7 +133,7 @@ static CONTAINER: Object = Object {
         quiet("resizePolicy", List(&Any)),
         quiet("stdin", Flag),
         quiet("stdinOnce", Flag),
-        quiet("terminationMessagePath", Text),
+        used("terminationMessagePath", Text),
         quiet("terminationMessagePolicy", Text),
         quiet("tty", Flag),
     ],

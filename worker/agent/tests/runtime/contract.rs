@@ -278,6 +278,7 @@ async fn a_runtime_that_is_opened_again_knows_everything_and_goes_on(lab: Lab) {
         Observation::Exited(muster_model::Exit {
             status: ExitStatus::Code(code),
             after_stop: false,
+            message: None,
         })
     };
     let was_ready = Observation::Ready { store_port: ports.0, free_port: ports.1 };

@@ -73,7 +73,7 @@ fn prepare(generation: u32) -> (ReplicaId, Fence, Order) {
 }
 
 fn exit(status: ExitStatus, after_stop: bool) -> Observation {
-    Observation::Exited(Exit { status, after_stop })
+    Observation::Exited(Exit { status, after_stop, message: None })
 }
 
 const READY: Observation = Observation::Ready { store_port: Some(1), free_port: Some(2) };

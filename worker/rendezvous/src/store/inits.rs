@@ -18,7 +18,7 @@
 //!    backend, with lazy connections and in debug mode alike; NCCL's root writes its id. So equal process ids
 //!    behind one address and clients without any do no harm. If it reads, as NCCL's other ranks do, its address
 //!    and process id tell. They may name several processes ([`Rules::distinct_pids`]), or be unknown (torch
-//!    before 2.5 sends none): then rounds are counted full by the world size, and without that, nobody who only
+//!    before 2.4.1 sends none): then rounds are counted full by the world size, and without that, nobody who only
 //!    reads opens a second round.
 //! 4. It stays in its round until it is closed. The signals of NCCL's monitor (`exception_dump`,
 //!    `remote_error`) have no group in their keys; they follow the connection, so that a timeout in one

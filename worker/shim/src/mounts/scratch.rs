@@ -17,6 +17,7 @@ use nix::mount::{MsFlags, mount};
 use super::table::{Bind, Table};
 use crate::failure::Failure;
 use crate::record::Launch;
+use crate::termination_log;
 
 const TEMPORARY: &str = "/tmp";
 const SHARED_MEMORY: &str = "/dev/shm";
@@ -34,6 +35,8 @@ pub(crate) struct Scratch {
     has_own_tmp: bool,
     has_own_memory: bool,
     pub(super) needs_workspace: bool,
+    /// The replica's own file for [`termination_log::USUAL`], if it mentions that.
+    termination_log: Option<PathBuf>,
 }
 
 impl Scratch {
@@ -56,6 +59,10 @@ impl Scratch {
             needs_workspace: !is_mounted
                 && names.contains(WORKSPACE)
                 && !Path::new(WORKSPACE).exists(),
+            termination_log: names
+                .contains(termination_log::USUAL)
+                .then(|| termination_log::make(directory).ok())
+                .flatten(),
             names,
         }
     }
@@ -63,6 +70,14 @@ impl Scratch {
     /// Mounts them in the namespace of this thread. `folder` is a directory for them, `backing` one for new mount points.
     pub(super) fn mount(&self, folder: &Path, backing: &Path) -> Result<(), Failure> {
         let mut table = Table::new(backing)?;
+        // The empty mount point is made on the machine: in a covered `/dev`, no terminal could be opened.
+        let usual = Path::new(termination_log::USUAL);
+        if let Some(own) = &self.termination_log
+            && (File::create_new(usual).is_ok() || usual.exists())
+        {
+            let source = &open(own).map_err(|error| failed(own, &error))?;
+            table.bind(usual, &Bind { source, own: true, read_only: false })?;
+        }
         if self.has_own_tmp {
             self.cover(TEMPORARY, &folder.join("tmp"), &mut table)?;
         }

@@ -13,6 +13,7 @@ use crate::failure::Failure;
 use crate::log_error;
 use crate::protocol::Stage;
 use crate::record::{self, EXIT, ExitRecord, MOUNTS};
+use crate::termination_log;
 
 /// How often writing the exit status is tried again.
 const WRITE_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
@@ -191,11 +192,12 @@ impl Supervisor {
         if let Some(store) = self.store.take() {
             store.close();
         }
-        let exit = Exit {
-            // Only a main process that hangs in the kernel has no status.
-            status: self.exit_status.take().unwrap_or(ExitStatus::Signal(9)),
-            after_stop: self.stopped_first,
-        };
+        // Only a main process that hangs in the kernel has no status.
+        let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
+        let has_failed = !status.is_success() && !self.stopped_first;
+        let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
+            .or(self.output.exception.take().filter(|_| has_failed));
+        let exit = Exit { status, after_stop: self.stopped_first, message };
         let record = ExitRecord { exit: exit.clone(), metrics };
         let mut written = record::write(&self.directory, EXIT, &record);
         self.control.stage(Stage::Exited(exit.clone()));

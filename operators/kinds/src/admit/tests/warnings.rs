@@ -115,3 +115,11 @@ fn a_manifest_full_of_mistakes_is_answered_with_a_bounded_list() {
     assert_eq!(found.len(), 101);
     assert!(found[100].ends_with("4900 more problems are not listed"), "{}", found[100]);
 }
+
+#[test]
+fn the_interface_that_every_pod_has_is_warned_of() {
+    for (interface, count) in [("eth0", 1), ("ib0", 0)] {
+        let env = json!([{"name": "NCCL_SOCKET_IFNAME", "value": interface}]);
+        assert_eq!(warnings(&with(job(), &[("C.env", env)])).len(), count);
+    }
+}

@@ -136,8 +136,8 @@ impl Replica {
         });
         match begun {
             Ok(Some((held, link))) => self.follow(held, link).await,
-            Ok(None) => Exit { status: ExitStatus::NeverStarted, after_stop: true },
-            Err(failure) => Exit { status: failure.into(), after_stop: false },
+            Ok(None) => Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None },
+            Err(failure) => Exit { status: failure.into(), after_stop: false, message: None },
         }
     }
 

@@ -47,6 +47,7 @@ pub(super) async fn sweep(directory: &Path, launch: &Launch, after_stop: bool) -
         let exit = Exit {
             status: ExitStatus::Lost,
             after_stop,
+message: None,
         };
         let record = ExitRecord { exit: exit.clone(), metrics: Vec::new() };
         if let Err(error) = record::write(directory, EXIT, &record) {
