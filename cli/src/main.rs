@@ -6,6 +6,7 @@
 mod args;
 mod commands;
 mod connect;
+mod copier;
 mod daemon;
 mod exit;
 mod files;
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         },
         Some("warm") => Ok(muster_shim::warm::run(&arguments.collect::<Vec<_>>())),
         Some("step") => Ok(step::run(&words())),
+        Some("copier") => Ok(copier::run(&words().concat())),
         Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),
         Some("rsh") => commands::rsh(words()),
         _ => commands::run(Cli::read()),

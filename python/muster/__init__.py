@@ -16,14 +16,18 @@ committed or deleted, and a checkpoint is a plain folder.
 
 from __future__ import annotations
 
+import functools
 import math
 import os
-from collections.abc import Iterator
+import sys
+import traceback
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import SupportsFloat
+from typing import Any, SupportsFloat, TypeVar, cast
 
-from ._connection import Error
+from ._connection import Error, Interrupted
+from ._copier import storage
 from ._session import Session
 from ._shards import Checkpoint, NewCheckpoint
 
@@ -33,33 +37,41 @@ __all__ = [
     "NewCheckpoint",
     "checkpoint",
     "init",
+    "restartable",
     "should_save",
     "should_stop",
     "step",
 ]
 
 _MOST_KEPT = 100
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 _session: Session | None = None
+_is_restartable = False
 
 
 def init(
     folder: str | os.PathLike[str] = "checkpoints",
     *,
+    upload: str | os.PathLike[str] | None = None,
     every: float | None = None,
     keep: int = 3,
     max_bytes: int | None = None,
     timeout: float = 600,
     hang_after: float | None = None,
+    pause_within: float = 10,
 ) -> Checkpoint | None:
     """Joins the job. Returns the checkpoint to resume from, once all ranks have verified it.
 
     Args:
-        folder: Gets a folder for this job's checkpoints. All nodes should see it.
+        folder: Gets a folder for this job's checkpoints. Without `upload`, all nodes should see it.
+        upload: A shared folder or `s3://bucket/prefix` that gets them in the background.
+            By default the variable MUSTER_CHECKPOINT_UPLOAD.
         every: Seconds after a checkpoint at which `should_save` asks for the next one.
         keep: How many checkpoints are kept.
         max_bytes: How large they may be together. The latest is always kept.
         timeout: Seconds that a checkpoint waits for its slowest rank.
         hang_after: Seconds without a step after which the job is started again.
+        pause_within: Seconds in which a `restartable` function has to notice a failure elsewhere.
 
     Raises:
         Error: The folder cannot be made, or the job has checkpoints and none is whole.
@@ -72,16 +84,49 @@ def init(
     if max_bytes is not None and max_bytes <= 0:
         raise ValueError(f"max_bytes is {max_bytes}; it has to be more than 0")
     settings = {
+        "upload": storage(upload, Path(folder)),
         "keep": keep,
         "max_bytes": None if max_bytes is None else int(max_bytes),
         "every": _milliseconds("every", every),
         "timeout": _milliseconds("timeout", timeout),
         "hang_after": _milliseconds("hang_after", hang_after),
+        "pause_within": _milliseconds("pause_within", pause_within if _is_restartable else None),
     }
-    session = Session(Path(folder).absolute())
-    resume = session.join(settings)
-    _session = session
-    return resume
+    _session = Session(Path(folder).absolute())
+    try:
+        return _session.join(settings)
+    except Exception:
+        _session = None
+        raise
+
+
+def restartable(train: _Function) -> _Function:
+    """Lets this process outlive the failure of another replica: the function is called again.
+
+    It has to make its process group and its model, and to call `init`. What was loaded before
+    it was called stays in memory.
+    """
+
+    @functools.wraps(train)
+    def run(*args: Any, **kwargs: Any) -> Any:
+        global _session, _is_restartable
+        if _session is not None:
+            raise Error("call muster.init() within the restartable function, not before it")
+        _is_restartable, hook = True, sys.excepthook
+        while True:
+            try:
+                return train(*args, **kwargs)
+            except Interrupted:
+                pass
+            except Exception as error:
+                if _session is None or not _session.survives(error):
+                    raise
+                traceback.print_exc()
+            # Outside the handler, whose traceback would keep the model alive.
+            _joined().pause()
+            _session, sys.excepthook = None, hook
+
+    return cast(_Function, run)
 
 
 def step(number: int, **values: SupportsFloat) -> None:

@@ -14,10 +14,14 @@ class Error(RuntimeError):
     """Muster refuses a call, or cannot be reached."""
 
 
+class Interrupted(BaseException):
+    """The generation is over. It passes the `except Exception` of a training loop."""
+
+
 class Connection:
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, timeout: float | None = None) -> None:
         self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.settimeout(None)
+        self._socket.settimeout(timeout)
         self._received = b""
         self._is_waiting = False
         try:
@@ -31,6 +35,9 @@ class Connection:
             raise Error(f"cannot connect to MUSTER_SOCKET {path}: {error}") from error
         # The workers of a data loader would keep it open after this process has died.
         os.register_at_fork(after_in_child=self._socket.close)
+
+    def close(self) -> None:
+        self._socket.close()
 
     def send(self, message: Message) -> None:
         line = json.dumps(message, ensure_ascii=False) + "\n"
@@ -56,4 +63,6 @@ class Connection:
         self._is_waiting = False
         if reply["reply"] == "error":
             raise Error(reply["why"])
+        if reply["reply"] == "pause":
+            raise Interrupted
         return reply

@@ -5,6 +5,7 @@ Several processes do this at once, and any may die on the way: every step can be
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shutil
@@ -13,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 _NAME = re.compile(r"(?:\.staging-|\.unused-)?step-(\d+)-g(\d+)")
+# EEXIST: a link on the way leads nowhere.
+_AWAY = (errno.ENOENT, errno.EEXIST, errno.EIO, errno.ENODEV, errno.ENOTCONN, errno.ESTALE)
 
 
 @dataclass(frozen=True, order=True)
@@ -41,6 +44,19 @@ class Folders:
         with suppress(OSError):
             self.staging(checkpoint).rename(folder)
         return folder
+
+    def has_checkpoints(self) -> bool:
+        with suppress(OSError):
+            return any(_NAME.fullmatch(entry.name) for entry in self.root.iterdir())
+        return False
+
+    def is_missing(self) -> bool:
+        """Makes the folder. Answers whether that fails as it does while a file system is away."""
+        try:
+            self.root.mkdir(parents=True, exist_ok=True)
+        except OSError as error:
+            return error.errno in _AWAY
+        return False
 
     def point_latest_at(self, checkpoint: CheckpointId) -> None:
         link = self.root / f".latest-{os.urandom(8).hex()}"

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+import threading
+import time
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from ._connection import Connection, Error, Message
-from ._diagnosis import describe, report_exceptions, serve_stacks
+from . import _process_groups
+from ._connection import Connection, Error, Interrupted, Message
+from ._copier import Copier
+from ._diagnosis import describe, report, report_exceptions, serve_stacks
 from ._folders import CheckpointId, Folders
 from ._shards import MANIFESTS, Checkpoint, NewCheckpoint, discard, seal, sync, verify
 
 _VERSION = 1
+_MOUNTED_WITHIN_SECONDS = 60
 
 
 @dataclass(frozen=True)
@@ -42,6 +47,9 @@ class Session:
         self._generation = int(os.environ.get("MUSTER_GENERATION", "0"))
         self._connection: Connection | None = None
         self._committed: int | None = None
+        self._upload: str | None = None
+        self._copier: Copier | None = None
+        self._left = threading.Event()
 
     def join(self, settings: Message) -> Checkpoint | None:
         path = os.environ.get("MUSTER_SOCKET")
@@ -52,12 +60,15 @@ class Session:
         self._place = place = Place.from_environment()
         job = f"{os.environ['MUSTER_JOB']}-{os.environ['MUSTER_JOB_UID'][:8]}"
         self._folders = Folders(self._folders.root / job)
-        connection = Connection(path)
+        self._connection = connection = Connection(path)
+        timeout = settings["timeout"] / 1000
+        self._upload = settings["upload"] and f"{settings['upload']}/{job}"
+        self._start_copier(connection, timeout)
         hello = {
             "version": _VERSION,
             "rank": place.rank,
             "local_size": place.local_size,
-            "settings": {**settings, "folder": str(self._folders.root)},
+            "settings": {**settings, "folder": str(self._folders.root), "upload": self._upload},
         }
         report_exceptions(connection)
         reply = connection.call({"hello": hello})
@@ -66,14 +77,20 @@ class Session:
                 "checkpoints are neither committed nor resumed: a member of the coordinator is "
                 "older than 0.2, or the job's replicas do not all run at once"
             )
+            self._connection = None
             return None
-        self._connection = connection
-        serve_stacks(Connection(path), place.rank)
-        self._make_root()
+        serve_stacks(Connection(path), place.rank, lambda: _process_groups.abort(self._left))
+        if reply["reply"] == "verify":
+            self._await_folder(self._folders.has_checkpoints, timeout)
+        self._make_root(timeout)
         while reply["reply"] == "verify":
             reply = connection.call(self._verify(reply))
         latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None
         self._tidy(reply, latest, before=CheckpointId(self._generation, 0))
+        if latest:
+            # The checkpoint that the replica was started with may have been damaged.
+            os.environ["MUSTER_RESUME_DIR"] = str(self._folders.publish(latest))
+            os.environ["MUSTER_RESUME_STEP"] = str(latest.step)
         return Checkpoint(latest.step, self._folders.publish(latest)) if latest else None
 
     def step(self, number: int, values: dict[str, str]) -> None:
@@ -97,14 +114,14 @@ class Session:
         new = NewCheckpoint(step, self._folders.staging(checkpoint))
         try:
             yield new
-            shards = seal(new, self._place.rank, self._place.size)
+            shards = seal(new, self._place.rank, self._place.size, sees_all=not self._upload)
         except BaseException as error:
             discard(new)
             connection.call({"failed": describe(error)})
             raise
         reply = connection.call({"done": asdict(shards)})
         if reply["reply"] == "committed":
-            if self._committed is None:
+            if self._committed is None and not self._upload:
                 self._warn_unless_shared(checkpoint)
             new.committed, self._committed, self.should_stop = True, step, reply["stop"]
             self._tidy(reply, checkpoint, before=checkpoint)
@@ -114,8 +131,59 @@ class Session:
         else:
             self._warn(f"step {step} is not committed yet: the coordinator does not answer")
 
-    def _make_root(self) -> None:
+    def survives(self, error: Exception) -> bool:
+        """Ends the generation. Answers whether this process is asked to pause."""
+        if self._connection:
+            report(self._connection, error)
+            try:
+                self._connection.call({"broken": {}})
+            except Interrupted:
+                return True
+            except (Error, OSError):
+                pass
+        return False
+
+    def pause(self) -> None:
+        """Leaves the generation, and returns with the variables of the next one."""
+        assert self._connection
+        if self._copier:
+            self._copier.close()
+        _process_groups.destroy(self._left)
+        reply = self._connection.call({"paused": {}})
+        self._connection.close()
+        if reply["reply"] != "adopt":
+            raise SystemExit(1)
+        os.environ.update(reply["environment"])
+        self._warn(f"this process goes on in generation {os.environ['MUSTER_GENERATION']}")
+
+    def _start_copier(self, connection: Connection, timeout: float) -> None:
+        """Before `hello`, whose reply waits until the checkpoint is on this node."""
+        place = self._place
+        if self._upload and place.local_rank == 0:
+            self._make_root(timeout)
+            setup = {
+                "socket": os.environ["MUSTER_SOCKET"],
+                "node": os.environ["MUSTER_NODE"],
+                "folder": str(self._folders.root),
+                "upload": self._upload,
+                "ranks": {"start": place.rank, "end": place.rank + place.local_size},
+                "world_size": place.size,
+            }
+            # A process that waits for the last upload does not hang.
+            self._copier = Copier(setup, timeout, before_exit=connection.close)
+
+    def _await_folder(self, is_there: Callable[[], bool], timeout: float) -> None:
+        """A node may start replicas before it has mounted its file systems."""
+        if not is_there():
+            seconds = min(timeout, _MOUNTED_WITHIN_SECONDS)
+            self._warn(f"{self._folders.root} is missing or empty; waiting up to {seconds:g} s")
+            until = time.monotonic() + seconds
+            while not is_there() and time.monotonic() < until:
+                time.sleep(0.2)
+
+    def _make_root(self, timeout: float) -> None:
         """Fails now, and not after the first hour of training."""
+        self._await_folder(lambda: not self._folders.is_missing(), timeout)
         root = self._folders.root
         advice = "give muster.init() a folder that the job can write to"
         try:
@@ -147,7 +215,7 @@ class Session:
         if not (self._folders.publish(checkpoint) / MANIFESTS / "0.json").exists():
             self._warn(
                 f"this node does not see what rank 0 has written to {self._folders.root}, so the "
-                "job may be unable to resume; give muster.init() a folder that all nodes share"
+                "job may be unable to resume; give muster.init() a shared folder, or `upload`"
             )
 
     def _warn(self, text: str) -> None:

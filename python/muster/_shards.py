@@ -9,11 +9,13 @@ import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 
 from ._connection import Error
 
 MANIFESTS = ".muster"
+_CLAIMS = f"{MANIFESTS}/claims"
 
 
 @dataclass(frozen=True)
@@ -75,7 +77,7 @@ class Shards:
         self.digest = (self.digest + int(hashlib.sha256(text).hexdigest()[:16], 16)) % 2**64
 
 
-def seal(new: NewCheckpoint, rank: int, size: int) -> Shards:
+def seal(new: NewCheckpoint, rank: int, size: int, *, sees_all: bool) -> Shards:
     """Makes the files of this process durable, and writes their manifest."""
     folder = new._folder
     for path in new._own:
@@ -83,16 +85,20 @@ def seal(new: NewCheckpoint, rank: int, size: int) -> Shards:
             raise Error(f"{path} was not written; call path() only in the rank that writes it")
     own, shared = _names(folder, new._own), _names(folder, new._shared)
     _claim(folder, own)
-    names = own | {n for n in shared if zlib.crc32(n.encode()) % size == rank}
+    if sees_all:
+        share = (name for name in shared - own if zlib.crc32(name.encode()) % size == rank)
+    else:
+        # Only the processes of this node see these. Each takes the next when it has hashed one.
+        share = (name for name in sorted(shared - own) if _is_first(folder, f"/shared/{name}"))
     files = [
         {"name": name, "size": (folder / name).stat().st_size, "sha256": _sha256(folder / name)}
-        for name in sorted(names)
+        for name in chain(sorted(own), share)
     ]
     manifest = f"{MANIFESTS}/{rank}.json"
     # Two processes that take themselves for one rank must not overwrite each other.
     with open(folder / manifest, "x") as out:
         json.dump(files, out)
-    written = {Path(name) for name in (*names, manifest)}
+    written = {Path(manifest), *(Path(str(file["name"])) for file in files)}
     for path in written.union(*(one.parents for one in written)):
         sync(folder / path)
     sync(folder.parent)
@@ -103,14 +109,19 @@ def seal(new: NewCheckpoint, rank: int, size: int) -> Shards:
 
 def _claim(folder: Path, names: set[str]) -> None:
     """A file that two ranks write would fit the manifest of one of them at most."""
-    claims = folder / MANIFESTS / "claims"
-    claims.mkdir(parents=True, exist_ok=True)
+    (folder / _CLAIMS).mkdir(parents=True, exist_ok=True)
     for name in names:
-        try:
-            (claims / hashlib.sha256(name.encode()).hexdigest()).touch(exist_ok=False)
-        except FileExistsError:
+        if not _is_first(folder, name):
             advice = "write it in one rank only, or put the rank in its name"
-            raise Error(f"another rank has written {name}, too; {advice}") from None
+            raise Error(f"another rank has written {name}, too; {advice}")
+
+
+def _is_first(folder: Path, claim: str) -> bool:
+    try:
+        (folder / _CLAIMS / hashlib.sha256(claim.encode()).hexdigest()).touch(exist_ok=False)
+    except FileExistsError:
+        return False
+    return True
 
 
 def verify(folder: Path, ranks: Iterable[int]) -> Shards:

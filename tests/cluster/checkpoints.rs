@@ -2,11 +2,15 @@
 
 mod barriers;
 mod diagnosis;
+mod faults;
+mod folders;
 mod frameworks;
 mod module;
+mod restarts;
+mod storage;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use muster_tests::{Job, Outcome, Place, ddp_script, until};
@@ -86,11 +90,7 @@ impl<'a> Training<'a> {
     }
 
     fn entries(self) -> Vec<String> {
-        let entries = fs::read_dir(self.folder()).expect("it is there").flatten();
-        let mut names: Vec<String> =
-            entries.map(|one| one.file_name().to_string_lossy().into()).collect();
-        names.sort();
-        names
+        names(&self.folder())
     }
 
     fn tell(self, what: &str) {
@@ -111,6 +111,14 @@ impl<'a> Training<'a> {
     fn describes(self, text: &str) {
         contains(&self.0.muster(&["describe", JOB]).ok().stdout, text);
     }
+}
+
+fn names(folder: &Path) -> Vec<String> {
+    let entries = fs::read_dir(folder).expect("it is there").flatten();
+    let mut names: Vec<String> =
+        entries.map(|one| one.file_name().to_string_lossy().into()).collect();
+    names.sort();
+    names
 }
 
 fn send(pid: &str, signal: Signal) {

@@ -117,11 +117,11 @@ fn without_a_token_only_the_owners_own_programs_get_in() {
 }
 
 /// A MinIO server with the bucket `runs`.
-struct Minio(Child);
+pub(crate) struct Minio(pub(crate) Child);
 
 impl Minio {
     /// The machine's, or that of conda-forge. `None`, and a word why, without either.
-    fn start(folder: &Path, address: &str) -> Option<Self> {
+    pub(crate) fn start(folder: &Path, address: &str) -> Option<Self> {
         let own = cache().join("minio");
         if !own.join("bin/minio").exists() {
             let create = ["create", "-qy", "-c", "conda-forge", "minio-server", "-p"];

@@ -22,9 +22,13 @@ def hold(what: str) -> None:
         time.sleep(0.02)
 
 
+print("it is told of", os.getenv("MUSTER_RESUME_STEP"), "in", os.getenv("MUSTER_RESUME_DIR"))
 resume = muster.init(**json.loads(sys.argv[1]))
-step = int(resume.path(f"{rank}.txt").read_text()) if resume else 0
-assert step == (resume.step if resume else 0)
+step = resume.step if resume else 0
+if resume:
+    saved = [int(file.read_text()) for file in resume.folder.glob("*.txt")]
+    assert set(saved) == {step} == {int(os.environ["MUSTER_RESUME_STEP"])}
+    print(f"rank {rank} reads {len(saved)} files")
 Path(f"pid-{rank}").write_text(str(os.getpid()))
 print(f"rank {rank} resumes from {step}.")
 while not muster.should_stop():
@@ -39,7 +43,11 @@ while not muster.should_stop():
             with muster.checkpoint(step) as ckpt:
                 ckpt.path(f"{rank}.txt").write_text(f"{step:8}")
                 hold("hold-save")
+                if is_told("large"):
+                    ckpt.shared("in parts/100% ü#?").write_bytes(os.urandom(9 << 20))
                 if is_told("full"):
                     Path("/dev/full").write_text("more")
         except OSError as error:
             print(error)
+        if is_told("end"):
+            break

@@ -4,6 +4,7 @@ import json
 import os
 import socket
 from collections.abc import Callable
+from functools import partial
 
 import muster
 
@@ -36,9 +37,13 @@ for line in [b"hello\n", b"\xff\0\n", b"{}\n", b'{"begin":1}\n', b"[" * 5000 + b
     assert "no line of the training protocol" in refusal(line)
 assert "at most 65536 bytes" in refusal(b"x" * 65537)
 assert "version 2" in refusal(b'{"hello":{"version":2,"rank":0,"local_size":1}}\n')
+assert "version 0" in refusal(b'{"hello":{"version":0,"rank":0,"local_size":1}}\n')
 assert "init() first" in raised(lambda: muster.step(1))
 assert "from 1 to 100" in raised(lambda: muster.init(keep=0))
 assert "above 0" in raised(lambda: muster.init(every=-1))
+for uri in ["s3://", "s3:/runs", "ftp://runs", "s3://key:secret@runs", "s3://runs/../other"]:
+    assert "s3://bucket/prefix" in raised(partial(muster.init, upload=uri))
+assert "the folder itself" in raised(lambda: muster.init("here", upload="./here"))
 assert muster.init() is None
 assert "rank 0 is taken" in refusal(b'{"hello":{"version":1,"rank":0,"local_size":1}}\n')
 assert "no name within" in raised(lambda: save(1, "../model"))

@@ -5,6 +5,7 @@ mod files;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use muster_model::copies::Durability;
 use serde_json::json;
 
 use super::training::{Checkpoint, Training, decode, request};
@@ -63,10 +64,16 @@ async fn list(global: &Global, args: &Named) -> Result<ExitCode, Failure> {
     let json = connect(global)?.training(job).await?.json;
     let training: Training = decode(&json)?;
     let row = |one: &Checkpoint| {
-        let note = match &one.damage {
-            Some(why) => format!("damaged: {why}"),
-            None if training.latest.as_ref() == Some(&one.name) => "latest".into(),
-            None => String::new(),
+        let note = match (&one.damage, &one.upload_error) {
+            (Some(why), _) => format!("damaged: {why}"),
+            (_, Some(why)) => format!("the upload fails: {why}"),
+            _ if training.latest.as_ref() == Some(&one.name) => "latest".into(),
+            _ => String::new(),
+        };
+        let stored = match one.durability {
+            Durability::Written => "written",
+            Durability::Copied => "copied",
+            Durability::Uploaded => "uploaded",
         };
         let size = indicatif::HumanBytes(one.bytes).to_string();
         vec![
@@ -75,6 +82,7 @@ async fn list(global: &Global, args: &Named) -> Result<ExitCode, Failure> {
             one.shards.to_string(),
             size,
             one.committed.clone(),
+            stored.into(),
             note,
         ]
     };
@@ -85,8 +93,9 @@ async fn list(global: &Global, args: &Named) -> Result<ExitCode, Failure> {
             say("no checkpoints; a program saves them with muster.checkpoint()")
         }
         _ => {
-            say(format!("in {}", training.folder.display()));
-            let header = vec!["NAME", "STEP", "SHARDS", "SIZE", "COMMITTED", "NOTE"];
+            let upload = training.upload.as_ref().map(|to| format!(", with uploads to {to}"));
+            say(format!("in {}{}", training.folder.display(), upload.unwrap_or_default()));
+            let header = vec!["NAME", "STEP", "SHARDS", "SIZE", "COMMITTED", "STATE", "NOTE"];
             print_rows(&Rows { header, rows: training.checkpoints.iter().map(row).collect() });
         }
     }
@@ -114,11 +123,21 @@ async fn chosen(global: &Global, which: &SomeCheckpoints) -> Result<Training, Fa
 }
 
 async fn verify(global: &Global, which: &SomeCheckpoints) -> Result<ExitCode, Failure> {
-    let Training { folder, checkpoints, .. } = chosen(global, which).await?;
-    if checkpoints.is_empty() {
-        return Err(Failure::refused("M1005", format!("{} has no checkpoints", which.job)));
+    let Training { folder, mut checkpoints, upload, .. } = chosen(global, which).await?;
+    // No node need have all shards.
+    let upload = upload.filter(|_| which.folder.is_none());
+    for one in
+        checkpoints.extract_if(.., |one| upload.is_some() && one.durability < Durability::Uploaded)
+    {
+        say(format!("{} is not uploaded", one.name));
     }
-    if !folder.is_dir() {
+    if checkpoints.is_empty() {
+        return Err(Failure::refused(
+            "M1005",
+            format!("{} has no checkpoints to verify", which.job),
+        ));
+    }
+    if upload.is_none() && !folder.is_dir() {
         let message = format!(
             "this machine does not see {}; run the command on a node, or say with --folder where it is",
             folder.display()
@@ -128,7 +147,10 @@ async fn verify(global: &Global, which: &SomeCheckpoints) -> Result<ExitCode, Fa
     let is_data = matches!(which.output.output, Format::Json | Format::Yaml);
     let (mut found, mut exit) = (Vec::new(), ExitCode::SUCCESS);
     for one in &checkpoints {
-        let damage = files::verify(&folder, one).err();
+        let damage = match &upload {
+            Some(upload) => files::damage_of_upload(upload, one).await?,
+            None => files::verify(&folder, one).err(),
+        };
         if damage.is_some() {
             exit = ExitCode::from(JOB_FAILED);
         }

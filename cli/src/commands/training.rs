@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::copies::Durability;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -18,6 +19,7 @@ use crate::target::Target;
 #[serde(rename_all = "camelCase")]
 pub(super) struct Training {
     pub(super) folder: PathBuf,
+    pub(super) upload: Option<String>,
     pub(super) checkpoints: Vec<Checkpoint>,
     pub(super) latest: Option<String>,
     pub(super) requested: u64,
@@ -30,6 +32,7 @@ pub(super) struct Training {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Checkpoint {
     pub(super) name: String,
     pub(super) step: u64,
@@ -38,6 +41,8 @@ pub(super) struct Checkpoint {
     pub(super) digest: String,
     pub(super) committed: String,
     pub(super) damage: Option<String>,
+    pub(super) durability: Durability,
+    pub(super) upload_error: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

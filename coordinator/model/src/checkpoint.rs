@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::copies::Durability;
 use crate::ids::{Generation, TrainingStep};
 use crate::names::NodeName;
 use crate::time::{Millis, Timestamp};
@@ -15,6 +16,17 @@ pub struct CheckpointId {
     pub generation: Generation,
     /// The step after which it was written.
     pub step: TrainingStep,
+}
+
+impl CheckpointId {
+    /// The checkpoint whose folder has exactly this name.
+    #[must_use]
+    pub fn of_folder(name: &str) -> Option<Self> {
+        let (step, generation) = name.strip_prefix("step-")?.split_once("-g")?;
+        let generation = Generation(generation.parse().ok()?);
+        let id = Self { generation, step: TrainingStep(step.parse().ok()?) };
+        (id.to_string() == name).then_some(id)
+    }
 }
 
 /// The name of its folder.
@@ -60,6 +72,9 @@ pub struct Checkpoint {
     pub trained: Millis,
     /// Why the current generation could not resume from it.
     pub damage: Option<String>,
+    /// Where its shards are.
+    #[serde(default)]
+    pub durability: Durability,
 }
 
 /// What a replica says of its shards of a checkpoint, once it has written or verified them.
@@ -85,4 +100,21 @@ pub enum NoCheckpoint {
     /// One of its nodes cannot be asked.
     #[error("node {0} cannot be reached")]
     Unreachable(NodeName),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_exact_name_is_that_of_a_checkpoint() {
+        for seed in 0..1000_u64 {
+            let bits = seed.wrapping_mul(6_364_136_223_846_793_005) >> (seed % 64);
+            let id = CheckpointId { generation: Generation(bits as u32), step: TrainingStep(bits) };
+            let mut name = id.to_string();
+            assert_eq!(CheckpointId::of_folder(&name), Some(id));
+            name.insert(bits as usize % (name.len() + 1), ['+', '/', '.', '-'][seed as usize % 4]);
+            assert_eq!(CheckpointId::of_folder(&name), None, "{name}");
+        }
+    }
 }

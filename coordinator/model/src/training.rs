@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::{Ack, Checkpoint, CheckpointId};
+use crate::copies::{CopiesOrder, CopiesReport};
 use crate::ids::{Fence, SaveId, TrainingStep};
 use crate::stack::Stack;
 use crate::survival::{Recovery, Survival};
@@ -18,6 +19,8 @@ use crate::time::Millis;
 pub struct TrainingSettings {
     /// Where its checkpoints are, as it sees that.
     pub folder: String,
+    /// The folder or URI that they are uploaded to.
+    pub upload: Option<String>,
     /// How many are kept.
     pub keep: u32,
     /// How large they may be together. The latest is kept whatever its size.
@@ -41,6 +44,7 @@ impl Default for TrainingSettings {
     fn default() -> Self {
         Self {
             folder: String::new(),
+            upload: None,
             keep: 3,
             max_bytes: None,
             every: None,
@@ -75,6 +79,8 @@ pub struct TrainingReport {
     pub stacks: Vec<Stack>,
     /// The first error of its processes.
     pub fault: Option<Fault>,
+    /// What its copier has done.
+    pub copies: CopiesReport,
     /// Whether its processes outlive the generation.
     pub survival: Survival,
     /// The generation that all this is about, if the replica was started in an earlier one.
@@ -117,6 +123,8 @@ pub struct TrainingOrder {
     pub request: Option<SaveRequest>,
     /// A process hangs: all are to say where they are.
     pub wants_stacks: bool,
+    /// What copiers are to do.
+    pub copies: CopiesOrder,
     /// This replica's part in a restart with survivors.
     pub recovery: Option<Recovery>,
 }

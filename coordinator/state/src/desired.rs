@@ -200,6 +200,9 @@ impl State {
         let neighbours =
             self.replicas_on(replica.node).filter(|other| other.job == id.job && holds(other));
         let deadline = TimerKey { job: id.job, kind: TimerKind::Deadline };
+        let mut launched = role.clone();
+        let training = self.tables().trainings.get(&id.job);
+        launched.env.extend(training.into_iter().flat_map(Training::resume_variables));
         LaunchSpec {
             id,
             fence: replica.fence,
@@ -209,7 +212,7 @@ impl State {
             short_name,
             role_index: replica.role,
             index_in_role,
-            role: role.clone(),
+            role: launched,
             naming: spec.naming(),
             gang_size: spec.size(),
             replicas_on_node: neighbours.count() as u32,

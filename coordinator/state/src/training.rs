@@ -4,6 +4,7 @@
 //! machine calls; every call loads the record, changes it, and stores it with the timer that follows from it.
 
 mod barrier;
+mod copies;
 mod hang;
 mod ranks;
 mod record;
@@ -63,7 +64,7 @@ pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
     timeline::reported(draft, id, report);
     edit(draft, id.job, |edit| {
         if id.rank == Rank(0) {
-            edit.training.settings.clone_from(&report.settings);
+            edit.training.configure(&report.settings);
         }
         if let Some(ack) = &report.verified {
             edit.verified(id.rank, ack);
@@ -81,6 +82,7 @@ pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
         if report.step.is_some() && edit.training.scheduled.is_none() {
             edit.schedule();
         }
+        edit.take_copies(id.rank, &report.copies);
         edit.take_stacks(id.rank, &report.stacks);
     });
     hang::restart_when_known(draft, id.job);
@@ -113,6 +115,7 @@ pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
 pub(crate) fn replica_exited(draft: &mut Draft<'_>, id: ReplicaId) {
     edit(draft, id.job, |edit| {
         edit.training.scheduled = None;
+        edit.give_up_transfers(id.rank);
         edit.training.hang.take_if(|_| edit.draft.the_gang(id.job).all_exited());
         if !edit.training.barrier.as_ref().is_some_and(|open| open.arrived.contains(id.rank)) {
             let why = format!("{} has ended", edit.name(id.rank));
@@ -155,6 +158,7 @@ pub(crate) fn remove_checkpoints(
             return Err(Reason::CheckpointInUse { checkpoint: latest.id });
         }
         edit.training.kept.retain(|one| !gone.contains(&one.id));
+        edit.forget_transfers(gone);
         Ok(())
     });
     removed.unwrap_or(Ok(()))

@@ -1,5 +1,7 @@
 //! L2: files and folders in S3-compatible storage, by URIs such as `s3://bucket/key`. A folder is the objects below a key.
 
+mod objects;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -7,6 +7,7 @@
 //! - [`Listener`]: accepts connections with TLS 1.3 or without, and limits them.
 //! - [`Credentials`]: how a client authenticates.
 //! - [`Dialler`]: makes connections, and checks the server's certificate.
+//! - [`Group`]: processes of a job that share a key.
 //!
 //! One crypto provider: rustls with ring.
 
@@ -16,9 +17,11 @@ mod connection;
 mod credentials;
 mod dial;
 mod files;
+mod group;
 mod identity;
 mod listener;
 mod loopback;
+mod socket;
 mod subject;
 mod tls;
 mod token;
@@ -31,8 +34,10 @@ pub use dial::{
     AGENT_NAME, AddressError, Dialler, SERVER_NAME, is_broken, is_distrust, is_refused,
 };
 pub use files::{Error as FileError, exists, read_private, write_private};
+pub use group::{Group, GroupStream};
 pub use identity::{CsrError, Identity, IdentityError, KeyAndRequest, key_and_certificates};
 pub use listener::{ConnectionCounts, Incoming, Listener, ListenerLimits};
 pub use loopback::Loopback;
+pub use socket::{Socket, socket_of};
 pub use subject::{Error as SubjectError, Subject};
 pub use token::{Error as TokenError, JoinToken, Secret, Seed, TokenHash, UserToken};

@@ -119,6 +119,17 @@ fn a_rank_that_cannot_or_does_not_save_is_named_and_the_training_goes_on() {
 }
 
 #[test]
+fn a_rank_that_never_acknowledges_is_named_after_the_timeout() {
+    let place = Place::up();
+    let training = Training::start(&place, &json!({"timeout": 3}));
+    training.tell("hold-save-1");
+    contains(&place.muster(&["checkpoint", JOB]).stderr, "within 3s");
+    let logs = place.wait_for_logs(JOB, "did not acknowledge it within 3s", 2);
+    contains(&logs, "worker-0 on");
+    assert!(training.kept().is_empty());
+}
+
+#[test]
 fn a_schedule_asks_for_checkpoints() {
     let place = Place::up();
     let training = Training::start(&place, &json!({"every": 1, "keep": 100}));

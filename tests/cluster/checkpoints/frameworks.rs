@@ -4,9 +4,10 @@ use muster_tests::{Job, Place, is_long_run, until};
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::storage::Nodes;
 use super::{JOB, Training, contains, send};
 
-fn example(name: &str) -> String {
+pub(super) fn example(name: &str) -> String {
     format!("{}/../examples/checkpoints/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -52,11 +53,14 @@ fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
 
 #[test]
 fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
-    if !is_long_run("checkpoints of torch.distributed.checkpoint, Lightning and transformers") {
+    if !is_long_run(
+        "checkpoints of torch.distributed.checkpoint, Lightning, transformers and Keras",
+    ) {
         return;
     }
     for (launcher, script) in [
         ("torchrun", "sharded.py"),
+        ("python", "with_keras.py"),
         ("python", "with_lightning.py"),
         ("python", "with_transformers.py"),
     ] {
@@ -64,7 +68,7 @@ fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
         let job = Job::new(JOB, 1, &[launcher, &example(script)]).image("pytorch/pytorch:latest");
         let job = job.with("/spec/nprocPerNode", "1".into()).each_template(|template| {
             template["metadata"]["annotations"] =
-                json!({"muster.dev/packages": "lightning, accelerate, transformers"});
+                json!({"muster.dev/packages": "lightning, accelerate, transformers, keras"});
         });
         let training = Training::submit(&place, job);
         until("it steps", || training.shown()["generations"][0]["lastStep"].as_u64());
@@ -79,4 +83,25 @@ fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
         assert!(training.save() > step);
         place.muster(&["checkpoints", "verify", JOB]).ok();
     }
+}
+
+#[test]
+fn torch_distributed_checkpoint_resumes_from_the_disks_of_two_nodes() {
+    if !is_long_run("torch.distributed.checkpoint on the nodes' own disks") {
+        return;
+    }
+    let nodes = Nodes::start(2);
+    let script = format!(
+        "mkdir -p $MUSTER_NODE && cd $MUSTER_NODE && exec torchrun '{}'",
+        example("sharded.py")
+    );
+    let job = Job::shell(JOB, 1, &script)
+        .image("pytorch/pytorch:latest")
+        .with("/spec/nprocPerNode", "1".into());
+    let training = nodes.submit(job.env("MUSTER_CHECKPOINT_UPLOAD", "../storage"));
+    until("it steps", || training.shown()["generations"][0]["lastStep"].as_u64());
+    let step = training.save_until("uploaded");
+    std::fs::rename(training.folder(), nodes.path("lost")).expect("it is there");
+    kill_second_rank(&nodes.place);
+    nodes.place.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);
 }

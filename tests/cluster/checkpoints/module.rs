@@ -14,7 +14,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[test]
 fn it_passes_ruff_and_mypy() {
     let place = Place::up();
-    let typed = "python tests/scripts/saving.py tests/scripts/wrong_calls.py \
+    let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
                  worker/agent/src/runtime/process/warm";
     let all =
         format!("--no-cache {typed} examples/checkpoints examples/pipelines tests/scripts/warm.py");
@@ -89,7 +89,7 @@ fn a_folder_that_cannot_be_made_fails_the_job_before_its_first_step() {
 }
 
 #[test]
-fn the_user_of_an_image_reaches_module_and_socket() {
+fn the_user_of_an_image_reaches_module_socket_and_copier() {
     let folder = tempfile::tempdir().expect("room");
     let config = json!({"Env": ["PATH=/bin", "PYTHONPATH=/app"], "User": "1234"});
     let (true, Ok(image)) =
@@ -98,8 +98,9 @@ fn the_user_of_an_image_reaches_module_and_socket() {
         return eprintln!("skipped: images take root and busybox-static");
     };
     let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
-    let script = "test -w $MUSTER_SOCKET && cat ${PYTHONPATH#/app:}/muster/__init__.py";
+    let script = "$MUSTER_BINARY --version && test -w $MUSTER_SOCKET && cat ${PYTHONPATH#/app:}/muster/__init__.py";
     let job = Job::shell(JOB, 0, script).image(&image.to_string_lossy()).restart_policy("Never");
+    let job = job.env("MUSTER_CHECKPOINT_UPLOAD", "/storage");
     contains(
         &place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok().stdout,
         "def should_save",

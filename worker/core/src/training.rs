@@ -3,8 +3,10 @@
 //! A call only notes what a process waits for. [`Trainers::replies`] answers those that need not wait any longer. Every
 //! wait has an end, so that a training goes on without a coordinator.
 
+mod copier;
 mod messages;
 mod replies;
+mod survival;
 #[cfg(test)]
 mod tests;
 
@@ -12,9 +14,10 @@ use std::collections::BTreeMap;
 
 use muster_model::{
     Ack, CheckpointId, Fault, Generation, Millis, Offer, ProcessRank, Rank, Shards, Stack,
-    TrainingOrder, TrainingReport, TrainingStep,
+    Survival, TrainingOrder, TrainingReport, TrainingStep,
 };
 
+pub use copier::{CopierOrder, CopierReport};
 pub use messages::{Call, Hello, Reply};
 
 /// The version of the protocol.
@@ -48,6 +51,10 @@ pub struct Trainers {
     saved: Millis,
     values: BTreeMap<String, String>,
     is_stopping: bool,
+    /// What the copier has said, while it is connected.
+    copier: Option<CopierReport>,
+    /// When the processes must have paused, once that is ordered.
+    pause_by: Option<Millis>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -76,6 +83,11 @@ enum State {
     Writing(CheckpointId),
     /// Waits for the barrier.
     Written(CheckpointId),
+    /// Waits for the order to pause, after an exception.
+    Broken,
+    Pausing,
+    /// Waits for the next generation.
+    Paused,
 }
 
 /// The shards of the processes, until they make up the replica's acknowledgement.
@@ -158,7 +170,8 @@ impl Trainers {
                  WORLD_SIZE, LOCAL_RANK and LOCAL_WORLD_SIZE in each, as torchrun does"
             ));
         }
-        if settings.folder.len() > LONGEST_PATH {
+        if settings.folder.len().max(settings.upload.as_ref().map_or(0, String::len)) > LONGEST_PATH
+        {
             return refuse(format!("the folder's path is longer than {LONGEST_PATH} bytes"));
         }
         // A launcher starts its processes again. Shards of before and after must not make up one checkpoint.
@@ -170,6 +183,9 @@ impl Trainers {
         }
         let begun = self.begun_before_restart;
         self.local_size = local_size;
+        if settings.pause_within.is_some() && self.report.survival == Survival::No {
+            self.report.survival = Survival::Able;
+        }
         self.report.settings = settings;
         let process = Process {
             state: State::Restoring(None),
@@ -213,6 +229,11 @@ impl Trainers {
                 self.report.fault.get_or_insert(fault);
                 None
             }
+            (Call::Paused {}, State::Pausing) => {
+                process.enter(State::Paused, now);
+                None
+            }
+            (Call::Broken {}, state) if *state != State::Paused => self.broken(rank, now),
             _ => Some(out_of_turn()),
         }
     }
@@ -347,7 +368,7 @@ impl Trainers {
     #[must_use]
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
         let waits = self.processes.values().filter_map(|one| self.waits_until(one));
-        waits.chain(self.hangs_at()).filter(|at| *at > now).min()
+        waits.chain(self.hangs_at()).chain(self.pause_deadline()).filter(|at| *at > now).min()
     }
 }
 

@@ -22,6 +22,7 @@ mod measuring;
 mod probing;
 mod run_in;
 mod saving;
+mod surviving;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -145,7 +146,7 @@ pub(super) struct Parts {
 impl Supervisor {
     pub(super) fn new(parts: Parts) -> Self {
         Self {
-            training: Training::new(&parts.launch.spec),
+            training: Training::new(&parts.launch.spec, &parts.launch.node.address),
             terminate_at: None,
             directory: parts.directory,
             launch: parts.launch,

@@ -4,6 +4,7 @@
 //! The shim never touches a checkpoint's files: the processes do, as their own user and in their own mounts.
 
 mod connection;
+mod copier;
 mod module;
 
 use std::collections::BTreeMap;
@@ -13,8 +14,8 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::training::{Trainers, short};
-use muster_model::{LaunchSpec, Millis, ProcessRank, Stack};
+use muster_agent_core::training::{CopierOrder, Reply, Trainers, short};
+use muster_model::{LaunchSpec, Millis, ProcessRank, Stack, Variable};
 
 use connection::{Connection, Frames, Opening, Peer};
 pub(crate) use module::{announce, bind};
@@ -32,9 +33,14 @@ pub(crate) struct Training {
     listener: Option<UnixListener>,
     connections: Vec<Connection>,
     collecting: Option<Collecting>,
+    /// The node's address, and what the copier was last told.
+    address: String,
+    copier_order: Option<CopierOrder>,
     /// Where the time of `trainers` begins, and when they were last asked.
     began: Instant,
-    now: Millis,
+    pub(crate) now: Millis,
+    /// Whether the processes meet in the gang's store. A launcher's rendezvous would not follow to another generation.
+    can_adopt: bool,
 }
 
 /// Stacks that were asked for.
@@ -45,14 +51,21 @@ struct Collecting {
 }
 
 impl Training {
-    pub(crate) fn new(spec: &LaunchSpec) -> Self {
+    pub(crate) fn new(spec: &LaunchSpec, address: &str) -> Self {
         Self {
             trainers: Trainers::new(spec.id.rank, spec.fence.generation),
             listener: None,
             connections: Vec::new(),
             collecting: None,
+            address: address.to_owned(),
+            copier_order: None,
             began: Instant::now(),
             now: Millis(0),
+            can_adopt: spec
+                .role
+                .env
+                .iter()
+                .any(|one| one.name == "MASTER_PORT" && one.value.mentions(Variable::StorePort)),
         }
     }
 
@@ -92,10 +105,29 @@ impl Training {
                 _ => {}
             }
         }
+        let was_pausing = self.trainers.pause_deadline().is_some();
         for (rank, reply) in self.trainers.replies(self.now) {
             self.of(Peer::Process(rank)).for_each(|one| one.send(&reply));
         }
+        if !was_pausing && self.trainers.pause_deadline().is_some() {
+            self.watchers().for_each(|one| one.send(&Reply::Pause));
+        }
+        self.serve_copier();
         self.collect_stacks();
+    }
+
+    /// Tells the processes of their new generation. They connect anew.
+    pub(crate) fn adopted(&mut self, environment: BTreeMap<String, String>) {
+        let reply = Reply::Adopt { environment };
+        for mut connection in self.connections.drain(..) {
+            if matches!(connection.peer, Peer::Process(_)) {
+                connection.send(&reply);
+            }
+        }
+    }
+
+    fn watchers(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.connections.iter_mut().filter(|one| matches!(one.peer, Peer::Watcher(_)))
     }
 
     fn of(&mut self, peer: Peer) -> impl Iterator<Item = &mut Connection> {
@@ -105,7 +137,8 @@ impl Training {
     fn take(&mut self, connection: &mut Connection, line: &[u8]) {
         match connection.peer {
             Peer::Unknown => match connection.parse(line) {
-                Some(Opening::Hello(hello)) => {
+                Some(Opening::Hello(mut hello)) => {
+                    hello.settings.pause_within.take_if(|_| !self.can_adopt);
                     let rank = hello.rank;
                     match self.trainers.hello(hello, self.now) {
                         Ok(()) => connection.peer = Peer::Process(rank),
@@ -114,6 +147,8 @@ impl Training {
                 }
                 Some(Opening::Watch(rank)) => connection.peer = Peer::Watcher(rank),
                 Some(Opening::Stacks {}) => connection.peer = Peer::Asker,
+                Some(Opening::Copier {}) => self.welcome_copier(connection),
+                Some(Opening::Flush {}) => connection.peer = Peer::Flusher,
                 None => {}
             },
             Peer::Process(rank) => {
@@ -133,7 +168,12 @@ impl Training {
                         .insert(rank, stack.iter().map(|frame| short(frame)).collect());
                 }
             }
-            Peer::Asker => {}
+            Peer::Copier => {
+                if let Some(report) = connection.parse(line) {
+                    self.trainers.copier_reported(report);
+                }
+            }
+            Peer::Asker | Peer::Flusher => {}
         }
     }
 
@@ -141,9 +181,7 @@ impl Training {
         let is_wanted =
             self.trainers.needs_stacks(self.now) || self.of(Peer::Asker).next().is_some();
         if is_wanted && self.collecting.is_none() {
-            let watchers =
-                self.connections.iter_mut().filter(|one| matches!(one.peer, Peer::Watcher(_)));
-            watchers.for_each(|one| one.send(&serde_json::json!({"reply": "stack"})));
+            self.watchers().for_each(|one| one.send(&serde_json::json!({"reply": "stack"})));
             self.collecting =
                 Some(Collecting { until: Instant::now() + STACK_WITHIN, frames: BTreeMap::new() });
         }

@@ -4,9 +4,14 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use muster_folders::Digest;
+use muster_model::copies::Committed;
+use muster_model::{CheckpointId, Shards};
 use serde::Deserialize;
 
 use crate::commands::training::Checkpoint;
+use crate::copier::shard;
+use crate::copier::store::{Error, Store};
+use crate::exit::Failure;
 
 /// An entry of a manifest.
 #[derive(Debug, Deserialize)]
@@ -35,6 +40,24 @@ pub(super) fn verify(root: &Path, checkpoint: &Checkpoint) -> Result<(), String>
         }
     }
     Ok(())
+}
+
+/// The same in the storage, with the keys of this process.
+pub(super) async fn damage_of_upload(
+    upload: &str,
+    one: &Checkpoint,
+) -> Result<Option<String>, Failure> {
+    let read = CheckpointId::of_folder(&one.name).zip(u64::from_str_radix(&one.digest, 16).ok());
+    let (id, digest) = read
+        .ok_or_else(|| Failure::refused("M5004", "the coordinator sent an invalid checkpoint"))?;
+    let what = Committed { id, shards: Shards { count: one.shards, bytes: one.bytes, digest } };
+    match async { shard::verify(&Store::open(upload)?, what).await }.await {
+        Ok(()) => Ok(None),
+        Err(Error::Damaged(why)) => Ok(Some(why)),
+        Err(error) => {
+            Err(Failure::refused("M1005", format!("this machine cannot read {upload}: {error}")))
+        }
+    }
 }
 
 /// Deletes a checkpoint. The job has named the folder, so its manifests must prove that it is this checkpoint.

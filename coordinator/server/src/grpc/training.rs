@@ -5,7 +5,7 @@ use muster_driver::Clock;
 use muster_kinds::rfc3339;
 use muster_model::{AccessRole, Checkpoint, JobId, Millis, Timestamp};
 use muster_proto::v1 as wire;
-use muster_state::{Answered, Body, Ending, Goodput, RemoveCheckpoints, Span, State};
+use muster_state::{Answered, Body, Ending, Goodput, RemoveCheckpoints, Span, State, Training};
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -66,7 +66,8 @@ fn shown(state: &State, job: JobId) -> wire::TrainingReply {
     };
     let all = json!({
         "folder": training.settings.folder,
-        "checkpoints": training.kept.iter().map(checkpoint).collect::<Value>(),
+        "upload": training.settings.upload,
+        "checkpoints": training.kept.iter().map(|one| checkpoint(one, &training)).collect::<Value>(),
         "latest": training.latest().map(|one| one.id.to_string()),
         "requested": training.requested,
         "answered": training.answered.as_ref().map(answered),
@@ -79,7 +80,7 @@ fn shown(state: &State, job: JobId) -> wire::TrainingReply {
     wire::TrainingReply { json: all.to_string().into_bytes() }
 }
 
-fn checkpoint(one: &Checkpoint) -> Value {
+fn checkpoint(one: &Checkpoint, training: &Training) -> Value {
     json!({
         "name": one.id.to_string(),
         "step": one.id.step,
@@ -89,6 +90,8 @@ fn checkpoint(one: &Checkpoint) -> Value {
         "digest": format!("{:016x}", one.shards.digest),
         "committed": rfc3339(one.committed),
         "damage": one.damage,
+        "durability": one.durability,
+        "uploadError": training.upload_error(one.id),
     })
 }
 

@@ -1,8 +1,7 @@
 //! The barrier of a checkpoint: the first acknowledgement opens it, the last one commits it.
 
-use muster_model::{
-    Ack, Checkpoint, CheckpointId, Closed, Rank, Severity, Shards, TrainingSettings, seeded_bug,
-};
+use muster_model::copies::Durability;
+use muster_model::{Ack, Checkpoint, CheckpointId, Closed, Rank, Severity, Shards, seeded_bug};
 
 use super::ranks::Ranks;
 use super::record::Barrier;
@@ -53,10 +52,9 @@ impl Edit<'_, '_> {
         let trained = timeline::committed(self.draft, self.job, id.step);
         let kept = &mut self.training.kept;
         kept.retain(|one| one.damage.is_none());
-        kept.push(Checkpoint { id, shards, committed: self.draft.now, trained, damage: None });
-        while kept.len() > 1 && is_too_much(kept, &self.training.settings) {
-            kept.remove(0);
-        }
+        let (committed, durability) = (self.draft.now, Durability::Written);
+        kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability });
+        self.training.apply_retention();
         self.training.barrier = None;
         self.training.closed = Some(Closed { checkpoint: id, aborted: None });
         // A later step stays agreed: some ranks may know it already, and saving may be a collective.
@@ -87,10 +85,4 @@ impl Edit<'_, '_> {
             ));
         }
     }
-}
-
-fn is_too_much(kept: &[Checkpoint], settings: &TrainingSettings) -> bool {
-    let all = kept.iter().map(|one| one.shards).fold(Shards::default(), Shards::plus);
-    kept.len() > settings.keep.min(TrainingSettings::MOST_KEPT) as usize
-        || settings.max_bytes.is_some_and(|most| all.bytes > most)
 }

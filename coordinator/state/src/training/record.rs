@@ -6,6 +6,7 @@ use muster_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::copies::Copies;
 use super::ranks::Ranks;
 
 /// See the module.
@@ -26,6 +27,8 @@ pub struct Training {
     /// When the next checkpoint is asked for.
     pub(super) scheduled: Option<Timestamp>,
     pub(super) hang: Option<Hang>,
+    #[serde(default)]
+    pub(super) copies: Copies,
 }
 
 /// What came of a request for a checkpoint.
@@ -99,6 +102,7 @@ impl Training {
                 .as_ref()
                 .map(|_| SaveRequest { id: self.requested, step: self.agreed() }),
             wants_stacks: self.hang.is_some(),
+            copies: self.copies_order(),
             recovery: None,
         }
     }

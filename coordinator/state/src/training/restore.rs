@@ -1,13 +1,31 @@
 //! Which checkpoint a generation resumes from: the newest one whose shards all ranks have verified.
 
-use muster_model::{Ack, Rank, Severity, seeded_bug};
+use muster_model::{Ack, EnvTemplate, Rank, Severity, Template, seeded_bug};
 
+use super::copies::Copies;
 use super::record::Verification;
-use super::{Edit, timeline};
+use super::{Edit, Training, timeline};
+
+impl Training {
+    /// Tell a replica that starts of the latest checkpoint.
+    pub(crate) fn resume_variables(&self) -> Vec<EnvTemplate> {
+        let Some(latest) = self.latest() else { return Vec::new() };
+        let variable = |name: &str, value: String| EnvTemplate {
+            name: name.into(),
+            value: Template::text(value),
+            user_wins: false,
+        };
+        vec![
+            variable("MUSTER_RESUME_DIR", format!("{}/{}", self.settings.folder, latest.id)),
+            variable("MUSTER_RESUME_STEP", latest.id.step.to_string()),
+        ]
+    }
+}
 
 impl Edit<'_, '_> {
     pub(super) fn begin_restore(&mut self) {
         let training = &mut self.training;
+        training.copies = Copies::default();
         // A file system that was missing may be back.
         training.kept.iter_mut().for_each(|one| one.damage = None);
         training.verification = (!training.kept.is_empty()).then(Verification::default);

@@ -14,6 +14,7 @@ const AGREED_WITHIN: Millis = Millis(60_000);
 impl Trainers {
     /// The replies that are due. To be called after every call and order, and at the deadline.
     pub fn replies(&mut self, now: Millis) -> Vec<(ProcessRank, Reply)> {
+        self.notice_pause(now);
         let ranks: Vec<ProcessRank> = self.attached().collect();
         let replies =
             ranks.into_iter().filter_map(|rank| Some((rank, self.reply(rank, now)?))).collect();
@@ -24,6 +25,9 @@ impl Trainers {
     }
 
     fn reply(&mut self, rank: ProcessRank, now: Millis) -> Option<Reply> {
+        if let Some(reply) = self.interrupt(rank, now) {
+            return Some(reply);
+        }
         let process = self.processes.get(&rank)?;
         let is_overdue = self.waits_until(process)? <= now;
         let reply = match process.state.clone() {
@@ -63,6 +67,10 @@ impl Trainers {
     fn restore(&mut self, verified: Option<Ack>, is_overdue: bool) -> Option<Reply> {
         let order = self.order.as_ref()?;
         let error = |why| Some(Reply::Error { why });
+        if order.recovery.is_some() && !seeded_bug("step_before_adoption") {
+            let why = "not all ranks have joined this generation in time; every process has to call muster.init()";
+            return error(why.to_owned()).filter(|_| is_overdue);
+        }
         if let Restore::Impossible(why) = &order.restore {
             return error(format!(
                 "no checkpoint of this job is whole ({why}); all nodes have to see the folder, and `muster checkpoints \
@@ -72,6 +80,9 @@ impl Trainers {
         let resume = |checkpoint| Some(Reply::Resume { checkpoint, kept: order.kept.clone() });
         let Some(latest) = &order.latest else { return resume(None) };
         let Some(verified) = verified.filter(|ack| ack.checkpoint == latest.id) else {
+            if self.lacks(latest.id) {
+                return self.await_fetch(latest.id, is_overdue);
+            }
             if self.verifying.as_ref().is_none_or(|round| round.checkpoint != latest.id) {
                 self.verifying = Some(Round::new(latest.id));
             }

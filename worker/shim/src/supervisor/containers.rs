@@ -21,7 +21,7 @@ use crate::program::{ProcessContext, inputs};
 use crate::record::{self, CONTAINERS, EnginePlan, FILES, HOSTS, TRAINING};
 use crate::remote_shell::RemoteShell;
 use crate::spawn::{self, Input, Start, Started};
-use crate::training;
+use crate::{termination_log, training};
 
 /// A monitor among the shim's children.
 #[derive(Debug)]
@@ -92,6 +92,14 @@ impl Supervisor {
             }
         }
         training::announce(&mut environment, container.plan, &self.directory.join(TRAINING));
+        hosts::announce(&mut environment, &self.launch, true);
+        if spec.name == self.launch.spec.role.pod.main_container().name {
+            let file = termination_log::make(&self.directory).map_err(|error| {
+                Failure::passing(format!("cannot make the termination log: {error}"))
+            })?;
+            let target = termination_log::path(&self.launch).to_owned();
+            binds.push(Bind { source: text(&file), target, read_only: false });
+        }
         binds.push(training::bind(&self.directory));
         binds.extend(self.launch.reports.iter().map(|reports| Bind {
             source: reports.folder.clone(),
@@ -134,12 +142,14 @@ impl Supervisor {
     }
 
     /// What `mpirun` needs in a container to start its daemons in other replicas.
-    /// Only kinds with files need it, and commands that name `MUSTER_BINARY`.
+    /// Only kinds with files need it, commands that name `MUSTER_BINARY`, and programs that upload checkpoints.
     pub(super) fn remote_shell(&self) -> Result<RemoteShell, Failure> {
         let role = &self.launch.spec.role;
         let is_named =
             role.pod.main_container().command.iter().any(|word| word.contains(crate::BINARY));
-        if role.files.is_empty() && !is_named {
+        let uploads =
+            role.pod.main_container().env.iter().any(|one| one.name == "MUSTER_CHECKPOINT_UPLOAD");
+        if role.files.is_empty() && !is_named && !uploads {
             return Ok(RemoteShell::default());
         }
         let prepared = RemoteShell::prepare(&self.launch.node.agent, &self.directory);

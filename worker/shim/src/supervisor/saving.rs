@@ -31,14 +31,22 @@ impl Supervisor {
         self.terminate_at = Some(self.terminate_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// When the SIGTERM that was put off is due. It does not interrupt the checkpoint that it waits for.
+    /// When the SIGTERM that was put off is due. It does not interrupt the checkpoint that it waits for, nor its upload.
     pub(super) fn termination_due(&self) -> Option<Instant> {
         let trainers = &self.training.trainers;
-        self.terminate_at.filter(|_| !(trainers.is_asked_to_save() && trainers.is_saving()))
+        let is_busy = if trainers.is_asked_to_save() {
+            trainers.is_saving()
+        } else {
+            trainers.is_uploading()
+        };
+        self.terminate_at.filter(|_| !is_busy)
     }
 
     pub(super) fn serve_training(&mut self) {
         self.training.poll();
+        if let Err(failure) = self.survive() {
+            self.fail(failure);
+        }
         if let Some(report) = self.training.trainers.report() {
             self.control.training(report);
         }

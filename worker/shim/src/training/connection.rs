@@ -18,6 +18,8 @@ pub(super) enum Opening {
     Hello(Hello),
     Watch(ProcessRank),
     Stacks {},
+    Copier {},
+    Flush {},
 }
 
 /// The answer of a [`Peer::Watcher`].
@@ -36,6 +38,10 @@ pub(super) enum Peer {
     Watcher(ProcessRank),
     /// Somebody who waits for all stacks.
     Asker,
+    /// `muster copier`.
+    Copier,
+    /// Somebody who waits until nothing is left to upload.
+    Flusher,
 }
 
 #[derive(Debug)]

@@ -19,11 +19,13 @@ macro_rules! sources {
     };
 }
 
-const SOURCES: [(&str, &str); 6] = sources![
+const SOURCES: [(&str, &str); 8] = sources![
     "__init__.py",
     "_connection.py",
+    "_copier.py",
     "_diagnosis.py",
     "_folders.py",
+    "_process_groups.py",
     "_session.py",
     "_shards.py"
 ];
