@@ -129,6 +129,8 @@ pub(crate) enum Command {
     Suspend(Named),
     /// Resume a suspended job.
     Resume(Named),
+    /// Change the number of Workers of an elastic job.
+    Scale(Scale),
     /// Make a running job save a checkpoint, and wait until it is committed.
     Checkpoint(Named),
     /// List, verify or remove the checkpoints of a job.
@@ -474,6 +476,16 @@ pub(crate) struct Get {
     pub(crate) watch: bool,
     #[command(flatten)]
     pub(crate) output: Output,
+}
+
+/// `muster scale`
+#[derive(Debug, Args)]
+pub(crate) struct Scale {
+    #[command(flatten)]
+    pub(crate) job: Named,
+    /// How many it gets when there is room.
+    #[arg(long, visible_alias = "nodes", value_name = "N")]
+    pub(crate) replicas: u32,
 }
 
 /// A job's name.

@@ -6,7 +6,8 @@ import os
 import sys
 import threading
 import traceback
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import closing, suppress
 from types import TracebackType
 
 from ._connection import Connection, Error
@@ -15,14 +16,16 @@ _MOST_FRAMES = 64
 _PRIVATE = os.path.join(os.path.dirname(__file__), "_")
 
 
-def serve_stacks(connection: Connection, rank: int) -> None:
+def serve_stacks(connection: Connection, rank: int, on_pause: Callable[[], None]) -> None:
     """Answers with the stack of the calling thread, from another one."""
     trainer = threading.get_ident()
 
     def serve() -> None:
-        with suppress(Error, OSError):
+        with closing(connection), suppress(Error, OSError):
             while True:
-                connection.receive()
+                if connection.receive()["reply"] == "pause":
+                    on_pause()
+                    continue
                 stack = traceback.extract_stack(sys._current_frames().get(trainer))
                 connection.send({"stack": _frames(stack)})
 
@@ -35,12 +38,16 @@ def report_exceptions(connection: Connection) -> None:
     before = sys.excepthook
 
     def hook(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-        place = "".join(f" at {frame}" for frame in _frames(traceback.extract_tb(trace))[:1])
-        with suppress(Error, OSError):
-            connection.send({"fault": describe(error) + place})
+        report(connection, error)
         before(kind, error, trace)
 
     sys.excepthook = hook
+
+
+def report(connection: Connection, error: BaseException) -> None:
+    frames = _frames(traceback.extract_tb(error.__traceback__))
+    with suppress(Error, OSError):
+        connection.send({"fault": describe(error) + "".join(f" at {one}" for one in frames[:1])})
 
 
 def describe(error: BaseException) -> str:

@@ -184,8 +184,12 @@ impl Agent {
     fn stand(&mut self, now: SimTime) -> Vec<Wish> {
         let shown = self.clock(now);
         let live = self.processes.shims.iter().filter(|(_, shim)| !shim.has_ended());
-        let jobs: Vec<(JobId, &[String])> =
-            live.clone().map(|((id, _), shim)| (id.job, &shim.spec.witnesses[..])).collect();
+        let jobs: Vec<(JobId, &[String])> = live
+            .clone()
+            .filter_map(|((id, fence), _)| {
+                Some((id.job, self.replicas.as_ref()?.witnesses(*id, *fence)))
+            })
+            .collect();
         let questions = self.standing.look(shown, jobs);
         let due: Vec<_> = live.map(|(key, _)| (*key, self.standing.deadline(key.0.job))).collect();
         let mut wishes = Vec::new();

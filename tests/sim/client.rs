@@ -92,7 +92,10 @@ impl Client {
     }
 
     /// What a user does next.
-    pub(crate) fn wish(&mut self) -> What {
+    pub(crate) fn wish(&mut self, one_gang: Option<u32>) -> What {
+        if let Some(size) = one_gang {
+            return What::Create(jobs::only_key(), Box::new(jobs::large_gang(size)));
+        }
         if self.dice.hits(1200) {
             let series = controlling::series(&mut self.dice);
             return if self.dice.hits(3000) {

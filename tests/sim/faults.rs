@@ -212,6 +212,7 @@ impl World {
             let programs = &mut self.agents[index].processes.programs;
             (programs.fails, programs.unprepared) = (0, 0);
             programs.longest = programs.longest.min(Span::seconds(5));
+            programs.shortest = programs.shortest.min(programs.longest);
             self.at(now, Event::StartAgent(index));
         }
         if self.agents.iter().all(|agent| agent.destroyed) {

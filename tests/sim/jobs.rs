@@ -1,9 +1,9 @@
 //! What clients submit.
 
 use muster_model::{
-    CleanPodPolicy, ContainerSpec, GangSpec, JobKey, JobKind, JobName, Millis, Namespace, Naming,
-    PodSpec, Rendezvous, Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy,
-    SchedulingPolicy, SuccessRule,
+    CleanPodPolicy, ContainerSpec, Elastic, GangSpec, JobKey, JobKind, JobName, Millis, Namespace,
+    Naming, PodSpec, Rendezvous, Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec,
+    RunPolicy, SPREAD, SchedulingPolicy, SuccessRule,
 };
 
 use crate::dice::Dice;
@@ -19,7 +19,24 @@ pub(crate) fn key(dice: &mut Dice) -> JobKey {
     }
 }
 
-/// A gang that fits on one empty machine of any kind.
+/// One job for all clients.
+pub(crate) fn only_key() -> JobKey {
+    key(&mut Dice::new(0, "only"))
+}
+
+/// A gang that is spread over all machines, and starts again whatever fails.
+pub(crate) fn large_gang(size: u32) -> GangSpec {
+    let mut gang = gang(&mut Dice::new(0, "large"));
+    gang.roles.truncate(1);
+    let role = &mut gang.roles[0];
+    (role.replicas, role.restart) = (size, RestartPolicy::OnFailure);
+    role.pod.containers[0].requests = Resources::new().with("cpu", 10);
+    role.pod.annotations.insert(SPREAD.into(), "true".into());
+    let (success, run_policy) = (SuccessRule::All(RoleIndex(0)), RunPolicy::default());
+    GangSpec { success, run_policy, at_a_time: None, elastic: None, ..gang }
+}
+
+/// A gang whose smallest size fits on one empty machine of any kind.
 pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
     let policies = [
         RestartPolicy::Never,
@@ -65,6 +82,10 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
         true => SuccessRule::Any(RoleIndex(1)),
         false => SuccessRule::All(RoleIndex(0)),
     };
+    let elastic = (workers > 0 && dice.hits(3000)).then(|| {
+        roles[1].replicas += dice.between(1, 8) as u32;
+        Elastic { least: workers, wanted: roles[1].replicas, variables: [].into() }
+    });
     GangSpec {
         roles,
         rendezvous: match at_a_time {
@@ -76,7 +97,7 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
         scheduling: SchedulingPolicy::default(),
         at_a_time,
         metrics: None,
-        elastic: None,
+        elastic,
     }
 }
 

@@ -366,7 +366,7 @@ impl World {
             state::hold(&self.history)?;
             exactly_once::counts(&mut self.history, applied.changes)?;
             reports_are_true::hold(&self.facts, &self.history, &self.agents, applied.changes)?;
-            self.trainings.files.hold(&self.history.state, applied.changes)?;
+            self.trainings.files.hold(applied.changes)?;
             self.members_changed(applied.changes);
         }
         one_history::agrees(&self.history, applied)

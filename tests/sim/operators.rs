@@ -93,7 +93,12 @@ impl World {
                         true => key.0.rank.0..key.0.rank.0 + 1,
                         false => 0..size,
                     };
-                    whole_gangs_start::holds(&self.facts.prepared, key, together)?;
+                    whole_gangs_start::holds(
+                        &self.facts.prepared,
+                        &self.history.state,
+                        key,
+                        together,
+                    )?;
                     one_live_attempt::holds(&self.history, &self.agents, index, key)?;
                 }
             }
@@ -146,7 +151,7 @@ impl World {
                 self.tidy();
                 self.wishes.pop_front()
             } else {
-                (!self.is_calm).then(|| self.clients[index].wish())
+                (!self.is_calm).then(|| self.clients[index].wish(self.plan.one_gang))
             };
             if let Some(what) = what {
                 self.clients[index].begin(what, now);

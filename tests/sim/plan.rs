@@ -58,7 +58,8 @@ pub(crate) struct Programs {
     pub(crate) hangs: u64,
     /// It cannot be prepared.
     pub(crate) unprepared: u64,
-    /// The longest that it runs.
+    /// How long it runs.
+    pub(crate) shortest: Span,
     pub(crate) longest: Span,
     /// The longest that its preparation takes.
     pub(crate) preparation: Span,
@@ -79,6 +80,8 @@ pub(crate) struct Plan {
     pub(crate) programs: Programs,
     /// Whether they report steps and save checkpoints.
     pub(crate) trains: bool,
+    /// Clients submit nothing but one gang of this size.
+    pub(crate) one_gang: Option<u32>,
     /// The length of an agent's lease.
     pub(crate) lease: Span,
     /// The longest that a link is cut.
@@ -132,6 +135,7 @@ impl Plan {
             fails: dice.between(0, 3000),
             hangs: dice.between(0, 3000),
             unprepared: dice.between(0, 500),
+            shortest: Span::millis(20),
             longest: dice.span(Span::seconds(2), Span::seconds(25)),
             preparation: dice.span(Span::millis(20), Span::seconds(4)),
         };
@@ -145,6 +149,7 @@ impl Plan {
             links,
             programs,
             trains: seed % 8 == 7,
+            one_gang: None,
             lease: dice.span(Span::millis(1500), Span::seconds(8)),
             longest_cut: match Dice::new(seed, "cuts").hits(3000) {
                 true => Span::seconds(60),
@@ -177,6 +182,7 @@ impl Plan {
             fails: 0,
             hangs: 0,
             unprepared: 0,
+            shortest: Span::millis(20),
             longest: Span::seconds(5),
             preparation: Span::millis(200),
         };
@@ -190,6 +196,7 @@ impl Plan {
             links,
             programs,
             trains: false,
+            one_gang: None,
             lease: Span::seconds(2),
             longest_cut: Span::seconds(15),
             goes_on_alone: false,

@@ -22,6 +22,8 @@ pub(crate) struct Report {
     /// Committed checkpoints, and ranks that resumed from an older one than the newest.
     pub(crate) checkpoints: usize,
     pub(crate) fallbacks: usize,
+    /// How often a survivor went on in another generation.
+    pub(crate) adoptions: usize,
     /// When the run ended.
     pub(crate) ended: SimTime,
     pub(crate) counts: Counts,
@@ -61,6 +63,7 @@ pub(crate) fn run(plan: Plan, watch: Watch) -> Result<Report, String> {
         trials: world.history.trials(),
         checkpoints: world.trainings.files.committed.len(),
         fallbacks: world.trainings.files.fallbacks,
+        adoptions: world.trainings.adopted.len(),
         ended: world.now,
         counts: Counts { jobs_succeeded: world.succeeded(), ..world.counts },
     })

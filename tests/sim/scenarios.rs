@@ -141,4 +141,26 @@ fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
     });
     let sum = |of: fn(&Report) -> usize| reports.iter().map(of).sum::<usize>();
     assert!(sum(|one| one.checkpoints) > 30 && sum(|one| one.fallbacks) > 0, "{reports:?}");
+    assert!(sum(|one| one.adoptions) > 10, "{reports:?}");
+}
+
+#[test]
+fn a_large_gang_survives_the_death_of_ranks_agents_and_leaders() {
+    let size = if std::env::var_os("MUSTER_TEST_LONG").is_some() { 1000 } else { 24 };
+    let plan = Plan::quiet(1);
+    let plan = Plan {
+        one_gang: Some(size),
+        trains: true,
+        agents: 8,
+        rates: Rates { member_crash: 40, agent_crash: 40, kill_program: 120, ..plan.rates },
+        programs: Programs {
+            shortest: Span::seconds(49),
+            longest: Span::seconds(50),
+            ..plan.programs
+        },
+        storm: Span::seconds(45),
+        ..plan
+    };
+    let report = run(plan, Watch::default()).unwrap_or_else(|why| panic!("{why}"));
+    assert!(report.checkpoints > 2 && report.adoptions > size as usize / 2, "{report:?}");
 }

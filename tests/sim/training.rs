@@ -1,15 +1,18 @@
 //! Programs that train in step with each other and save checkpoints, behind the shipped [`Trainers`] of their shims.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_agent_core::training::{Call, Hello, Reply, Trainers};
 use muster_model::{
-    CheckpointId, Millis, ProcessRank, Rank, ReplicaId, Shards, TrainingReport, TrainingSettings,
-    TrainingStep,
+    CheckpointId, Fence, GangPhase, JobId, Millis, ProcessRank, Rank, Recovery, ReplicaId, Shards,
+    TrainingReport, TrainingSettings, TrainingStep,
 };
+use muster_state::State;
 
+use crate::agent::Wish;
 use crate::dice::Dice;
 use crate::invariants::checkpoints::Files;
+use crate::invariants::one_live_attempt;
 use crate::processes::{Shim, Stage};
 use crate::time::Span;
 use crate::violation::{Violation, demand};
@@ -28,6 +31,11 @@ const SHARD: Shards = Shards { count: 1, bytes: 100, digest: u64::MAX / 3 };
 #[derive(Debug)]
 pub(crate) struct Trainings {
     programs: BTreeMap<Key, Program>,
+    /// The last step that a rank is done with in a generation, and the least of a gang.
+    done: BTreeMap<Key, u64>,
+    slowest: BTreeMap<(JobId, Fence), Option<u64>>,
+    /// The generations that survivors have entered.
+    pub(crate) adopted: BTreeSet<Key>,
     pub(crate) files: Files,
     dice: Dice,
 }
@@ -36,9 +44,8 @@ pub(crate) struct Trainings {
 struct Program {
     trainers: Trainers,
     next: Next,
-    /// The last step that it reported, and the last that it is done with.
+    /// The last step that it reported.
     step: u64,
-    done: Option<u64>,
     called: Millis,
     has_waited_long: bool,
     /// What which life of its agent has heard.
@@ -48,7 +55,8 @@ struct Program {
 #[derive(Debug, Clone, Copy)]
 enum Next {
     Hello,
-    Verify(CheckpointId),
+    Verify { checkpoint: CheckpointId, shards: u32 },
+    Pause,
     Step,
     Begin,
     Write(CheckpointId),
@@ -58,25 +66,38 @@ enum Next {
 impl World {
     pub(crate) fn train(&mut self) -> Result<(), Violation> {
         self.after(PACE, Event::Train);
+        self.trainings.slowest.clear();
         for index in 0..self.agents.len() {
-            let agent = &self.agents[index];
-            let mut reports = Vec::new();
-            for (key, shim) in
-                agent.processes.shims.iter().filter(|(_, shim)| shim.stage == Stage::Running)
-            {
-                let program = self.trainings.advance(*key, shim, Millis(self.now.as_millis()))?;
-                let report = program.trainers.report().map(|report| (agent.life, report.clone()));
-                if agent.paused_until <= self.now && program.heard != report {
-                    program.heard.clone_from(&report);
-                    reports.extend(report.map(|(_, report)| (*key, report)));
-                }
-            }
-            for (key, report) in reports {
-                let wishes = self.agents[index].trained(key, report, self.now);
-                self.fulfil(index, wishes)?;
+            let shims = self.agents[index].processes.shims.iter();
+            let running = shims.filter(|(_, shim)| shim.stage == Stage::Running);
+            for key in running.map(|(key, _)| *key).collect::<Vec<Key>>() {
+                self.train_one(index, key)?;
             }
         }
         Ok(())
+    }
+
+    fn train_one(&mut self, index: usize, key: Key) -> Result<(), Violation> {
+        let (agent, now) = (&mut self.agents[index], Millis(self.now.as_millis()));
+        let Some(shim) = agent.processes.shims.get_mut(&key) else { return Ok(()) };
+        let program = self.trainings.advance(shim, &self.history.state, now)?;
+        let adopted = program.survive(shim, now);
+        let mut wishes = Vec::new();
+        if program.trainers.pause_deadline().is_some_and(|at| at <= now) {
+            wishes.extend(agent.processes.stop(key, Millis(1000)).map(Wish::Plan));
+        }
+        let report = program.trainers.report().map(|report| (agent.life, report.clone()));
+        if agent.paused_until <= self.now && program.heard != report {
+            program.heard.clone_from(&report);
+            if let Some((_, report)) = report {
+                wishes.extend(agent.trained(key, report, self.now));
+            }
+        }
+        if let Some(fence) = adopted {
+            self.trainings.adopted.insert((key.0, fence));
+            one_live_attempt::holds(&self.history, &self.agents, index, (key.0, fence))?;
+        }
+        self.fulfil(index, wishes)
     }
 }
 
@@ -84,16 +105,30 @@ impl Trainings {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             programs: BTreeMap::new(),
+            done: BTreeMap::new(),
+            slowest: BTreeMap::new(),
+            adopted: BTreeSet::new(),
             files: Files::default(),
             dice: Dice::new(seed, "training"),
         }
     }
 
-    fn advance(&mut self, key: Key, shim: &Shim, now: Millis) -> Result<&mut Program, Violation> {
-        let (id, fence) = key;
+    fn advance(
+        &mut self,
+        shim: &Shim,
+        state: &State,
+        now: Millis,
+    ) -> Result<&mut Program, Violation> {
+        let (id, size) = (shim.spec.id, shim.spec.gang_size);
+        let (key, fence) = ((id, shim.spec.fence), shim.under.unwrap_or_default());
         // A step is a collective: it ends when every rank is done with the one before.
-        let done = |rank| self.programs.get(&(ReplicaId { rank: Rank(rank), ..id }, fence))?.done;
-        let slowest = (0..shim.spec.gang_size).map(done).min().flatten();
+        let done = |rank| self.done.get(&(ReplicaId { rank: Rank(rank), ..id }, fence)).copied();
+        let slowest = *self
+            .slowest
+            .entry((id.job, fence))
+            .or_insert_with(|| (0..size).map(done).min().flatten());
+        // A large gang is as likely to have trouble as a small one.
+        let rarely = |chance: u64| chance * 4 / u64::from(size.max(4));
         let program = self.programs.entry(key).or_insert_with(|| Program::new(key));
         let Some(order) = &shim.training else { return Ok(program) };
         program.trainers.ordered((**order).clone());
@@ -105,6 +140,7 @@ impl Trainings {
                     every: Some(Millis(1000)),
                     timeout: Millis(3000),
                     hang_after: id.job.0.is_multiple_of(2).then_some(Millis(4000)),
+                    pause_within: (id.job.0 % 3 != 2).then_some(Millis(1500)),
                     ..TrainingSettings::default()
                 };
                 program
@@ -114,18 +150,36 @@ impl Trainings {
                 program.next = Next::Wait;
                 None
             }
-            Next::Verify(checkpoint) if self.files.is_whole(id, checkpoint) => {
-                Some(Call::Done(SHARD))
+            Next::Verify { checkpoint, shards } => {
+                let mut own = (id.rank.0..shards).step_by(size as usize).map(Rank);
+                let sum = own.try_fold(Shards::default(), |sum, rank| {
+                    self.files
+                        .is_whole(ReplicaId { rank, ..id }, checkpoint)
+                        .then(|| sum.plus(SHARD))
+                });
+                Some(sum.map_or_else(|| Call::Failed("torn".into()), Call::Done))
             }
-            Next::Verify(_) => Some(Call::Failed("torn".into())),
+            Next::Pause => Some(Call::Paused {}),
+            // Its collective is aborted, which may take too long; or it has an error of its own.
+            Next::Step
+                if self.dice.hits(if program.trainers.pause_deadline().is_some() {
+                    600
+                } else {
+                    rarely(5)
+                }) =>
+            {
+                Some(Call::Broken {})
+            }
             Next::Step if slowest >= Some(program.step) => {
                 program.step += 1;
                 Some(Call::Step { step: TrainingStep(program.step), values: BTreeMap::new() })
             }
             Next::Begin => Some(Call::Begin(TrainingStep(program.step))),
-            Next::Write(_) if self.dice.hits(300) => Some(Call::Failed("the disk is full".into())),
+            Next::Write(_) if self.dice.hits(rarely(300)) => {
+                Some(Call::Failed("the disk is full".into()))
+            }
             Next::Write(checkpoint) => {
-                self.files.write(id, checkpoint, !self.dice.hits(1500));
+                self.files.write(&shim.spec, checkpoint, !self.dice.hits(rarely(1500)));
                 Some(Call::Done(SHARD))
             }
             Next::Step | Next::Wait => None,
@@ -142,7 +196,8 @@ impl Trainings {
                 CheckpointId { generation: fence.generation, step: TrainingStep(program.step) };
             match reply {
                 Reply::Resume { checkpoint, .. } => {
-                    self.files.resumes(key, checkpoint, shim.spec.gang_size)?
+                    all_have_adopted(state, &self.adopted, id.job, fence)?;
+                    self.files.resumes((id, fence), checkpoint)?;
                 }
                 Reply::Aborted { .. } => self.files.discard(id, checkpoint)?,
                 Reply::Continue { .. } => {
@@ -151,6 +206,9 @@ impl Trainings {
                 _ => {}
             }
             program.take(&reply);
+            if matches!(program.next, Next::Step) {
+                self.done.insert((id, fence), program.step);
+            }
         }
         let missed = program.trainers.report().and_then(|report| report.missed);
         demand(missed.is_none() || program.has_waited_long, "ranks save at the same step", || {
@@ -160,6 +218,20 @@ impl Trainings {
     }
 }
 
+fn all_have_adopted(
+    state: &State,
+    adopted: &BTreeSet<Key>,
+    job: JobId,
+    fence: Fence,
+) -> Result<(), Violation> {
+    let runs = state.gang(job).is_some_and(|gang| gang.phase == GangPhase::Running);
+    let survivors = state.replicas_of(job).filter(|(_, one)| runs && one.kept_for == Some(fence));
+    let late = survivors.map(|(id, _)| id).find(|id| !adopted.contains(&(*id, fence)));
+    demand(late.is_none(), "no rank steps before all have adopted", || {
+        format!("{late:?} is not in {fence}")
+    })
+}
+
 impl Program {
     fn new((id, fence): Key) -> Self {
         let trainers = Trainers::new(id.rank, fence.generation);
@@ -167,16 +239,33 @@ impl Program {
             trainers,
             next: Next::Hello,
             step: 0,
-            done: None,
             called: Millis(0),
             has_waited_long: false,
             heard: None,
         }
     }
 
+    /// What its shim does. Answers the generation that it has just adopted.
+    fn survive(&mut self, shim: &mut Shim, now: Millis) -> Option<Fence> {
+        if shim.stopping {
+            return None;
+        }
+        if self.trainers.have_paused() {
+            self.trainers.report_paused(shim.spec.holds_store.then_some(29_500), now);
+            shim.under = None;
+        }
+        let Recovery::Adopt { attempt, .. } = *shim.training.as_ref()?.recovery.as_ref()? else {
+            return None;
+        };
+        shim.under = Some(Fence { attempt, generation: self.trainers.adopt()?.generation });
+        self.next = Next::Hello;
+        shim.under
+    }
+
     fn take(&mut self, reply: &Reply) {
         self.next = match *reply {
-            Reply::Verify { checkpoint, .. } => Next::Verify(checkpoint),
+            Reply::Verify { checkpoint, shards } => Next::Verify { checkpoint, shards },
+            Reply::Pause => Next::Pause,
             Reply::Resume { checkpoint, .. } => {
                 self.step = checkpoint.map_or(0, |from| from.step.0);
                 Next::Step
@@ -188,8 +277,5 @@ impl Program {
             Reply::Error { .. } => Next::Wait,
             _ => Next::Step,
         };
-        if matches!(self.next, Next::Step) {
-            self.done = Some(self.step);
-        }
     }
 }

@@ -30,7 +30,7 @@ const RARE: [&str; 5] = [
 ];
 
 /// Every seeded bug of the pure crates, by what `seeded_bug` of `muster-model` calls it, and what it breaks.
-const MUTATIONS: [(&str, &str); 19] = [
+const MUTATIONS: [(&str, &str); 22] = [
     ("answer_before_commit", "the leader answers when it has proposed"),
     ("persist_without_sync", "a member does not wait for its disk"),
     ("keep_lost_flight", "a leader that lost an entry keeps it in its state"),
@@ -48,6 +48,12 @@ const MUTATIONS: [(&str, &str); 19] = [
     ("commit_checkpoint_early", "a checkpoint is committed by its first acknowledgement"),
     ("resume_unverified", "a gang resumes when one rank has verified its shard"),
     ("pass_offered_step", "a rank does not wait at the step that it has offered to save"),
+    ("assume_paused", "a replica counts as paused before it has said so"),
+    (
+        "keep_adopting",
+        "a survivor that may have entered a failed generation still counts as paused",
+    ),
+    ("step_before_adoption", "a rank steps before all survivors have adopted its generation"),
     ("half_steps", "a controller's step is committed in parts"),
     ("render_on_raft_thread", "lists are rendered on the thread that drives Raft"),
 ];

@@ -1,6 +1,6 @@
 //! Agents without processes: they speak as real ones do, and what they are told to do is done at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use muster_client::api::agent_message::Body as FromAgent;
 use muster_client::api::agents_client::AgentsClient;
 use muster_client::api::coordinator_message::Body as ToAgent;
 use muster_client::api::{self, order, report};
+use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
@@ -26,6 +27,16 @@ pub(super) struct Agents {
     settled: Arc<AtomicUsize>,
     /// So many replicas of each agent end when this changes.
     ends: watch::Sender<usize>,
+    pub(super) barrier: Arc<Barrier>,
+}
+
+/// The checkpoints of all their replicas.
+#[derive(Debug, Default)]
+pub(super) struct Barrier {
+    /// The step that they acknowledge when it changes.
+    pub(super) step: watch::Sender<u64>,
+    /// How often a replica has heard of a commit.
+    pub(super) heard: watch::Sender<usize>,
 }
 
 /// One of them.
@@ -34,6 +45,10 @@ struct Agent {
     /// The replicas that run, by job and rank.
     replicas: BTreeMap<(u64, u32), api::ReplicaRef>,
     running: Arc<AtomicUsize>,
+    settled: Arc<AtomicUsize>,
+    barrier: Arc<Barrier>,
+    /// The ranks that wait for a commit.
+    saving: BTreeSet<u32>,
 }
 
 impl Agents {
@@ -46,9 +61,22 @@ impl Agents {
         room: usize,
     ) -> Self {
         let (ends, _) = watch::channel(0);
-        let agents = Self { running: Arc::default(), settled: Arc::default(), ends };
+        let agents = Self {
+            running: Arc::default(),
+            settled: Arc::default(),
+            ends,
+            barrier: Arc::default(),
+        };
         for number in 0..count {
-            let counts = (Arc::clone(&agents.running), Arc::clone(&agents.settled));
+            let (messages, outbound) = mpsc::channel(64);
+            let agent = Agent {
+                messages,
+                replicas: BTreeMap::new(),
+                running: Arc::clone(&agents.running),
+                settled: Arc::clone(&agents.settled),
+                barrier: Arc::clone(&agents.barrier),
+                saving: BTreeSet::new(),
+            };
             let ends = agents.ends.subscribe();
             let hello = api::Hello {
                 node_name: format!("n{number}"),
@@ -61,7 +89,7 @@ impl Agents {
                 ..api::Hello::default()
             };
             let (server, token) = (server.to_owned(), token.to_owned());
-            runtime.spawn(run(server, token, hello, counts, ends));
+            runtime.spawn(run(server, token, hello, agent, outbound, ends));
         }
         agents
     }
@@ -86,11 +114,11 @@ async fn run(
     server: String,
     token: String,
     hello: api::Hello,
-    (running, settled): (Arc<AtomicUsize>, Arc<AtomicUsize>),
+    mut agent: Agent,
+    outbound: mpsc::Receiver<api::AgentMessage>,
     mut ends: watch::Receiver<usize>,
 ) {
-    let (messages, outbound) = mpsc::channel(64);
-    let mut agent = Agent { messages, replicas: BTreeMap::new(), running };
+    let mut steps = agent.barrier.step.subscribe();
     agent.say(FromAgent::Hello(hello)).await;
     let mut request = tonic::Request::new(ReceiverStream::new(outbound));
     let bearer = format!("Bearer {token}").parse().expect("a header");
@@ -108,7 +136,7 @@ async fn run(
                     Some(ToAgent::Orders(orders)) => agent.obey(orders.orders).await,
                     Some(ToAgent::Heard(heard)) if awaited.is_some_and(|one| one <= heard.number) => {
                         awaited = None;
-                        settled.fetch_add(1, Ordering::Relaxed);
+                        agent.settled.fetch_add(1, Ordering::Relaxed);
                     }
                     _ => {}
                 },
@@ -119,6 +147,7 @@ async fn run(
                 number += 1;
                 agent.beat(number).await;
             }
+            _ = steps.changed() => agent.save().await,
             changed = ends.changed() => {
                 if changed.is_err() {
                     return;
@@ -153,8 +182,15 @@ impl Agent {
 
     async fn obey(&mut self, orders: Vec<api::Order>) {
         let mut reports = Vec::new();
-        for api::Order { replica, what, .. } in orders {
+        // Parsing every order would take the core that the coordinator needs.
+        let committed = format!(r#""step":{}}},"aborted":null"#, *self.barrier.step.borrow());
+        for api::Order { replica, what, training } in orders {
             let Some(replica) = replica else { continue };
+            if str::from_utf8(&training).is_ok_and(|text| text.contains(&committed))
+                && self.saving.remove(&replica.rank)
+            {
+                self.barrier.heard.send_modify(|heard| *heard += 1);
+            }
             let key = (replica.job, replica.rank);
             let what = match what {
                 Some(order::What::Prepare(_)) => {
@@ -173,6 +209,18 @@ impl Agent {
             reports.push(api::Report { replica: Some(replica), what: Some(what) });
         }
         self.report(reports).await;
+    }
+
+    async fn save(&mut self) {
+        let step = *self.barrier.step.borrow();
+        let shards = json!({"Ok": {"count": 1, "bytes": 1, "digest": 1}});
+        let saved = json!({"checkpoint": {"generation": 1, "step": step}, "shards": shards});
+        let what =
+            Some(report::What::Training(json!({"step": step, "saved": saved}).to_string().into()));
+        self.saving = self.replicas.values().map(|replica| replica.rank).collect();
+        let report =
+            |replica: &api::ReplicaRef| api::Report { replica: Some(*replica), what: what.clone() };
+        self.report(self.replicas.values().map(report).collect()).await;
     }
 
     async fn end(&mut self, count: usize) {

@@ -1,11 +1,12 @@
-//! One leader with many agents: 1,000 of them with 16 replicas each, and a state with 100,000 replicas that is recovered.
+//! One leader with many agents: 1,000 of them with 16 replicas each, and a state with 100,000 replicas that is recovered. Before that,
+//! the start and the checkpoint barriers of one gang on all agents.
 //!
 //! The agents are simulated in this process, which shares the machine with the coordinator: they speak as real ones do, and
 //! hold no processes.
 
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, describe, is_measurement, processor, resident};
+use muster_benches::{Cluster, Samples, describe, is_measurement, processor, resident, rounds};
 use muster_client::{Client, Credentials, api};
 use muster_tests::{Job, until};
 use serde_json::json;
@@ -22,10 +23,12 @@ struct Busy {
     count: usize,
     /// Its resident memory: alone, with agents, and with their replicas.
     memory: [u64; 3],
+    /// From the first submission until all replicas were told to run.
+    start: Duration,
 }
 
 impl Busy {
-    fn start(runtime: &Runtime, count: usize, each: usize) -> Self {
+    fn start(runtime: &Runtime, count: usize, each: usize, jobs: usize) -> Self {
         let cluster = Cluster::start(0, "");
         let (pid, token) = (cluster.pids()[0], cluster.secret());
         let alone = resident(pid);
@@ -37,8 +40,9 @@ impl Busy {
             (status.sessions as usize == count).then_some(())
         });
         let connected = resident(pid);
-        for number in 0..count {
-            let workers = u32::try_from(each - 1).expect("few");
+        let began = Instant::now();
+        for number in 0..jobs {
+            let workers = u32::try_from(count * each / jobs - 1).expect("few");
             let job = Job::shell(&format!("job-{number}"), workers, "true");
             let job = job.each_template(|template| {
                 template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": 1}});
@@ -50,7 +54,22 @@ impl Busy {
         }
         until("all replicas run", || (agents.running() == count * each).then_some(()));
         let memory = [alone, connected, resident(pid)];
-        Self { cluster, agents, count, memory }
+        Self { cluster, agents, count, memory, start: began.elapsed() }
+    }
+
+    /// From the first acknowledgement until every replica has heard of the commit.
+    fn barriers(&self, runtime: &Runtime) -> Samples {
+        let (mut samples, barrier) = (Samples::default(), &self.agents.barrier);
+        for step in 1..=rounds(100) {
+            let start = Instant::now();
+            barrier.step.send_replace(step as u64);
+            let mut heard = barrier.heard.subscribe();
+            let all = heard.wait_for(|heard| *heard == step * self.agents.running());
+            let waited = runtime.block_on(tokio::time::timeout(Duration::from_secs(120), all));
+            assert!(waited.is_ok(), "step {step} is not committed");
+            samples.add(start.elapsed());
+        }
+        samples
     }
 
     /// Which share of a core the coordinator takes while nothing happens but heartbeats.
@@ -80,8 +99,19 @@ fn main() {
     let runtime = runtime.expect("a runtime");
     // Clients make their connections in it.
     let _within = runtime.enter();
+    let gangs =
+        if is_measurement() { &[(1_000, 1), (4_000, 1), (1_250, 8)][..] } else { &[(4, 2)] };
+    for &(agents, each) in gangs {
+        let gang = Busy::start(&runtime, agents, each, 1);
+        let barriers = gang.barriers(&runtime);
+        let [median, p99] = [0.5, 0.99].map(|share| barriers.quantile(share) * 1000.0);
+        let (size, start) = (agents * each, gang.start.as_secs_f64());
+        println!(
+            "a gang of {size} on {agents} agents: start {start:.2} s; barrier {median:.0} ms, p99 {p99:.0} ms"
+        );
+    }
     let (agents, replicas, ends) = if is_measurement() { (1_000, 16, 10) } else { (4, 4, 2) };
-    let busy = Busy::start(&runtime, agents, replicas);
+    let busy = Busy::start(&runtime, agents, replicas, agents);
     let [alone, connected, full] = busy.memory.map(|bytes| bytes as f64 / 1024.0);
     println!("memory per agent: {:.1} KiB", (connected - alone) / agents as f64);
     println!("memory per replica: {:.1} KiB", (full - connected) / (agents * replicas) as f64);
@@ -92,8 +122,8 @@ fn main() {
     drop(busy);
 
     let (agents, replicas) = if is_measurement() { (100, 1_000) } else { (2, 4) };
-    let mut busy = Busy::start(&runtime, agents, replicas);
-    for _ in 0..muster_benches::rounds(5) {
+    let mut busy = Busy::start(&runtime, agents, replicas, agents);
+    for _ in 0..rounds(5) {
         let took = busy.cluster.recover().as_secs_f64();
         println!("{} replicas: ready {took:.3} s after kill -9 and a new start", agents * replicas);
     }

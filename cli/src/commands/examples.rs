@@ -19,8 +19,10 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files![
+    "checkpoints/restartable.py",
     "checkpoints/sharded.py",
     "checkpoints/train.py",
+    "checkpoints/with_keras.py",
     "checkpoints/with_lightning.py",
     "checkpoints/with_transformers.py",
     "experiments/experiment.yaml",
@@ -48,6 +50,8 @@ const FILES: &[(&str, &str)] = files![
     "tfjob/strategy.yaml",
     "tfjob/tfjob.yaml",
     "tfjob/train.py",
+    "torchft/groups.yaml",
+    "torchft/train.py",
     "train.py",
     "trainjob/all_reduce.py",
     "trainjob/trainjob.yaml",

@@ -10,6 +10,7 @@ mod debug;
 mod delete;
 mod describe;
 mod down;
+mod edit;
 mod env;
 mod examples;
 mod exec;
@@ -32,6 +33,7 @@ mod rsh;
 mod run;
 mod run_as;
 mod runs;
+mod scale;
 mod stacks;
 mod status;
 mod submit;
@@ -89,6 +91,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Delete(args) => client(delete::run(&global, &args)),
         Command::Suspend(args) => client(suspend::run(&global, &args, true)),
         Command::Resume(args) => client(suspend::run(&global, &args, false)),
+        Command::Scale(args) => client(scale::run(&global, &args)),
         Command::Checkpoint(args) => client(checkpoints::save(&global, &args)),
         Command::Checkpoints(command) => client(checkpoints::run(&global, command)),
         Command::Stacks(args) => client(stacks::run(&global, &args)),

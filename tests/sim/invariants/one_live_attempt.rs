@@ -10,7 +10,7 @@ use crate::wire::Key;
 
 const PROMISE: &str = "a job has one live attempt";
 
-/// A program is about to start.
+/// A program is about to start, or has adopted a generation. Paused ones are in none.
 pub(crate) fn holds(
     history: &History,
     agents: &[Agent],
@@ -29,7 +29,8 @@ pub(crate) fn holds(
     })?;
     for other in agents {
         let of_job = other.processes.shims.iter().filter(|((other, _), _)| other.job == id.job);
-        for ((rank, under), _) in of_job.filter(|(_, shim)| shim.runs()) {
+        for ((rank, _), shim) in of_job.filter(|(_, shim)| shim.runs()) {
+            let Some(under) = &shim.under else { continue };
             let is_itself = (other.index, *rank, *under) == (agent, id, fence);
             let is_other_rank: fn(ReplicaId, ReplicaId) -> bool = |a, b| a.rank != b.rank;
             demand(is_itself || (*under == fence && is_other_rank(*rank, id)), PROMISE, || {

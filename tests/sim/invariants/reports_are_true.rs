@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use muster_model::ReplicaPhase;
-use muster_state::{Change, Changes};
+use muster_state::{Change, Changes, Survivor};
 
 use crate::agent::Agent;
 use crate::history::History;
@@ -42,6 +42,9 @@ pub(crate) fn hold(
         let shims = || agents.iter().filter_map(|agent| agent.processes.shims.get(&key));
         let holds = match &replica.phase {
             ReplicaPhase::Assigned => true,
+            ReplicaPhase::Ready { .. } if replica.survivor == Survivor::Paused => {
+                shims().all(|shim| shim.under.is_none())
+            }
             ReplicaPhase::Ready { .. } => facts.prepared.contains(&key),
             ReplicaPhase::Running { .. } => facts.started.contains(&key),
             ReplicaPhase::Exited { .. } => shims().all(crate::processes::Shim::has_ended),

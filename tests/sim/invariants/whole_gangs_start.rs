@@ -1,9 +1,10 @@
-//! All or none: a program starts only when every rank of its gang was prepared under the same fence, each rank once.
+//! All or none: a program starts only when every rank of its gang was prepared under the same fence, or has paused for it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use muster_model::{Rank, ReplicaId};
+use muster_state::State;
 
 use crate::violation::{Violation, demand};
 use crate::wire::Key;
@@ -12,10 +13,15 @@ use crate::wire::Key;
 /// at a time.
 pub(crate) fn holds(
     prepared: &BTreeSet<Key>,
+    state: &State,
     (id, fence): Key,
     together: Range<u32>,
 ) -> Result<(), Violation> {
-    let is_ready = |rank| prepared.contains(&(ReplicaId { job: id.job, rank: Rank(rank) }, fence));
+    let is_ready = |rank| {
+        let id = ReplicaId { job: id.job, rank: Rank(rank) };
+        prepared.contains(&(id, fence))
+            || state.replica(id).is_some_and(|one| one.kept_for == Some(fence))
+    };
     let missing: Vec<u32> = together.clone().filter(|rank| !is_ready(*rank)).collect();
     demand(missing.is_empty() && together.contains(&id.rank.0), "gangs start whole", || {
         format!("{id} of {together:?} starts under {fence} before ranks {missing:?} were ready")

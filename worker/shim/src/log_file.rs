@@ -9,6 +9,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use muster_model::Generation;
+
 /// How much is buffered before it is written, in bytes.
 const BUFFER: usize = 256 << 10;
 
@@ -127,6 +129,17 @@ pub fn newest_full(log: &Path) -> u64 {
         rest.parse::<u64>().ok()
     };
     entries.filter_map(number).max().unwrap_or(0)
+}
+
+/// The file that names the last generation of a log that has outlived its first.
+#[must_use]
+pub fn until_file(log: &Path) -> PathBuf {
+    log.with_extension("until")
+}
+
+/// Notes that a log goes on in a later generation. On a full disk it is found by its first one only.
+pub(super) fn extend(log: &Path, generation: Generation) {
+    let _ = fs::write(until_file(log), generation.to_string());
 }
 
 #[cfg(test)]

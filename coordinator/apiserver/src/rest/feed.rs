@@ -13,7 +13,7 @@ use muster_state::{Index, State};
 use tokio::sync::{Notify, watch};
 
 use super::history::{History, Key};
-use super::render::{self, Shown};
+use super::render::{self, PodsBasis, Shown};
 use crate::hub::{Hub, Inbox};
 use crate::objects::implied_namespace;
 use crate::pending::PendingReasons;
@@ -31,7 +31,7 @@ pub struct Feed {
     /// Somebody waits for what is applied.
     poke: Notify,
     /// What the pods of each job were shown with last. See [`render::pods_basis`].
-    bases: Arc<Mutex<BTreeMap<JobId, String>>>,
+    bases: Arc<Mutex<BTreeMap<JobId, PodsBasis>>>,
     /// Counts what has been taken up. Whoever waits looks again.
     moved: watch::Sender<u64>,
 }
@@ -363,7 +363,7 @@ fn render(
     state: &State,
     waits: &PendingReasons,
     changed: Changed,
-    bases: &mut BTreeMap<JobId, String>,
+    bases: &mut BTreeMap<JobId, PodsBasis>,
 ) -> (Vec<(Origin, Option<Shown>)>, BTreeSet<String>) {
     let Changed { is_first, mut jobs, mut replicas, nodes, events, objects, object_events } =
         changed;
@@ -379,9 +379,9 @@ fn render(
         if let Some((job, basis)) = object.as_ref().zip(basis) {
             namespaces.insert(job.key.1.clone());
             if bases.get(&id) != Some(&basis) {
-                let ranks = state.job(id).map(|job| job.gang.ranks().collect::<Vec<_>>());
-                let ranks = ranks.unwrap_or_default().into_iter();
-                replicas.extend(ranks.map(|(rank, ..)| ReplicaId { job: id, rank }));
+                // A gang that has shrunk had more pods.
+                let size = bases.get(&id).map_or(0, |old| old.size).max(basis.size);
+                replicas.extend((0..size).map(|rank| ReplicaId { job: id, rank: Rank(rank) }));
                 bases.insert(id, basis);
             }
         } else {

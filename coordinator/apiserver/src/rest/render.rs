@@ -55,11 +55,18 @@ pub(super) fn is_pod(state: &State, id: JobId) -> bool {
 }
 
 /// What a job's pods look like apart from their own records: when this is another, all look another way.
-pub(super) fn pods_basis(state: &State, waits: &PendingReasons, id: JobId) -> Option<String> {
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PodsBasis {
+    pub(super) size: u32,
+    look: String,
+}
+
+pub(super) fn pods_basis(state: &State, waits: &PendingReasons, id: JobId) -> Option<PodsBasis> {
     let (job, gang) = (state.job(id)?, state.gang(id)?);
     let wait = waits.get(id).map(|wait| wait.to_string()).unwrap_or_default();
     let fence = gang.fence();
-    Some(format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some()))
+    let look = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
+    Some(PodsBasis { size: job.gang.size(), look })
 }
 
 /// A replica's pod. Before it has a place it waits for one.

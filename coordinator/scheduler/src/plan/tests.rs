@@ -231,3 +231,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_elastic_gang_gets_what_fits_and_a_node_for_each_optional_replica_that_is_spread() {
+    for (spread, optional, expected) in [(false, 100, 6), (false, 2, 4), (true, 100, 3)] {
+        let nodes = (0..3).map(|id| node(id, cpu(2), cpu(2))).collect();
+        let roles = vec![RoleView { spread, ..role("Worker", 2, cpu(1)) }];
+        let waiting = vec![GangView { optional, ..gang(1, roles) }];
+        let plan = plan(&View { nodes, waiting }, &Policy::default(), Timestamp(1000));
+        assert_eq!(plan.placements[0].nodes.len(), expected);
+    }
+}

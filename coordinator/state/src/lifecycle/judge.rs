@@ -2,13 +2,14 @@
 
 use muster_model::{Cause, ConditionType, GangPhase, JobId, JobPhase, Verdict};
 
-use super::{finish, generation, set_condition, set_gang_phase, set_job_phase};
+use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
 use crate::narrate;
 use crate::record::{Failure, JobStatus, TimerKind};
 use crate::training;
 
 pub(super) fn judge(draft: &mut Draft<'_>, job: JobId) {
+    failures::note(draft, job);
     let gang = draft.the_gang(job);
     let failure =
         gang.failure.clone().expect("a gang is judged only after one of its ranks failed");
@@ -66,6 +67,9 @@ fn must_fail(
     match spec.run_policy.backoff_limit {
         Some(limit) if status.restarts >= limit => {
             Some(narrate::limit_reached(draft, job, failure, limit))
+        }
+        None if failures::repeats_at_start(status) => {
+            Some(narrate::fails_at_start(draft, job, failure))
         }
         None if status.program_streak > draft.policy.program_restarts => {
             Some(narrate::fails_in_a_row(draft, job, failure, status.program_streak))

@@ -2,6 +2,7 @@
 //! draft; [`settle`](settle::settle) is where a gang's next step is decided after anything about it changed.
 
 mod evict;
+mod failures;
 mod finish;
 mod generation;
 mod judge;

@@ -7,7 +7,7 @@ use muster_model::{
 };
 
 use super::settle::settle;
-use super::{finish, placement, set_condition, set_job_phase, stop};
+use super::{failures, finish, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::narrate;
 use crate::record::{Failure, Replica, Survivor};
@@ -18,7 +18,14 @@ pub(crate) fn replica_moved(draft: &mut Draft<'_>, id: ReplicaId, phase: Replica
     let Some(old) = draft.replica(id).cloned() else {
         return;
     };
-    let phase = not_as_ordered(draft, id.job, phase);
+    let mut phase = not_as_ordered(draft, id.job, phase);
+    // One that ends between two generations has not done its work.
+    if old.survivor == Survivor::Paused
+        && phase.is_success()
+        && let ReplicaPhase::Exited { exit, .. } = &mut phase
+    {
+        exit.status = ExitStatus::Lost;
+    }
     if old.phase == phase || !old.phase.can_become(&phase) {
         return;
     }
@@ -70,7 +77,10 @@ fn not_as_ordered(draft: &Draft<'_>, job: JobId, phase: ReplicaPhase) -> Replica
     match phase {
         ReplicaPhase::Exited { exit, at } if exit.after_stop && !is_ordered => {
             let status = if exit.status.is_success() { ExitStatus::Lost } else { exit.status };
-            ReplicaPhase::Exited { exit: Exit { status, after_stop: false }, at }
+            ReplicaPhase::Exited {
+                exit: Exit { status, after_stop: false, message: exit.message },
+                at,
+            }
         }
         other => other,
     }
@@ -115,6 +125,7 @@ fn failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let role = draft.replica(id).map(|replica| replica.role);
     let policy = role.map(|role| draft.the_job(id.job).gang.role(role).restart);
     if exit.status.is_permanent() || policy == Some(RestartPolicy::Never) {
+        failures::note(draft, id.job);
         let message = narrate::failure_is_final(draft, id.job);
         finish::fail(draft, id.job, message);
     } else if live {
@@ -127,14 +138,15 @@ fn failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
 fn blame(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let mut gang = draft.the_gang(id.job).clone();
     let (mut rank, mut status): (Rank, _) = (id.rank, exit.status.clone());
+    let mut message = failures::headline(exit);
     let mut count = 1;
     if let Some(earlier) = gang.failure.take() {
         count += earlier.count;
         let noticed = earlier.status.cause() == Cause::Program && !earlier.status.is_permanent();
         if !(noticed && exit.status.cause() == Cause::Surroundings) {
-            (rank, status) = (earlier.rank, earlier.status);
+            (rank, status, message) = (earlier.rank, earlier.status, earlier.message);
         }
     }
-    gang.failure = Some(Failure { rank, status, count });
+    gang.failure = Some(Failure { rank, status, count, message });
     draft.set_gang(id.job, Some(gang));
 }

@@ -241,8 +241,7 @@ fn a_gang_between_two_starts_does_not_start_again_where_it_may_not() {
     let there = node(nodes_of(&world, job)[0]);
     world.taint(there, &["odd:NoSchedule"]).unwrap();
     world.advance(Millis::from_secs(60));
-    assert_eq!(world.gang_phase(job), GangPhase::Waiting);
-    world.settle();
+    assert_eq!(world.gang_phase(job), GangPhase::Preparing);
     assert!(!nodes_of(&world, job).contains(&there.0));
 }
 

@@ -15,6 +15,7 @@ enum Step {
     Submit { name: u8, shape: Shape },
     Delete { name: u8 },
     Suspend { name: u8, suspend: bool },
+    Scale { name: u8, wanted: u32 },
     Plan,
     Obey { node: u8, end: Option<(u8, ExitStatus)> },
     Lose { node: u8 },
@@ -76,6 +77,7 @@ fn shape() -> impl Strategy<Value = Shape> {
         Shape {
             masters,
             workers: workers.max(1 - masters),
+            least: (workers == 3).then_some(1),
             restart,
             run_policy,
             tolerations: toleration.into_iter().collect(),
@@ -103,6 +105,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0u8..4, shape()).prop_map(|(name, shape)| Step::Submit { name, shape }),
         1 => (0u8..4).prop_map(|name| Step::Delete { name }),
         1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Step::Suspend { name, suspend }),
+        1 => (0u8..4, 1u32..6).prop_map(|(name, wanted)| Step::Scale { name, wanted }),
         4 => Just(Step::Plan),
         16 => (0u8..4, proptest::option::weighted(0.4, (0u8..6, status())))
             .prop_map(|(node, end)| Step::Obey { node, end }),
@@ -130,6 +133,9 @@ fn take(world: &mut World, step: Step) {
         }
         Step::Suspend { name, suspend } => {
             let _ = world.suspend(&format!("job-{name}"), suspend);
+        }
+        Step::Scale { name, wanted } => {
+            let _ = world.scale(&format!("job-{name}"), wanted);
         }
         Step::Plan => world.plan(),
         Step::Obey { node, end } => {
@@ -224,6 +230,7 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..80)
     ) {
         let mut world = World::with_nodes(&[2, 3]);
+        crate::owners::announce(&mut world, "0.2.0").expect("it may");
         for step in steps {
             take(&mut world, step);
         }

@@ -5,8 +5,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_agent_core::launch::value_of;
 use muster_agent_core::{Action, Beat, Deadline, Promise, Replicas, Standing};
-use muster_model::{Fence, Millis, ReplicaId, ResourceName, Uid};
+use muster_model::{Fence, Millis, ReplicaId, ResourceName, Topology, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
 use muster_proto::v1::coordinator_message::Body as FromCoordinator;
@@ -26,6 +27,7 @@ use super::enrol;
 use super::environments::{Error as ImagesError, MappedImages, gpu_of};
 use super::gpus;
 use super::identity::Identity;
+use super::lighthouse;
 use super::link::{Link, LinkEvent};
 use super::own_images::{OwnImages, images_folder};
 use super::programs;
@@ -45,9 +47,6 @@ const LEFTOVERS: TaskKind =
     TaskKind { name: "leftovers", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const LINK: TaskKind = TaskKind { name: "link", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 
-/// By which interface programs find their own address: gloo, torch's RPC, and the launchers of MPICH and Intel MPI.
-const INTERFACE: [&str; 4] =
-    ["GLOO_SOCKET_IFNAME", "TP_SOCKET_IFNAME", "HYDRA_IFACE", "I_MPI_HYDRA_IFACE"];
 /// How many events of the link may wait.
 const LINK_EVENTS: usize = 64;
 /// Messages are sent this many times in the length of a lease.
@@ -110,6 +109,7 @@ pub struct Agent {
     leases: BTreeMap<(ReplicaId, Fence), Option<Until>>,
     told: (mpsc::Sender<Told>, mpsc::Receiver<Told>),
     lost_gpus: watch::Receiver<BTreeSet<u32>>,
+    topology: Topology,
     meter: Meter,
     all_reduces: Arc<AllReduces>,
 }
@@ -152,18 +152,13 @@ impl Agent {
         tasks.spawn(LEFTOVERS, async move {
             tokio::task::spawn_blocking(move || leftovers.clear_leftovers()).await
         });
+        let sysfs = value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys");
+        let topology = machine::topology(&machine.gpus, sysfs.as_ref());
         let mut variables = config.variables.clone();
-        if let Some(interface) = machine::interface_of(&address) {
-            // NCCL takes a name as a prefix unless it begins with `=`.
-            let nccl = machine::is_only_network(&interface)
-                .then(|| ("NCCL_SOCKET_IFNAME", format!("={interface}")));
-            for (name, value) in
-                INTERFACE.map(|name| (name, interface.clone())).into_iter().chain(nccl)
-            {
-                // An operator who has set it knows better.
-                if !variables.iter().any(|(known, _)| known == name) {
-                    variables.push((name.into(), value));
-                }
+        for (name, value) in machine::network_variables(&address, &topology) {
+            // An operator who has set it knows better.
+            if value_of(&variables, name).is_none() {
+                variables.push((name.into(), value));
             }
         }
         let mut runtime_config = RuntimeConfig::new(
@@ -177,6 +172,7 @@ impl Agent {
             runtime_config.claims.clone_from(claims);
         }
         runtime_config.node.agent = programs::variables(&config.data);
+        runtime_config.topology = topology.clone();
         runtime_config.cgroups = config.cgroups.clone();
         runtime_config.shim = config.shim.clone();
         let Opened { runtime, adopted, events } =
@@ -204,6 +200,7 @@ impl Agent {
             }
         }
         programs::listen_for_ranks(&config.data, &link, &tasks);
+        lighthouse::listen_for_shims(&config.data, &link, &tasks);
         if let Some(certified) = certified {
             let (renewing, data) = (link.clone(), config.data.clone());
             tasks.spawn(RENEW, async move {
@@ -236,6 +233,7 @@ impl Agent {
             hello: Arc::new(Mutex::new(hello)),
             meter: Meter::new(&machine.gpus, Arc::clone(&runtime)),
             lost_gpus,
+            topology,
             all_reduces,
             identity,
             replicas,
@@ -416,7 +414,7 @@ impl Agent {
     /// Asks for a leader if none is heard, and says to the shims how long their replicas may run.
     fn stand(&mut self) {
         let live: Vec<_> = self.replicas.live().collect();
-        let jobs = live.iter().map(|(id, _, spec)| (id.job, &spec.witnesses[..]));
+        let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
         let mut standing = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
         let questions = standing.look(since_boot(), jobs);
         let mut leases = BTreeMap::new();
@@ -473,6 +471,8 @@ impl Agent {
         let actions = self.replicas.reports();
         let reports = self.perform(actions);
         self.report(reports).await;
+        let topology = serde_json::json!(self.topology).to_string();
+        self.say(ToCoordinator::Topology(topology.into())).await;
     }
 
     /// Obeys orders once their last piece is there: a part of them would read as if the rest were to be cleared.

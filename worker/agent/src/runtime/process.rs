@@ -97,6 +97,9 @@ impl Runtime for ProcessRuntime {
     }
 
     fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> usize {
+        // What ran on them hangs or fails, and so does its gang.
+        let holders = self.shared.devices().holders(lost);
+        holders.into_iter().for_each(|(id, fence)| self.stop(id, fence, Millis(0)));
         self.shared.devices().withdraw(lost)
     }
 

@@ -5,13 +5,14 @@
 //! * **portable**, passed to every container: who and where (`HOME USER LOGNAME SHELL LANG LANGUAGE
 //!   LC_* TZ TMPDIR TERM`), how to reach the network (`*_PROXY` in both cases, `SSL_CERT_FILE
 //!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS GIT_SSL_CAINFO`), by which interface
-//!   ranks reach each other (`NCCL_SOCKET_IFNAME GLOO_SOCKET_IFNAME TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all
-//!   run in the machine's own network), and where programs keep their files (`XDG_*`);
+//!   ranks reach each other (`NCCL_IB_HCA NCCL_SOCKET_IFNAME GLOO_SOCKET_IFNAME TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all
+//!   run in the machine's own network), and where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME
+//!   HF_HUB_CACHE TRANSFORMERS_CACHE`);
 //! * **host**, passed only to a container whose image is mapped to no environment and which therefore
 //!   runs in that of the machine: search paths (`LD_LIBRARY_PATH LIBRARY_PATH CPATH PYTHONPATH
 //!   PYTHONHOME VIRTUAL_ENV CONDA_* PYENV_* MODULE*`), accelerator and collective libraries
 //!   (`CUDA_HOME CUDA_PATH ROCM_* NCCL_* UCX_* FI_* GLOO_*`), thread counts (`OMP_* MKL_* KMP_*`) and
-//!   model caches (`TORCH_HOME HF_HOME HF_HUB_* TRANSFORMERS_CACHE`).
+//!   settings of Hugging Face's hub (`HF_HUB_*`).
 //!
 //! `PATH` is treated by [`path_of`].
 
@@ -44,6 +45,11 @@ const PORTABLE: &[&str] = &[
     "NODE_EXTRA_CA_CERTS",
     "GIT_SSL_CAINFO",
     "XDG_*",
+    "TORCH_HOME",
+    "HF_HOME",
+    "HF_HUB_CACHE",
+    "TRANSFORMERS_CACHE",
+    "NCCL_IB_HCA",
     "NCCL_SOCKET_IFNAME",
     "GLOO_SOCKET_IFNAME",
     "TP_SOCKET_IFNAME",
@@ -71,10 +77,7 @@ const HOST: &[&str] = &[
     "OMP_*",
     "MKL_*",
     "KMP_*",
-    "TORCH_HOME",
-    "HF_HOME",
     "HF_HUB_*",
-    "TRANSFORMERS_CACHE",
 ];
 
 /// What a container with an image of its own may see of them: it runs in the machine's network, and in no other way
@@ -90,6 +93,7 @@ const NETWORK: &[&str] = &[
     "ftp_proxy",
     "all_proxy",
     "no_proxy",
+    "NCCL_IB_HCA",
     "NCCL_SOCKET_IFNAME",
     "GLOO_SOCKET_IFNAME",
     "TP_SOCKET_IFNAME",
@@ -147,6 +151,7 @@ mod tests {
     fn only_listed_variables_pass() {
         let agent: Vec<(String, String)> = [
             ("AWS_SECRET_ACCESS_KEY", "s"),
+            ("HF_HOME", "/models"),
             ("HF_TOKEN", "s"),
             ("HOME", "/root"),
             ("LC_ALL", "C"),
@@ -162,7 +167,7 @@ mod tests {
         let names = |variables: Vec<(String, String)>| {
             variables.into_iter().map(|(name, _)| name).collect::<Vec<_>>()
         };
-        assert_eq!(names(portable_variables(&agent)), ["HOME", "LC_ALL", "https_proxy"]);
+        assert_eq!(names(portable_variables(&agent)), ["HF_HOME", "HOME", "LC_ALL", "https_proxy"]);
         assert_eq!(names(host_variables(&agent)), ["LD_LIBRARY_PATH", "NCCL_DEBUG"]);
     }
 

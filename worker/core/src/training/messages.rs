@@ -39,6 +39,10 @@ pub enum Call {
     Failed(String),
     /// It is about to end with this error. Only this call gets no reply.
     Fault(String),
+    /// It has caught that error, and could go on in another generation.
+    Broken {},
+    /// It has left its generation.
+    Paused {},
 }
 
 /// The answer to a call.
@@ -85,7 +89,14 @@ pub enum Reply {
     },
     /// Nothing is heard of the coordinator. It may count later.
     Undecided,
-    /// The job cannot have checkpoints.
+    /// Leave the generation.
+    Pause,
+    /// Set these variables, connect anew and say hello.
+    Adopt {
+        /// By name.
+        environment: BTreeMap<String, String>,
+    },
+    /// The job cannot have checkpoints, or the process cannot go on in another generation.
     Unavailable,
     /// The call is wrong, or the process must not go on.
     Error {

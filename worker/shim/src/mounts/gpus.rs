@@ -45,7 +45,9 @@ fn of_gang(launch: &Launch, directory: &Path) -> io::Result<Vec<u32>> {
     for entry in fs::read_dir(directory.parent().unwrap_or(directory))?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(&launch.spec.job_uid.0)
             && let Some(other) = record::read::<Launch>(&entry.path(), LAUNCH)?
-            && (other.spec.id.job, other.spec.fence) == (launch.spec.id.job, launch.spec.fence)
+            && other.spec.id.job == launch.spec.id.job
+            // A survivor has an older fence.
+            && (other.spec.fence == launch.spec.fence || !entry.path().join(record::EXIT).exists())
         {
             gpus.extend(other.gpus());
         }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use muster_agent_core::launch;
-use muster_model::{GenerationContext, Variable};
+use muster_model::{GenerationContext, LighthouseSpec, Variable};
 
 use super::{Phase, Supervisor};
 use crate::children::Role;
@@ -83,7 +83,18 @@ impl Supervisor {
                 }
             }
         }
+        if let Err(error) = self.serve_lighthouse() {
+            return self.fail(Failure::passing(format!("cannot serve the lighthouse: {error}")));
+        }
         self.next_init();
+    }
+
+    fn serve_lighthouse(&mut self) -> io::Result<()> {
+        if let Ok(Some(spec)) = LighthouseSpec::of(&self.launch.spec.role.pod.annotations) {
+            let address = self.network.serve_lighthouse(&self.launch, spec.settings)?;
+            self.launch.node.agent.push(("TORCHFT_LIGHTHOUSE".into(), format!("http://{address}")));
+        }
+        Ok(())
     }
 
     fn make_namespaces(&mut self) -> Result<Namespaces, Failure> {
@@ -184,17 +195,24 @@ impl Supervisor {
         Ok(())
     }
 
-    fn reserve(&mut self) -> Result<(Option<u16>, Option<u16>), Failure> {
-        let port = |error: io::Error| Failure::passing(format!("cannot reserve a port: {error}"));
+    /// Reserves the port of the next generation's store, if this replica holds that.
+    pub(super) fn reserve_store(&mut self) -> Result<Option<u16>, Failure> {
         if self.launch.spec.holds_store {
-            self.store = Some(
-                Store::reserve(&self.launch.node.address).map_err(store::plain).map_err(port)?,
-            );
+            let new =
+                Store::reserve(&self.launch.node.address).map_err(store::plain).map_err(no_port)?;
+            if let Some(old) = self.store.replace(new) {
+                old.close();
+            }
         }
+        Ok(self.store.as_ref().map(Store::port))
+    }
+
+    fn reserve(&mut self) -> Result<(Option<u16>, Option<u16>), Failure> {
+        let store_port = self.reserve_store()?;
         if self.launch.spec.id.rank.0 == 0 || self.launch.spec.reserves_port {
-            self.free_port = Some(FreePort::reserve().map_err(port)?);
+            self.free_port = Some(FreePort::reserve().map_err(no_port)?);
         }
-        Ok((self.store.as_ref().map(Store::port), self.free_port.as_ref().map(|port| port.number)))
+        Ok((store_port, self.free_port.as_ref().map(|port| port.number)))
     }
 
     pub(super) fn start(&mut self, context: &GenerationContext) {
@@ -217,7 +235,7 @@ impl Supervisor {
         }
     }
 
-    fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
+    pub(super) fn start_store(&mut self) -> Result<(), Failure> {
         let spec = &self.launch.spec;
         let processes = spec.gang_size.saturating_mul(spec.role.processes.max(1));
         if let Some(store) = &mut self.store {
@@ -225,6 +243,11 @@ impl Supervisor {
                 Failure::passing(format!("cannot start the rendezvous store: {error}"))
             })?;
         }
+        Ok(())
+    }
+
+    fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
+        self.start_store()?;
         let first = self.launch.spec.role.pod.init_containers.len();
         let main = self.container(first + self.launch.spec.role.pod.main);
         let in_place = self.namespaces.show_files();
@@ -330,6 +353,10 @@ impl Supervisor {
             not_started(&self.container(index).spec.name, &program, step, &error)
         })
     }
+}
+
+fn no_port(error: io::Error) -> Failure {
+    Failure::passing(format!("cannot reserve a port: {error}"))
 }
 
 /// Keeps an image as long as this process lives.

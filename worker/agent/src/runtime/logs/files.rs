@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_model::Generation;
-use muster_shim::log_file::{newest_full, numbered};
+use muster_shim::log_file::{newest_full, numbered, until_file};
 
 /// An open file of a log. Its number counts the files of the log from 1; it keeps its number when it is full
 /// and renamed.
@@ -30,6 +30,11 @@ pub(super) fn generations(folder: &Path, short_name: &str) -> Vec<Generation> {
     all
 }
 
+/// The last generation that a survivor's log covers.
+pub(super) fn until(log: &Path) -> Option<Generation> {
+    fs::read_to_string(until_file(log)).ok()?.parse().ok().map(Generation)
+}
+
 /// So many generations of a replica keep their logs: the first, which often tells the cause, and the newest.
 const KEPT: usize = 10;
 
@@ -48,6 +53,7 @@ pub(crate) fn forget_old(folder: &Path, short_name: &str) {
         }) {
             let _ = fs::remove_file(file);
         }
+        let _ = fs::remove_file(until_file(&log));
         let _ = fs::remove_file(log);
     }
 }

@@ -211,8 +211,11 @@ fn choose(
         let before = have.into_iter().rfind(|one| *one < wanted);
         return before.ok_or_else(|| LogError::NoPrevious { name: name() });
     }
-    if have.contains(&wanted) {
-        return Ok(wanted);
+    if let Some(first) = have.iter().copied().rfind(|one| *one <= wanted)
+        && (first == wanted
+            || files::until(&files::path(folder, &query.short_name, first)) >= Some(wanted))
+    {
+        return Ok(first);
     }
     let have: Vec<String> = have.iter().map(Generation::to_string).collect();
     Err(LogError::NoGeneration { name: name(), generation: wanted, have: have.join(", ") })

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_model::Topology;
 use muster_shim::Failure;
 
 use super::shared::Key;
@@ -10,21 +11,25 @@ use super::shared::Key;
 #[derive(Debug, Default)]
 pub(super) struct Devices {
     all: Vec<u32>,
+    topology: Topology,
     held: BTreeMap<Key, Vec<u32>>,
 }
 
 impl Devices {
-    pub(super) fn new(all: Vec<u32>) -> Self {
-        Self { all, held: BTreeMap::new() }
+    pub(super) fn new(all: Vec<u32>, topology: Topology) -> Self {
+        Self { all, topology, held: BTreeMap::new() }
     }
 
-    /// Gives a replica that many devices, those with the lowest indices that are free.
+    /// Gives a replica that many devices, close to each other and to those of its gang.
     pub(super) fn take(&mut self, key: Key, count: usize) -> Result<Vec<u32>, Failure> {
         if let Some(held) = self.held.get(&key) {
             return Ok(held.clone());
         }
         let free = |index: &&u32| !self.held.values().any(|held| held.contains(index));
-        let given: Vec<u32> = self.all.iter().filter(free).take(count).copied().collect();
+        let free: Vec<u32> = self.all.iter().filter(free).copied().collect();
+        let gang = self.held.iter().filter(|((id, _), _)| id.job == key.0.job);
+        let near: Vec<u32> = gang.flat_map(|(_, held)| held).copied().collect();
+        let given = self.topology.closest(&free, count, &near);
         if given.len() < count {
             let held: Vec<String> = self
                 .held
@@ -60,6 +65,12 @@ impl Devices {
         }
     }
 
+    /// The replicas that hold one of these.
+    pub(super) fn holders(&self, devices: &BTreeSet<u32>) -> Vec<Key> {
+        let holds = |held: &[u32]| held.iter().any(|one| devices.contains(one));
+        self.held.iter().filter(|(_, held)| holds(held)).map(|(key, _)| *key).collect()
+    }
+
     pub(super) fn held_by(&self, key: Key) -> Vec<u32> {
         self.held.get(&key).cloned().unwrap_or_default()
     }
@@ -83,7 +94,7 @@ mod tests {
 
     #[test]
     fn no_device_is_given_twice() {
-        let mut devices = Devices::new(vec![0, 1, 2, 3]);
+        let mut devices = Devices::new(vec![0, 1, 2, 3], Topology::default());
         assert_eq!(devices.take(key(0), 2), Ok(vec![0, 1]));
         assert_eq!(devices.take(key(0), 2), Ok(vec![0, 1]));
         assert_eq!(devices.take(key(1), 1), Ok(vec![2]));
@@ -99,7 +110,7 @@ mod tests {
 
     #[test]
     fn what_is_noted_is_held() {
-        let mut devices = Devices::new(vec![0, 1]);
+        let mut devices = Devices::new(vec![0, 1], Topology::default());
         devices.note(key(0), vec![1]);
         assert_eq!(devices.take(key(1), 1), Ok(vec![0]));
         assert!(devices.take(key(2), 1).is_err());

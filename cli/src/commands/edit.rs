@@ -1,0 +1,69 @@
+//! Changes one field of a job that has not ended.
+
+use muster_client::{Client, api};
+use serde_json::Value;
+
+use super::submit::{How, refused, submit};
+use crate::exit::Failure;
+use crate::files::Manifest;
+use crate::target::Target;
+
+/// How often to try, if there are conflicts.
+const ATTEMPTS: usize = 5;
+
+/// Returns whether the job has changed, as `change` does.
+pub(super) async fn edit(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    change: impl Fn(&mut Value) -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    for _ in 1..ATTEMPTS {
+        match try_edit(client, namespace, target, &change).await {
+            Err(failure) if failure.code() == Some(CONFLICT) => {}
+            other => return other,
+        }
+    }
+    try_edit(client, namespace, target, &change).await
+}
+
+/// Someone else has changed the job since it was read.
+const CONFLICT: &str = "M2002";
+
+async fn try_edit(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    change: impl Fn(&mut Value) -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    let request = api::GetRequest {
+        kind: target.kind.clone(),
+        namespace: namespace.to_owned(),
+        name: target.name.clone(),
+    };
+    let object = client.get(request).await?;
+    let mut job: Value = serde_json::from_slice(&object.json).map_err(|error| {
+        Failure::refused("M5004", format!("the coordinator sent invalid JSON: {error}"))
+    })?;
+    let phase = object.summary.unwrap_or_default().phase;
+    if matches!(&*phase, "Succeeded" | "Failed") {
+        let message = format!(
+            "{} has ended ({}); delete it and create it again to run it once more",
+            target.name,
+            phase.to_lowercase()
+        );
+        return Err(Failure::refused("M1008", message));
+    }
+    if !change(&mut job)? {
+        return Ok(false);
+    }
+    let manifest = Manifest {
+        name: target.name.clone(),
+        bytes: job.to_string().into_bytes(),
+        directory: std::env::current_dir()?,
+        folder: None,
+    };
+    let reply =
+        submit(client, &manifest, namespace, How { update_only: true, ..How::default() }).await?;
+    if reply.refused.is_empty() { Ok(true) } else { Err(refused(&manifest, &reply.refused)) }
+}

@@ -1,0 +1,32 @@
+//! `muster scale`
+
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+use super::edit::edit;
+use crate::args::{Format, Global, Scale};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{line, print_value};
+
+pub(super) async fn run(global: &Global, args: &Scale) -> Result<ExitCode, Failure> {
+    let (target, replicas) = (args.job.target()?, args.replicas);
+    let name = &target.name;
+    let change = |job: &mut Value| {
+        let workers = job.pointer_mut("/spec/pytorchReplicaSpecs/Worker").ok_or_else(|| {
+            Failure::usage(format!(
+                "{name} is no PyTorchJob with Workers; only those can be scaled"
+            ))
+        })?;
+        Ok(std::mem::replace(&mut workers["replicas"], replicas.into()) != replicas)
+    };
+    let changed = edit(&connect(global)?, &global.namespace, &target, change).await?;
+    match args.job.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            print_value(&json!({"name": name, "replicas": replicas, "changed": changed}), format)?;
+        }
+        _ => line(format!("{name} {}", if changed { "scaled" } else { "unchanged" })),
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,85 @@
+//! Gangs that keep their good nodes: replacements, hot spares, shrinking and growing.
+
+use muster_model::{GangPhase, JobId, Millis, NodeId};
+
+use crate::owners::announce;
+use crate::world::{Shape, World};
+
+fn world(cores: &[u64]) -> World {
+    let mut world = World::with_nodes(cores);
+    announce(&mut world, "0.2.0").expect("it may");
+    world
+}
+
+fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
+    let job = world.submit(name, shape);
+    world.settle();
+    job
+}
+
+fn elastic() -> Shape {
+    Shape { masters: 0, least: Some(2), ..Shape::ddp(4) }
+}
+
+/// The node of each rank, after the gang has looked for room.
+fn nodes(world: &mut World, job: JobId) -> Vec<u32> {
+    world.settle();
+    world.advance(Millis::from_secs(10));
+    world.settle();
+    world.state.replicas_of(job).map(|(_, replica)| replica.node.0).collect()
+}
+
+fn destroy(world: &mut World, node: u32) {
+    world.lose(NodeId(node));
+    world.remove_node(NodeId(node));
+}
+
+#[test]
+fn a_lost_node_is_replaced_by_a_spare_first_and_the_other_ranks_stay() {
+    let mut world = world(&[1; 5]);
+    world.taint(NodeId(4), &["muster.dev/spare:NoSchedule"]).expect("it is there");
+    let job = start(&mut world, "ddp", &Shape::ddp(2));
+    let waiting = start(&mut world, "waits", &Shape::ddp(1));
+    destroy(&mut world, 0);
+    assert_eq!(nodes(&mut world, job), [4, 1, 2]);
+    destroy(&mut world, 1);
+    assert_eq!(nodes(&mut world, job), [4, 3, 2]);
+    assert_eq!(world.gang_phase(waiting), GangPhase::Waiting);
+}
+
+#[test]
+fn two_gangs_of_one_lost_node_do_not_get_the_same_spare() {
+    let mut world = world(&[2, 1]);
+    world.taint(NodeId(1), &["muster.dev/spare:NoSchedule"]).expect("it is there");
+    let jobs = ["a", "b"].map(|name| start(&mut world, name, &Shape::ddp(0)));
+    destroy(&mut world, 0);
+    assert_eq!(jobs.map(|job| nodes(&mut world, job)), [vec![1], vec![]]);
+}
+
+#[test]
+fn an_elastic_gang_grows_shrinks_and_waits_below_its_minimum() {
+    let mut world = world(&[1; 3]);
+    let job = start(&mut world, "ddp", &elastic());
+    assert_eq!(nodes(&mut world, job), [0, 1, 2]);
+    assert_eq!(world.state.status(job).expect("it is there").restarts, 0);
+    destroy(&mut world, 0);
+    assert_eq!(nodes(&mut world, job), [1, 2]);
+    world.register("large", 8);
+    assert_eq!(nodes(&mut world, job), [1, 2, 3, 3]);
+    world.scale("ddp", 3).expect("it may");
+    assert_eq!(nodes(&mut world, job), [1, 2, 3]);
+    destroy(&mut world, 2);
+    destroy(&mut world, 3);
+    assert_eq!(nodes(&mut world, job), [0; 0]);
+}
+
+#[test]
+fn it_takes_neither_spares_nor_room_that_an_older_job_waits_for() {
+    let mut world = world(&[1; 4]);
+    world.taint(NodeId(3), &["muster.dev/spare:NoSchedule"]).expect("it is there");
+    start(&mut world, "older", &Shape::ddp(3));
+    let job = start(&mut world, "ddp", &elastic());
+    assert_eq!(nodes(&mut world, job), [0, 1]);
+    world.delete("older").expect("it is there");
+    assert_eq!(nodes(&mut world, job), [0, 1, 2]);
+}

@@ -1,0 +1,81 @@
+//! Processes that leave a failed generation, wait, and adopt the next one.
+
+use muster_model::{Fence, GenerationContext, Millis, ProcessRank, Recovery, Survival};
+
+use super::{Reply, State, Trainers, later};
+
+impl Trainers {
+    /// A process has caught an exception, and could go on in another generation.
+    pub(super) fn broken(&mut self, rank: ProcessRank, now: Millis) -> Option<Reply> {
+        if self.report.survival == Survival::No {
+            return Some(Reply::Unavailable);
+        }
+        self.report.survival = Survival::Broken;
+        self.processes.get_mut(&rank)?.enter(State::Broken, now);
+        None
+    }
+
+    /// Starts the time that processes have to pause, once that is ordered.
+    pub(super) fn notice_pause(&mut self, now: Millis) {
+        if self.recovery() == Some(&Recovery::Pause(self.generation)) {
+            let within = self.report.settings.pause_within.unwrap_or_default();
+            self.pause_by.get_or_insert(later(now, within));
+        }
+    }
+
+    /// The reply that takes the place of the one that a process waits for.
+    pub(super) fn interrupt(&mut self, rank: ProcessRank, now: Millis) -> Option<Reply> {
+        let process = self.processes.get_mut(&rank)?;
+        let (state, reply) = match process.state {
+            State::Broken | State::Paused if self.is_stopping => (State::Gone, Reply::Unavailable),
+            State::Broken | State::Restoring(_) | State::Stepped(_) | State::Written(_)
+                if self.pause_by.is_some() =>
+            {
+                (State::Pausing, Reply::Pause)
+            }
+            _ => return None,
+        };
+        process.enter(state, now);
+        Some(reply)
+    }
+
+    fn recovery(&self) -> Option<&Recovery> {
+        self.order.as_ref()?.recovery.as_ref()
+    }
+
+    fn is_paused(&self) -> bool {
+        matches!(self.report.survival, Survival::Paused { .. })
+    }
+
+    /// While the replica is pausing: when it has to be stopped instead.
+    #[must_use]
+    pub fn pause_deadline(&self) -> Option<Millis> {
+        self.pause_by.filter(|_| !self.is_paused() && !self.is_stopping)
+    }
+
+    /// Whether all processes have paused, and that is yet to be reported.
+    #[must_use]
+    pub fn have_paused(&self) -> bool {
+        let paused = self.processes.values().filter(|one| one.state == State::Paused);
+        self.pause_deadline().is_some() && paused.count() == self.local_size.max(1) as usize
+    }
+
+    /// Reports that.
+    pub fn report_paused(&mut self, store_port: Option<u16>, now: Millis) {
+        self.renew(now);
+        self.report.survival = Survival::Paused { store_port };
+    }
+
+    /// Enters the next generation, once that is ordered. All processes have to be told, and to say hello again.
+    pub fn adopt(&mut self) -> Option<GenerationContext> {
+        let Recovery::Adopt { attempt, context } = self.recovery()? else { return None };
+        if !self.is_paused() || self.is_stopping || context.generation <= self.generation {
+            return None;
+        }
+        let (fence, context) =
+            (Fence { attempt: *attempt, generation: context.generation }, context.clone());
+        *self = Self { order: self.order.take(), ..Self::new(self.replica, fence.generation) };
+        self.report.adopted = Some(fence);
+        Some(context)
+    }
+}
