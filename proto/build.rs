@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "muster/v1/trust.proto",
             "muster/v1/folder.proto",
             "katib/v1beta1/api.proto",
+            "torchft/lighthouse.proto",
         ],
         ["proto"],
     )?;
@@ -25,6 +26,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".muster.v1.ImagePart.data")
         .bytes(".muster.v1.Object.json")
         .bytes(".muster.v1.PeerMessages.messages")
+        .bytes(".muster.v1.ReplicaGroup.member")
+        .bytes(".muster.v1.LighthouseRound.reply")
+        .bytes(".torchft")
         .compile_fds(files)?;
     Ok(())
 }

@@ -15,6 +15,12 @@ pub mod katib {
     tonic::include_proto!("api.v1.beta1");
 }
 
+/// The protocol of torchft's lighthouse.
+#[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
+pub mod torchft {
+    tonic::include_proto!("torchft");
+}
+
 /// The version of the session protocol that this build speaks. An agent with another one is
 /// refused with a sentence.
 pub const SESSION_PROTOCOL: u32 = 1;

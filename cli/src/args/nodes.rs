@@ -93,7 +93,7 @@ pub(crate) struct CheckNodes {
     /// Their names. [default: all that are connected]
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// Fail below this bus bandwidth, in bytes a second, such as 10G.
+    /// Fail below this bus bandwidth, in bytes a second, such as 10G. Default: half of what is usual for the nodes.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(crate) min_bandwidth: Option<u64>,
     /// How long a node may be silent. [default: 10]

@@ -24,6 +24,7 @@ mod batch;
 mod failover;
 mod host;
 mod leader;
+pub mod lighthouse;
 mod member;
 mod membership;
 mod reads;

@@ -68,6 +68,17 @@ pub struct NcclPlan {
     pub ranks: u32,
 }
 
+/// How fast an all-reduce was.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measurement {
+    /// How many nodes took part.
+    pub nodes: u32,
+    /// How many GPUs; 0 over TCP.
+    pub gpus: u32,
+    /// The bus bandwidth in bytes a second.
+    pub bandwidth: u64,
+}
+
 impl Plan {
     /// After this time the node's process is killed.
     #[must_use]

@@ -72,6 +72,10 @@ number_id!(
     /// A request for a checkpoint, numbered within its job.
     SaveId(u64)
 );
+number_id!(
+    /// A quorum of a torchft lighthouse. It grows with gaps, and is never reused.
+    QuorumId(u64)
+);
 
 /// One replica of one job's gang.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -9,6 +9,7 @@ mod checkpoint;
 mod condition;
 mod container;
 mod content;
+pub mod copies;
 mod early_signal;
 mod elastic;
 mod event;
@@ -18,6 +19,7 @@ mod gang;
 mod ids;
 mod labels;
 mod launch;
+mod lighthouse;
 mod metrics;
 mod names;
 mod node_rules;
@@ -35,6 +37,7 @@ mod survival;
 mod taint;
 mod template;
 mod time;
+mod topology;
 mod training;
 mod view;
 mod wait;
@@ -57,11 +60,12 @@ pub use gang::{
     GangSpec, Naming, Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
 };
 pub use ids::{
-    Attempt, EventId, Fence, Generation, JobId, MemberId, NodeId, ObjectKey, ProcessRank, Rank,
-    ReplicaId, RequestId, SaveId, TrainingStep, Uid,
+    Attempt, EventId, Fence, Generation, JobId, MemberId, NodeId, ObjectKey, ProcessRank, QuorumId,
+    Rank, ReplicaId, RequestId, SaveId, TrainingStep, Uid,
 };
 pub use labels::{LABEL_KEY, LABEL_VALUE, LabelChange, LabelError, is_label_key, is_label_value};
 pub use launch::{GenerationContext, LaunchSpec};
+pub use lighthouse::{BadAnnotation, LighthouseSettings, LighthouseSpec};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,
@@ -89,6 +93,7 @@ pub use template::{
     host_of,
 };
 pub use time::{Millis, Timestamp};
+pub use topology::{GpuLinks, Nic, PciPlace, Topology, Transport};
 pub use training::{
     Closed, Fault, Offer, Restore, SaveRequest, TrainingOrder, TrainingReport, TrainingSettings,
 };

@@ -15,6 +15,7 @@ mod grpc;
 mod http;
 mod idle;
 mod leader;
+mod lighthouses;
 mod metrics;
 mod peers;
 mod sessions;

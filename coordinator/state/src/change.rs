@@ -9,6 +9,7 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError, KeyCodec};
+use crate::quorum::Quorum;
 use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
     RequestRecord, Revocation, Timer, TimerKey, Token,
@@ -119,6 +120,8 @@ tables! {
     17 trainings: Training(JobId => Training);
     /// The generations of such jobs.
     18 timelines: Timeline(JobId => Timeline);
+    /// The quorums of torchft's lighthouses, by `NAMESPACE/NAME`.
+    19 quorums: Quorum(String => Quorum);
 }
 
 /// The number of the table of requests' outcomes.

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use muster_model::all_reduce::Measurement;
 use muster_model::{
     CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId, Metric,
     Millis, NodeId, NodeName, ObjectKey, Placement, Progress, Reason, ReplicaId, RequestId,
-    Resources, Severity, TaintChange, Timestamp, TokenId, TrainingReport, Uid,
+    Resources, Severity, TaintChange, Timestamp, TokenId, Topology, TrainingReport, Uid,
 };
 
 use crate::change::Changes;
 use crate::owners::Owned;
+use crate::quorum::Quorum;
 use crate::quota::Quota;
 use crate::record::TokenPurpose;
 use crate::table::Index;
@@ -85,6 +87,12 @@ pub enum Body {
     DeleteAll(Vec<Owned>),
     /// The nodes of a gang were checked.
     Checked(Checked),
+    /// An all-reduce has measured nodes.
+    NodesMeasured(NodesMeasured),
+    /// An agent says how its node's devices are connected.
+    NodeTopology(NodeTopology),
+    /// A lighthouse has found a new quorum.
+    ChangeQuorum(ChangeQuorum),
     /// Somebody wants a checkpoint of a job now.
     RequestCheckpoint(JobId),
     /// Checkpoints are to count no more.
@@ -251,6 +259,33 @@ pub enum Preflight {
     Inconclusive,
     /// These nodes make it fail.
     Bad(Vec<NodeId>),
+}
+
+/// See [`Body::NodesMeasured`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodesMeasured {
+    /// Those that took part.
+    pub nodes: Vec<NodeId>,
+    /// The result.
+    pub measurement: Measurement,
+}
+
+/// See [`Body::NodeTopology`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeTopology {
+    /// The node.
+    pub node: NodeId,
+    /// What its agent has found.
+    pub topology: Topology,
+}
+
+/// See [`Body::ChangeQuorum`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeQuorum {
+    /// `NAMESPACE/NAME`.
+    pub lighthouse: String,
+    /// With [`crate::State::next_quorum_id`] of the state that it was found in.
+    pub quorum: Quorum,
 }
 
 /// See [`Body::RemoveCheckpoints`].

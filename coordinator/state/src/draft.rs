@@ -16,6 +16,7 @@ use crate::change::{Change, Changes};
 use crate::command::Notice;
 use crate::level::Level;
 use crate::policy::Policy;
+use crate::quorum::Quorum;
 use crate::quota::Usage;
 use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
@@ -91,6 +92,7 @@ pub(crate) struct Draft<'a> {
     metrics: Overlay<'a, Uid, Vec<Metric>>,
     trainings: Overlay<'a, JobId, Training>,
     timelines: Overlay<'a, JobId, Timeline>,
+    quorums: Overlay<'a, String, Quorum>,
 }
 
 impl<'a> Draft<'a> {
@@ -120,6 +122,7 @@ impl<'a> Draft<'a> {
             metrics: Overlay::new(&tables.metrics),
             trainings: Overlay::new(&tables.trainings),
             timelines: Overlay::new(&tables.timelines),
+            quorums: Overlay::new(&tables.quorums),
         }
     }
 
@@ -145,7 +148,7 @@ impl<'a> Draft<'a> {
             timers => Timer, requests => Request, events => Event, members => Member,
             tokens => Token, revocations => Revocation, objects => Object, contents => Contents,
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
-            timelines => Timeline
+            timelines => Timeline, quorums => Quorum
         );
         deletes.reverse();
         puts.append(&mut deletes);
@@ -327,6 +330,10 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_timeline(&mut self, job: JobId, timeline: Option<Timeline>) {
         self.timelines.set(job, timeline);
+    }
+
+    pub(crate) fn set_quorum(&mut self, lighthouse: String, quorum: Quorum) {
+        self.quorums.set(lighthouse, Some(quorum));
     }
 
     pub(crate) fn revoke(&mut self, subject: String, revocation: Revocation) {
@@ -541,5 +548,10 @@ impl<'a> Draft<'a> {
             self.set_metrics(job.uid.clone(), None);
         }
         self.set_job(job, None);
+        for (lighthouse, quorum) in self.quorums.base.iter() {
+            if quorum.groups.values().all(|host| self.job(host.id.job).is_none()) {
+                self.quorums.set(lighthouse.clone(), None);
+            }
+        }
     }
 }

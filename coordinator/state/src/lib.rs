@@ -29,6 +29,7 @@ mod lifecycle;
 mod narrate;
 mod owners;
 mod policy;
+mod quorum;
 mod quota;
 mod record;
 mod state;
@@ -39,11 +40,12 @@ mod view;
 pub use change::{Change, Changes, REQUESTS, Write};
 pub use codec::CodecError;
 pub use command::{
-    Accepted, AddMember, AnnounceMember, Apply, BindGang, Body, Checked, Collect, Command,
-    CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang,
-    LabelNode, MemberLeft, NodeKnows, NodeUnreachable, Notice, Preflight, PutObject, PutOwned,
-    PutStatus, Reconcile, RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken,
-    ReplicaReport, Reply, ReportReplicas, Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
+    Accepted, AddMember, AnnounceMember, Apply, BindGang, Body, ChangeQuorum, Checked, Collect,
+    Command, CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject,
+    EvictGang, LabelNode, MemberLeft, NodeKnows, NodeTopology, NodeUnreachable, NodesMeasured,
+    Notice, Preflight, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode, RemoveCheckpoints,
+    RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas, Reported, Revoke,
+    Step, TaintNode, UpdateJob, UseToken,
 };
 pub use decide::decide;
 pub use desired::{HeldUp, Order, Ordered};
@@ -52,11 +54,12 @@ pub use effect::{Effect, effects};
 pub use level::Level;
 pub use owners::{Owned, Possessions};
 pub use policy::Policy;
+pub use quorum::{GroupHost, Quorum};
 pub use quota::{Quota, Usage, limit_of};
 pub use record::{
-    Contents, Failure, Gang, Job, JobStatus, Member, MemberPhase, Meta, Node, NodePhase, NodeTaint,
-    Object, ObjectEvent, OpenRendezvous, Replica, RequestRecord, Revocation, RoleTally, Survivor,
-    Timer, TimerKey, TimerKind, Token, TokenPurpose,
+    Contents, FailedGeneration, Failure, Gang, Job, JobStatus, Member, MemberPhase, Meta, Node,
+    NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Replica, RequestRecord, Revocation,
+    RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};

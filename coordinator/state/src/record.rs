@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use muster_model::all_reduce::Measurement;
 use muster_model::{
     Attempt, Conditions, Content, EventId, EventReason, ExitStatus, Fence, GangPhase, GangSpec,
     Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId, Millis, NodeFacts, NodeId,
     NodeName, NodeRules, Obstacle, Peer, Progress, Rank, ReplicaId, ReplicaPhase, RequestId,
-    Resources, RoleIndex, Severity, Taint, Timestamp, Uid,
+    Resources, RoleIndex, Severity, Taint, Timestamp, Topology, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +83,9 @@ pub struct JobStatus {
     pub streak: u32,
     /// How many of those the program itself caused.
     pub program_streak: u32,
+    /// The last generations that have failed, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<FailedGeneration>,
     /// What its program last said of its progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
@@ -159,6 +163,26 @@ pub struct Failure {
     pub status: ExitStatus,
     /// How many ranks failed by themselves, the blamed one included.
     pub count: u32,
+    /// The beginning of what the blamed rank said at its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+/// A generation that has ended with a failure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedGeneration {
+    /// Which.
+    pub generation: Generation,
+    /// The rank that is blamed.
+    pub rank: Rank,
+    /// What happened, in a sentence.
+    pub cause: String,
+    /// See [`Failure::message`].
+    pub message: Option<String>,
+    /// When.
+    pub at: Timestamp,
+    /// How long it ran, if it was started.
+    pub lasted: Option<Millis>,
 }
 
 /// One replica of a gang.
@@ -238,6 +262,12 @@ pub struct Node {
     /// The addresses of members that its agent would ask for a leader, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
+    /// How its devices are connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topology: Option<Topology>,
+    /// The latest checks that it took part in, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub all_reduces: Vec<Measurement>,
     /// When it first registered.
     pub created: Timestamp,
     /// Whether its agent has a session.

@@ -129,6 +129,9 @@ impl State {
             Change::Timeline(key, new) => {
                 replace!(timelines, key, new);
             }
+            Change::Quorum(key, new) => {
+                replace!(quorums, key, new);
+            }
             Change::Contents(key, new) => {
                 replace!(contents, key, new);
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_apimachinery::ResourceInfo;
-use muster_model::{NameError, Namespace, Problem};
+use muster_model::{BadAnnotation, LighthouseSpec, NameError, Namespace, Problem};
 use serde_json::{Map, Value};
 
 use crate::admit::AdmitContext;
@@ -177,7 +177,7 @@ pub(crate) fn check_labels(labels: &Node<'_>, to: &mut Findings) {
     }
 }
 
-/// Checks keys of annotations, and the size of all of them.
+/// Checks keys of annotations, those about a lighthouse, and the size of all of them.
 pub(crate) fn check_annotations(annotations: &Node<'_>, to: &mut Findings) {
     let mut size = 0;
     for (key, value) in annotations.entries() {
@@ -185,6 +185,10 @@ pub(crate) fn check_annotations(annotations: &Node<'_>, to: &mut Findings) {
         if !is_label_key(&key.to_ascii_lowercase()) {
             to.invalid(value.path(), key, LABEL_KEY);
         }
+    }
+    if let Err(BadAnnotation { key, advice }) = LighthouseSpec::of(&annotations.text_map()) {
+        let value = annotations.field(&key);
+        to.invalid(value.path(), value.text().unwrap_or_default(), advice);
     }
     if size > ANNOTATIONS_BYTES {
         let limit = ANNOTATIONS_BYTES as u64;

@@ -12,7 +12,9 @@ mod rendezvous;
 mod tests;
 
 use muster_apimachinery::Subresource;
-use muster_model::{EnvSource, GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule};
+use muster_model::{
+    EnvSource, GangSpec, LighthouseSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule,
+};
 
 use self::elastic::Elastic;
 pub(crate) use self::elastic::{WORKERS, check_scale, scales};
@@ -91,6 +93,9 @@ impl Kind for PyTorchJob {
             nproc: &nproc,
             elastic: elastic.as_ref(),
             backoff_limit: job.policies.run.backoff_limit,
+            has_lighthouse: all
+                .iter()
+                .any(|one| matches!(LighthouseSpec::of(&one.pod.annotations), Ok(Some(_)))),
         };
         let rendezvous = rendezvous::plan(job, elastic.as_ref(), &all, to);
         let env = env::variables(&plan, rendezvous);

@@ -3,6 +3,7 @@
 pub mod agent;
 mod engine;
 mod grpc_probe;
+mod lighthouse;
 pub mod machine;
 mod monitor;
 mod progress;

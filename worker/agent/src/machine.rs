@@ -4,13 +4,17 @@ mod capacity;
 mod gpu;
 mod interface;
 mod overrides;
+mod topology;
 mod usage;
+mod xid;
 
 pub use capacity::{Error, Machine, detect, is_disk_full};
 pub use gpu::Gpu;
 pub(crate) use gpu::{Activity, Checkup, cards, toolkit_name};
-pub(crate) use interface::{interface_of, is_only_network};
+pub(crate) use interface::network_variables;
 pub use muster_shim::machine::cgroup::Options as CgroupOptions;
 pub use muster_shim::machine::socket;
 pub use overrides::{Overrides, OverridesError};
+pub(crate) use topology::topology;
 pub(crate) use usage::used;
+pub(crate) use xid::Xids;

@@ -1,17 +1,19 @@
 //! What `muster shim PATH` runs: a shim, or the monitor of one of its containers.
 
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::launch::Reports;
-use muster_model::JobKey;
+use muster_model::{JobKey, LighthouseSettings};
+use muster_shim::record::Launch;
 use muster_shim::{Network, Pushed};
 use tokio::time::{sleep, timeout};
 
 use crate::engine::{Engine, Stand};
-use crate::{grpc_probe, monitor, progress, pushed_metrics};
+use crate::{grpc_probe, lighthouse, monitor, progress, pushed_metrics};
 
 /// How often an engine is asked whether a container runs.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -82,5 +84,13 @@ impl Network for Clients {
         take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
     ) -> Result<Ipv4Addr, String> {
         pushed_metrics::serve(take)
+    }
+
+    fn serve_lighthouse(
+        &self,
+        launch: &Launch,
+        settings: LighthouseSettings,
+    ) -> io::Result<SocketAddr> {
+        lighthouse::serve(launch, settings)
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use prost::Message;
 
-/// The longest message, in bytes.
+/// The longest message by default, in bytes.
 const LONGEST: usize = 1 << 20;
 
 /// A message with its length.
@@ -19,12 +19,25 @@ pub fn encode(message: &impl Message) -> Vec<u8> {
 }
 
 /// Splits received bytes into messages.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Frames {
     received: Vec<u8>,
+    longest: usize,
+}
+
+impl Default for Frames {
+    fn default() -> Self {
+        Self::up_to(LONGEST)
+    }
 }
 
 impl Frames {
+    /// For messages of at most so many bytes.
+    #[must_use]
+    pub fn up_to(longest: usize) -> Self {
+        Self { received: Vec::new(), longest }
+    }
+
     /// Adds received bytes.
     pub fn extend(&mut self, bytes: &[u8]) {
         self.received.extend_from_slice(bytes);
@@ -37,7 +50,7 @@ impl Frames {
     pub fn take<T: Message + Default>(&mut self) -> io::Result<Option<T>> {
         let Some((head, rest)) = self.received.split_first_chunk::<4>() else { return Ok(None) };
         let length = usize::try_from(u32::from_be_bytes(*head)).unwrap_or(usize::MAX);
-        if length > LONGEST {
+        if length > self.longest {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a message is too long"));
         }
         let Some(bytes) = rest.get(..length) else { return Ok(None) };

@@ -1,11 +1,14 @@
 //! What a shim does over the network with the clients and servers of others.
 
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::launch::Reports;
-use muster_model::{JobKey, Timestamp};
+use muster_model::{JobKey, LighthouseSettings, Timestamp};
+
+use crate::record::Launch;
 
 /// Protocols that few replicas need. The program that a shim is brings them along, so that this crate links neither an
 /// async runtime nor the clients.
@@ -55,6 +58,16 @@ pub trait Network: Sync {
         &self,
         take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
     ) -> Result<Ipv4Addr, String>;
+
+    /// Serves torchft's lighthouse on loopback, from a thread of its own.
+    ///
+    /// # Errors
+    /// When there is no port or thread for it.
+    fn serve_lighthouse(
+        &self,
+        launch: &Launch,
+        settings: LighthouseSettings,
+    ) -> io::Result<SocketAddr>;
 }
 
 /// One value of a metric that a program has sent.

@@ -26,7 +26,7 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
         NodePhase::Unreachable { since } => (false, since),
     };
     let reserved = state.reserved(id);
-    let object = json!({
+    let mut object = json!({
         "apiVersion": "v1",
         "kind": "Node",
         "metadata": {
@@ -54,6 +54,12 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
             "nodeInfo": info(node),
         },
     });
+    if let Some(topology) = &node.topology {
+        object["status"]["topology"] = json!(topology);
+    }
+    if !node.all_reduces.is_empty() {
+        object["status"]["allReduces"] = json!(node.all_reduces);
+    }
     Some(versioned(object, state.tables().nodes.version(&id)))
 }
 

@@ -60,10 +60,10 @@ fn waiting(state: &State, job: JobId) -> Option<Fence> {
 async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
     let nodes: BTreeSet<NodeId> = check.state.replicas_of(job).map(|(_, one)| one.node).collect();
     let nodes = Vec::from_iter(nodes);
-    let mut findings = check.run(&nodes).await;
+    let mut findings = check.run(&driver, &nodes).await;
     if matches!(findings.whole, Outcome::Unknown(_)) {
         tokio::time::sleep(AGAIN_AFTER).await;
-        findings = check.run(&nodes).await;
+        findings = check.run(&driver, &nodes).await;
     }
     let mut sentences = check.sentences(&findings);
     sentences.truncate(SENTENCES);

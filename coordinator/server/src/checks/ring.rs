@@ -30,8 +30,8 @@ pub(crate) enum Outcome {
 }
 
 impl Check {
-    pub(super) async fn all_reduce(&self, ring: Vec<NodeId>) -> Outcome {
-        self.both_rounds(&ring).await.unwrap_or_else(|outcome| outcome)
+    pub(super) async fn all_reduce(&self, ring: &[NodeId]) -> Outcome {
+        self.both_rounds(ring).await.unwrap_or_else(|outcome| outcome)
     }
 
     async fn both_rounds(&self, ring: &[NodeId]) -> Result<Outcome, Outcome> {
@@ -55,9 +55,6 @@ impl Check {
         let run = (0..ring.len()).map(plan).map(Round::Run).collect();
         let measured: Vec<u64> = self.ask(ring, run, plan(0).limit()).await?;
         let bandwidth = measured.into_iter().min().unwrap_or_default();
-        if (1..self.min_bandwidth).contains(&bandwidth) {
-            return Err(Outcome::Failed(format!("only {}", speed(bandwidth))));
-        }
         let notes = ring.iter().zip(&all).filter_map(|(node, one)| {
             Some(format!("{}: {}", self.name(*node), one.note.as_ref()?))
         });

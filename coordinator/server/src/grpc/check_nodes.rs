@@ -41,9 +41,10 @@ pub(super) async fn check(
         timeout: request.timeout_ms.map_or(Check::TIMEOUT, |ms| Millis(ms.clamp(100, 3_600_000))),
         min_bandwidth: request.min_bandwidth,
     };
+    let driver = context.driver.clone();
     Ok(Box::pin(futures_util::stream::once(async move {
         let nodes = Vec::from_iter(nodes);
-        let findings = check.run(&nodes).await;
+        let findings = check.run(&driver, &nodes).await;
         let name = |node: &NodeId| check.name(*node).to_owned();
         Ok(wire::CheckNodesReply {
             nodes: nodes.iter().map(name).collect(),

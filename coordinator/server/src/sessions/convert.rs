@@ -10,7 +10,7 @@ use muster_proto::v1 as wire;
 use muster_state::{Order, Ordered, RegisterNode, ReplicaReport, Reported, State};
 
 /// A replica and its fence.
-pub(super) fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
+pub(crate) fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
     let wire = wire?;
     let id = ReplicaId { job: JobId(wire.job), rank: Rank(wire.rank) };
     let fence = Fence { attempt: Attempt(wire.attempt), generation: Generation(wire.generation) };
@@ -78,7 +78,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
         "" => status,
         name => status.of_init_container(name),
     };
-    Some(Exit { status, after_stop: wire.after_stop })
+    Some(Exit { status, after_stop: wire.after_stop, message: wire.message })
 }
 
 /// What an agent says of itself.

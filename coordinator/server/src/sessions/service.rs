@@ -20,7 +20,7 @@ use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as FromAgent;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
-use muster_state::{Accepted, Body, NodeKnows, ReportReplicas, TaintNode};
+use muster_state::{Accepted, Body, NodeKnows, NodeTopology, ReportReplicas, TaintNode};
 use muster_trust::{Peer, Subject};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -31,6 +31,8 @@ use tracing::{Instrument, info, info_span, warn};
 use super::convert;
 use crate::grpc::exec_in_peer;
 use crate::leader::{Leader, Outbound};
+use crate::lighthouses::{self, Lighthouses};
+use crate::metrics::DISK_PRESSURE;
 
 /// How many messages to an agent may be on their way before the writer waits.
 const OUTBOUND: usize = 32;
@@ -65,6 +67,7 @@ pub(crate) struct SessionContext {
 #[derive(Debug, Clone)]
 pub(crate) struct AgentService {
     context: SessionContext,
+    lighthouses: Lighthouses,
     instances: Arc<Mutex<BTreeMap<NodeId, Vec<u8>>>>,
 }
 
@@ -72,7 +75,8 @@ pub(crate) struct AgentService {
 
 impl AgentService {
     pub(crate) fn new(context: SessionContext) -> Self {
-        Self { context, instances: Arc::default() }
+        let lighthouses = Lighthouses::new(context.driver.clone(), context.tasks.clone());
+        Self { context, lighthouses, instances: Arc::default() }
     }
 
     async fn admit(&self, hello: &wire::Hello) -> Result<NodeId, Status> {
@@ -212,6 +216,7 @@ impl wire::agents_server::Agents for AgentService {
     type SessionStream = ReceiverStream<Result<wire::CoordinatorMessage, Status>>;
     type ExecStream = UntilStop<Inputs>;
     type ExecInPeerStream = Outputs;
+    type LighthouseStream = lighthouses::Replies;
 
     async fn session(
         &self,
@@ -272,6 +277,13 @@ impl wire::agents_server::Agents for AgentService {
     ) -> Result<Response<Self::ExecInPeerStream>, Status> {
         let SessionContext { driver, exec_relay, .. } = &self.context;
         exec_in_peer(driver, exec_relay, request).await.map(Response::new)
+    }
+
+    async fn lighthouse(
+        &self,
+        request: Request<Streaming<wire::LighthouseReport>>,
+    ) -> Result<Response<Self::LighthouseStream>, Status> {
+        self.lighthouses.serve(request).await.map(Response::new)
     }
 }
 
@@ -451,6 +463,7 @@ async fn read(
                 let body = Body::NodeKnows(NodeKnows { node, members: knows.members });
                 context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
             }
+            Some(FromAgent::Topology(json)) => take_topology(context, node, &json).await,
             Some(FromAgent::Hello(_)) => {
                 return Err(Status::invalid_argument("Hello is said once"));
             }
@@ -459,8 +472,14 @@ async fn read(
     }
 }
 
-/// The taint of nodes whose disk is full, as in Kubernetes: they take no new gangs.
-const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
+/// It is only shown, so that nothing about it ends a session.
+async fn take_topology(context: &SessionContext, node: NodeId, json: &[u8]) {
+    let Ok(topology) = serde_json::from_slice(json) else { return };
+    let body = Body::NodeTopology(NodeTopology { node, topology });
+    if let Err(error) = context.driver.submit(None, body).await {
+        warn!(%error, "a node's topology could not be stored");
+    }
+}
 
 async fn taint_full_disk(context: &SessionContext, node: NodeId, is_full: bool) {
     let known = context.driver.read_applied(|state| {

@@ -9,6 +9,7 @@ mod create_job;
 mod cut_off;
 mod delete_job;
 mod evict_gang;
+mod hardware;
 mod label_node;
 mod member_left;
 mod node_knows;
@@ -31,6 +32,7 @@ use crate::change::Changes;
 use crate::command::{Accepted, Apply, Body, Command, Decision, Reply};
 use crate::draft::Draft;
 use crate::policy::Policy;
+use crate::quorum;
 use crate::record::{Node, RequestRecord};
 use crate::state::State;
 use crate::training;
@@ -97,6 +99,9 @@ fn judge(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
                 .map(|()| Accepted::Done)
         }
         Body::Checked(checked) => Ok(checked::decide(draft, checked)),
+        Body::NodesMeasured(measured) => Ok(hardware::measured(draft, measured)),
+        Body::NodeTopology(told) => Ok(hardware::topology(draft, told)),
+        Body::ChangeQuorum(change) => quorum::decide(draft, change),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }

@@ -33,6 +33,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         labels: register.labels.clone(),
         set_labels: kept.as_ref().map(|node| node.set_labels.clone()).unwrap_or_default(),
         cordoned: kept.as_ref().and_then(|node| node.cordoned),
+        topology: kept.as_ref().and_then(|node| node.topology.clone()),
+        all_reduces: kept.as_ref().map(|node| node.all_reduces.clone()).unwrap_or_default(),
         taints: kept.map(|node| node.taints).unwrap_or_default(),
         version: register.version.clone(),
         agent: register.agent.clone(),

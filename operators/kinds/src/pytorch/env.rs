@@ -18,6 +18,8 @@ pub(super) struct EnvPlan<'p> {
     pub(super) nproc: &'p Nproc,
     pub(super) elastic: Option<&'p Elastic<'p>>,
     pub(super) backoff_limit: Option<u32>,
+    /// torchft expects a running store, also in a group of one process.
+    pub(super) has_lighthouse: bool,
 }
 
 /// The variables, the same for every role: what differs between ranks is a hole.
@@ -27,6 +29,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
     let is_launcher = matches!(plan.launch, Launch::Launcher { .. });
     // A program that is the whole gang may start ranks of its own, which meet as they like.
     let is_alone = plan.total == 1
+        && !plan.has_lighthouse
         && plan.launch.processes() == 1
         && plan.elastic.is_none_or(|elastic| elastic.max == 1);
     // A launcher binds the port itself; any other program finds the gang's store there.

@@ -10,7 +10,7 @@ use muster_model::{
 use muster_proto::v1 as wire;
 use tracing::warn;
 
-pub(super) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
+pub(crate) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
     wire::ReplicaRef {
         job: id.job.0,
         rank: id.rank.0,
@@ -85,7 +85,7 @@ pub(super) fn notice(id: ReplicaId, fence: Fence, text: String) -> wire::Report 
 fn exited(exit: &Exit) -> wire::Exited {
     use wire::exited::Status;
     if let ExitStatus::InitFailed { container, status } = &exit.status {
-        let exit = Exit { status: (**status).clone(), after_stop: exit.after_stop };
+        let exit = Exit { status: (**status).clone(), after_stop: exit.after_stop, message: None };
         return wire::Exited { init_container: container.clone(), ..exited(&exit) };
     }
     let status = match &exit.status {
@@ -104,6 +104,7 @@ fn exited(exit: &Exit) -> wire::Exited {
         status: Some(status),
         after_stop: exit.after_stop,
         init_container: String::new(),
+        message: exit.message.clone(),
     }
 }
 

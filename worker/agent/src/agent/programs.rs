@@ -77,7 +77,7 @@ pub(super) fn connect(
             Ok(_) if port > 0 => port::carry(port, outbound, answer).await,
             Ok(socket) => {
                 // The coordinator's own troubles are no business of the shim's.
-                let _ = carry(socket, outbound, answer, |_| None).await;
+                let _ = carry(socket, Frames::default(), outbound, answer, |_| None).await;
             }
             Err(error) => {
                 let why = format!("the replica does not run on this node any more ({error})");
@@ -123,7 +123,7 @@ pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
                 let _permit = permit;
                 let (outbound, inputs) = mpsc::channel(WAITING);
                 let answer = client.exec_in_peer(ReceiverStream::new(inputs));
-                let _ = carry(stream, outbound, answer, refusal).await;
+                let _ = carry(stream, Frames::default(), outbound, answer, refusal).await;
                 Ok::<(), Infallible>(())
             });
         }
@@ -155,8 +155,9 @@ fn refusal(status: &Status) -> Option<wire::ExecOutput> {
 }
 
 /// Carries messages between a socket and the coordinator until either side is gone.
-async fn carry<In, Out>(
+pub(super) async fn carry<In, Out>(
     socket: UnixStream,
+    mut frames: Frames,
     outbound: mpsc::Sender<Out>,
     answer: impl Future<Output = Result<Response<Streaming<In>>, Status>>,
     refusal: impl Fn(&Status) -> Option<In>,
@@ -167,7 +168,6 @@ where
 {
     let (mut read, mut write) = socket.into_split();
     let up = async move {
-        let mut frames = Frames::default();
         let mut chunk = vec![0; 32 << 10];
         loop {
             while let Some(message) = frames.take()? {

@@ -130,7 +130,7 @@ fn all(library: &Nvml) -> Vec<Gpu> {
     gpus
 }
 
-fn open() -> Option<Nvml> {
+pub(super) fn open() -> Option<Nvml> {
     for library in LIBRARIES {
         match Nvml::builder().lib_path(library.as_ref()).init() {
             Ok(nvml) => return Some(nvml),

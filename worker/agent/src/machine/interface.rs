@@ -1,16 +1,34 @@
-//! The network interface that has an address.
+//! The network interfaces that ranks use.
 
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
+use muster_model::Topology;
 use nix::ifaddrs::getifaddrs;
+
+/// By which interface programs find their own address: gloo, torch's RPC, and the launchers of MPICH and Intel MPI.
+const INTERFACE: [&str; 4] =
+    ["GLOO_SOCKET_IFNAME", "TP_SOCKET_IFNAME", "HYDRA_IFACE", "I_MPI_HYDRA_IFACE"];
+
+/// The variables that tell ranks which networks to use, on the node with this address.
+pub(crate) fn network_variables(address: &str, topology: &Topology) -> Vec<(&'static str, String)> {
+    let mut all = Vec::from_iter(topology.nccl_ib_hca().map(|ports| ("NCCL_IB_HCA", ports)));
+    if let Some(interface) = interface_of(address) {
+        all.extend(INTERFACE.map(|name| (name, interface.clone())));
+        if is_only_network(&interface) {
+            // NCCL takes a name as a prefix unless it begins with `=`.
+            all.push(("NCCL_SOCKET_IFNAME", format!("={interface}")));
+        }
+    }
+    all
+}
 
 /// The name of the interface with this address; `None` for loopback, and when there is none.
 ///
 /// Gloo looks its own address up by the machine's host name, and where that leads to 127.0.1.1, as on Debian, ranks of
 /// different machines do not find each other. With `GLOO_SOCKET_IFNAME` it asks the interface instead.
-pub(crate) fn interface_of(address: &str) -> Option<String> {
+fn interface_of(address: &str) -> Option<String> {
     let address: IpAddr = address.parse().ok()?;
     if address.is_loopback() {
         return None;
@@ -26,7 +44,7 @@ pub(crate) fn interface_of(address: &str) -> Option<String> {
 
 /// Whether no other network card, bond or VLAN has an address. Then NCCL is held to this interface, or it might pick a
 /// bridge or tunnel that other nodes cannot reach. With several it is left to choose: another one may be the fast one.
-pub(crate) fn is_only_network(own: &str) -> bool {
+fn is_only_network(own: &str) -> bool {
     let is_network = |name: &str| {
         let folder = Path::new("/sys/class/net").join(name);
         let kind = fs::read_to_string(folder.join("uevent")).unwrap_or_default();

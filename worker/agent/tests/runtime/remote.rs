@@ -52,6 +52,7 @@ impl Options {
                 agent: Vec::new(),
             },
             gpus: self.gpus.clone(),
+            topology: muster_model::Topology::default(),
             cards: BTreeMap::new(),
             log_limit: self.log_limit,
             cgroups: CgroupOptions { disabled: !self.cgroups, parent: None },

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -158,6 +159,14 @@ pub fn kill_marked(marker: &str) -> usize {
         }
     }
     count
+}
+
+/// Whether a user runs a process with the marker in its environment.
+#[must_use]
+pub fn is_user_of(marker: &str, user: u32) -> bool {
+    let wanted = format!("{MARKER_VARIABLE}={marker}");
+    let is_theirs = |pid| fs::metadata(format!("/proc/{pid}")).is_ok_and(|one| one.uid() == user);
+    all().any(|pid| is_theirs(pid) && carries(pid, wanted.as_bytes()))
 }
 
 /// Kills the process with this pid, if it is still the one that was started then.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_agent_core::launch::{NodeFacts, host_variables, portable_variables, value_of};
+use muster_model::Topology;
 use muster_shim::record::Card;
 
 use crate::machine::{CgroupOptions, Machine, cards};
@@ -30,6 +31,8 @@ pub struct Config {
     pub node: NodeFacts,
     /// The indices of the GPUs that may be given away.
     pub gpus: Vec<u32>,
+    /// How they are connected.
+    pub topology: Topology,
     /// Their cards, if those of other jobs are to be out of a replica's reach.
     pub cards: BTreeMap<u32, Card>,
     /// The size at which a log file is full, in bytes. Two files are kept for each replica and generation.
@@ -91,6 +94,7 @@ impl Config {
                 agent: Vec::new(),
             },
             gpus,
+            topology: Topology::default(),
             cards: match value_of(environment, "MUSTER_ISOLATE_GPUS") {
                 Some("1" | "true") => cards(&machine.gpus),
                 _ => BTreeMap::new(),

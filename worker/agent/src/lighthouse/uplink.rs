@@ -1,0 +1,89 @@
+//! A shim's connection to its lighthouse on the leader, through the agent. It is made again whenever it breaks.
+
+use std::convert::Infallible;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use muster_proto::{MAX_MESSAGE_BYTES, v1 as wire};
+use muster_shim::frame::{Frames, encode};
+use muster_shim::machine::socket;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::SOCKET;
+use super::groups::Groups;
+
+/// The longest time between two reports, and between attempts to connect: a quarter of the least heartbeat timeout.
+const REPORT_EVERY: Duration = Duration::from_millis(250);
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+
+struct Uplink<'a> {
+    replica: wire::ReplicaRef,
+    groups: &'a Groups,
+    reports: u64,
+    latest: Option<wire::LighthouseRound>,
+}
+
+pub(super) async fn run(data: &Path, replica: wire::ReplicaRef, groups: &Groups) {
+    // Most replicas of a gang have no manager, and never connect.
+    groups.changed.notified().await;
+    let mut uplink = Uplink { replica, groups, reports: 0, latest: None };
+    let mut pause = FIRST_PAUSE;
+    loop {
+        let began = Instant::now();
+        // The agent logs why it has no leader.
+        let Err(_) = uplink.talk(data).await;
+        let has_lasted = began.elapsed() > REPORT_EVERY;
+        pause = if has_lasted { FIRST_PAUSE } else { REPORT_EVERY.min(pause * 2) };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+impl Uplink<'_> {
+    fn take(&mut self, round: wire::LighthouseRound) {
+        self.groups.answer(&round);
+        // A new leader may begin with an older one, which another shim has brought.
+        let is_older = |known: &wire::LighthouseRound| {
+            (known.quorum, &known.calls) < (round.quorum, &round.calls)
+        };
+        if self.latest.as_ref().is_none_or(is_older) {
+            self.latest = Some(round);
+        }
+    }
+
+    async fn talk(&mut self, data: &Path) -> io::Result<Infallible> {
+        let stream = socket::connect(data, SOCKET)?;
+        stream.set_nonblocking(true)?;
+        let mut stream = UnixStream::from_std(stream)?;
+        let mut recalled = self.latest.clone();
+        let (mut frames, mut chunk) = (Frames::up_to(MAX_MESSAGE_BYTES), vec![0; 32 << 10]);
+        let mut tick = tokio::time::interval(REPORT_EVERY);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                read = stream.read(&mut chunk) => {
+                    match read? {
+                        0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                        length => frames.extend(&chunk[..length]),
+                    }
+                    while let Some(round) = frames.take()? {
+                        self.take(round);
+                    }
+                    continue;
+                }
+                () = self.groups.changed.notified() => tick.reset(),
+                _ = tick.tick() => {}
+            }
+            self.reports += 1;
+            let report = wire::LighthouseReport {
+                replica: Some(self.replica),
+                number: self.reports,
+                groups: self.groups.live(),
+                latest: recalled.take(),
+            };
+            stream.write_all(&encode(&report)).await?;
+        }
+    }
+}
