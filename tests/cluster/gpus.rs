@@ -1,6 +1,8 @@
 //! GPUs as the agent finds them, without one: the driver's library is a small one of the tests' own.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Command;
 
 use muster_tests::{Job, Place, Role, until};
@@ -111,4 +113,81 @@ fn slices_are_offered_and_lost_gpus_are_not() {
     until("the lost card is withdrawn", || offered().filter(|count| count == "3"));
     submit(&place, "rest", 3);
     assert!(told(&place, "rest").contains("gpus=0,MIG-2-0,MIG-2-2"));
+}
+
+/// Two cards to a PCIe switch and four to a NUMA node; InfiniBand with a port that is down, and slower Ethernet.
+fn write_sysfs(root: &Path) {
+    let write = |path: &str, text: &str| {
+        let path = root.join(path);
+        fs::create_dir_all(path.parent().expect("a folder")).expect("room");
+        fs::write(path, format!("{text}\n")).expect("room");
+    };
+    let plug = |link: &str, switch: u32, address: &str| {
+        let device =
+            format!("devices/pci0000:00/0000:00:0{switch}.0/0000:1{switch}:00.0/{address}");
+        write(&format!("{device}/numa_node"), &(switch / 2).to_string());
+        fs::create_dir_all(root.join(link).parent().expect("a folder")).expect("room");
+        symlink(root.join(device), root.join(link)).expect("room");
+    };
+    for card in 0..8 {
+        let address = format!("0000:a{card}:00.0");
+        plug(&format!("bus/pci/devices/{address}"), card / 2, &address);
+    }
+    let ports = [
+        ["4: ACTIVE", "InfiniBand", "400 Gb/sec (4X NDR)"],
+        ["1: DOWN", "InfiniBand", "10 Gb/sec (4X SDR)"],
+        ["4: ACTIVE", "Ethernet", "100 Gb/sec (4X EDR)"],
+    ];
+    for (number, port) in (0..).zip(ports) {
+        let device = format!("class/infiniband/mlx5_{number}");
+        plug(&format!("{device}/device"), number, &format!("0000:b{number}:00.0"));
+        for (file, text) in ["state", "link_layer", "rate"].into_iter().zip(port) {
+            write(&format!("{device}/ports/1/{file}"), text);
+        }
+    }
+    plug("class/net/eth0/device", 2, "0000:b2:00.0");
+    write("class/net/eth0/speed", "-1");
+    write("class/net/eth0/operstate", "up");
+    write("class/net/docker0/operstate", "up");
+}
+
+#[test]
+fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let (mut place, root) = (with_gpus(&folder), folder.path());
+    write_sysfs(root);
+    let folders = ["MUSTER_SYSFS", "XIDS_IN"].map(|name| (name.into(), root.display().to_string()));
+    place.environment.extend(folders);
+    place.environment.push(("EIGHT_CARDS".into(), "1".into()));
+    place.start(Role::Up);
+    place.wait_until_ready();
+    let status =
+        || place.muster(&["get", "nodes", "-o", "json"]).ok().json()["items"][0]["status"].take();
+    let topology = until("the topology is shown", || status().get("topology").cloned());
+    let pci = json!({"address": "0000:a5:00.0", "rootPort": "0000:00:02.0", "numa": 1});
+    assert_eq!(topology["gpus"][5], json!({"index": 5, "pci": pci, "nvlink": [7]}));
+    let nics = topology["nics"].as_array().expect("a list").iter();
+    let nics: Value =
+        nics.map(|nic| json!([nic["name"], nic["mbps"], nic["pci"]["numa"]])).collect();
+    assert_eq!(
+        nics,
+        json!([["eth0", null, 1], ["mlx5_0:1", 400_000, 0], ["mlx5_2:1", 100_000, 1]])
+    );
+
+    let hca = Job::shell("hca", 0, "echo ports:$NCCL_IB_HCA.");
+    for (job, said) in [(hca.clone(), "=mlx5_0:1"), (hca.env("NCCL_IB_HCA", "mine"), "mine")] {
+        let ran = place.muster(&["run", "--rm", &job.write(place.data()).to_string_lossy()]).ok();
+        assert!(ran.stdout.contains(&format!("ports:{said}.")), "{ran:?}");
+    }
+    submit(&place, "bridged", 2);
+    assert!(told(&place, "bridged").contains("gpus=5,7\n"));
+
+    // 13 is a program's fault. Card 2 has two slices.
+    for (card, xid) in [("GPU-0", "13"), ("GPU-2", "95"), ("GPU-7", "48")] {
+        symlink(xid, root.join(card)).expect("room");
+    }
+    fs::write(root.join("lost"), "").expect("room");
+    until("five are left", || (status()["capacity"]["nvidia.com/gpu"] == "5").then_some(()));
+    submit(&place, "switched", 2);
+    assert!(told(&place, "switched").contains("gpus=4,5\n"));
 }

@@ -1,5 +1,7 @@
 //! All-reduces that prove nodes, by hand and before a gang starts.
 
+use std::process::Command;
+
 use muster_tests::{Job, Machines, Place, Role, is_long_run, until};
 use serde_json::json;
 
@@ -28,6 +30,8 @@ fn healthy_nodes_pass_and_a_fault_that_all_have_blames_none() {
     };
     assert!(check(&[]).ok().json()["bandwidth"].as_u64() > Some(0));
     assert_eq!(check(&["third"]).ok().json()["nodes"], json!(["third"]));
+    let third = place.muster(&["get", "node", "third", "-o", "json"]).ok().json();
+    assert_eq!(third["status"]["allReduces"][0]["nodes"], 3, "{third:#}");
     assert_eq!(check(&["fourth"]).code, 3);
     let slow = check(&["--min-bandwidth", "1000T", "--cordon"]);
     assert_eq!((slow.code, &slow.json()["bad"]), (1, &json!([])), "{slow:?}");
@@ -57,5 +61,36 @@ fn a_node_that_its_peers_cannot_reach_is_cordoned_and_the_gang_starts_without_it
     let described = machines.muster(&["describe", "proven"]).ok().stdout;
     for part in ["fails with nodes that pass", "the all-reduce passed", "(0 restarts)"] {
         assert!(described.contains(part), "{described}");
+    }
+}
+
+#[test]
+fn a_node_that_is_slower_than_it_used_to_be_fails_the_preflight() {
+    if !is_long_run("checks of a node that has become slow") {
+        return;
+    }
+    let Some(machines) = Machines::start(1, 3) else { return };
+    let limit = |machine: usize, rate: &str| {
+        let words = format!("qdisc replace dev eth0 root tbf rate {rate} burst 128k latency 1s");
+        let status = machines.net.on(machine, Command::new("tc").args(words.split(' '))).status();
+        status.is_ok_and(|status| status.success())
+    };
+    // Low enough that busy processors do not decide.
+    if !machines.agents().all(|machine| limit(machine, "60mbit")) {
+        return eprintln!("skipped: tc cannot limit a rate here");
+    }
+    for _ in 0..3 {
+        machines.muster(&["nodes", "check"]).ok();
+    }
+    assert!(limit(2, "15mbit"));
+    let job = with_preflight().write(machines.shared());
+    machines.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
+    until("the preflight has found it", || {
+        machines.muster(&["describe", "proven"]).stdout.find("% of the usual")
+    });
+    let nodes = machines.muster(&["get", "nodes", "-o", "json"]).ok().json();
+    for node in nodes["items"].as_array().expect("a list") {
+        let is_slow = node["status"]["addresses"][0]["address"] == muster_tests::Net::address(2);
+        assert_eq!(node["spec"]["unschedulable"] == true, is_slow, "{node:#}");
     }
 }

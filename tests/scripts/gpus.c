@@ -1,27 +1,43 @@
 /* NVIDIA's management library as a node with two whole cards and one that is divided into two slices would have it.
-   The second card falls off its bus while the file named by LOST_GPU_WHILE exists. */
+   The second card falls off its bus while the file named by LOST_GPU_WHILE exists. With EIGHT_CARDS there are five more.
+   A card reports an XID when the folder XIDS_IN has a symbolic link from its uuid to the number. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-enum { OK = 0, NOT_SUPPORTED = 3, NOT_FOUND = 6, LOST = 15 };
+enum { OK = 0, NOT_SUPPORTED = 3, NOT_FOUND = 6, TIMEOUT = 10, LOST = 15 };
+enum { P2P_NVLINK = 2, P2P_NOT_SUPPORTED = 5, XID_EVENT = 8 };
+
+/* Of these two, only the first fields. */
+struct pci {
+    char name[16];
+    unsigned domain, bus, device;
+};
+
+struct event {
+    void *device;
+    unsigned long long type, data;
+};
 
 struct memory {
     unsigned version;
     unsigned long long total, reserved, free, used;
 };
 
-static const char *const NAMES[] = {"GPU-0", "GPU-1", "GPU-2", "MIG-2-0", "MIG-2-2"};
+static const char *const NAMES[] = {"GPU-0", "GPU-1", "GPU-2", "GPU-3", "GPU-4", "GPU-5", "GPU-6", "GPU-7", "MIG-2-0", "MIG-2-2"};
 static const char *const MODEL = "NVIDIA H200";
 
 static int find(const char *name, void **device) {
-    for (int i = 0; i < 5; i++)
+    for (int i = 0; i < 10; i++)
         if (strcmp(NAMES[i], name) == 0) {
             *device = (void *)NAMES[i];
             return OK;
         }
     return NOT_FOUND;
 }
+
+static int card(void *device) { return atoi((char *)device + 4); }
 
 static int copy(const char *text, char *to, unsigned size) {
     strncpy(to, text, size);
@@ -34,7 +50,7 @@ const char *nvmlErrorString(int error) { return "an error"; }
 int nvmlSystemGetDriverVersion(char *version, unsigned size) { return copy("580.65.06", version, size); }
 
 int nvmlDeviceGetCount_v2(unsigned *count) {
-    *count = 3;
+    *count = getenv("EIGHT_CARDS") ? 8 : 3;
     return OK;
 }
 
@@ -54,7 +70,7 @@ int nvmlDeviceGetMemoryInfo_v2(void *device, struct memory *memory) {
 
 /* Device files are not in the order of bus ids. */
 int nvmlDeviceGetMinorNumber(void *device, unsigned *minor) {
-    *minor = 2 - atoi((char *)device + 4);
+    *minor = (10 - card(device)) % 8;
     return OK;
 }
 
@@ -85,4 +101,44 @@ int nvmlDeviceGetMaxMigDeviceCount(void *device, unsigned *count) {
 
 int nvmlDeviceGetMigDeviceHandleByIndex(void *device, unsigned index, void **slice) {
     return index == 0 ? find("MIG-2-0", slice) : index == 2 ? find("MIG-2-2", slice) : NOT_FOUND;
+}
+
+int nvmlDeviceGetPciInfo_v3(void *device, struct pci *pci) {
+    pci->bus = 0xa0 + card(device);
+    return OK;
+}
+
+/* Cards 5 and 7 have an NVLink bridge. */
+int nvmlDeviceGetP2PStatus(void *one, void *other, int capability, int *status) {
+    *status = capability == P2P_NVLINK && card(one) * card(other) == 5 * 7 ? OK : P2P_NOT_SUPPORTED;
+    return OK;
+}
+
+/* A set of events holds one device. */
+int nvmlEventSetCreate(void **set) {
+    *set = calloc(1, sizeof(void *));
+    return OK;
+}
+
+int nvmlEventSetFree(void *set) {
+    free(set);
+    return OK;
+}
+
+int nvmlDeviceRegisterEvents(void *device, unsigned long long types, void **set) {
+    *set = device;
+    return types == XID_EVENT ? OK : NOT_SUPPORTED;
+}
+
+int nvmlEventSetWait_v2(void **set, struct event *event, unsigned timeout) {
+    char path[4096], xid[16] = {0};
+    const char *folder = getenv("XIDS_IN");
+    if (!folder)
+        return TIMEOUT;
+    snprintf(path, sizeof path, "%s/%s", folder, (char *)*set);
+    if (readlink(path, xid, sizeof xid - 1) < 0)
+        return TIMEOUT;
+    unlink(path);
+    *event = (struct event){*set, XID_EVENT, atoi(xid)};
+    return OK;
 }

@@ -1,0 +1,233 @@
+//! torchft's lighthouse: a training with the real wheel, and single calls in an order that a training cannot force.
+
+use std::process::Command;
+use std::time::Duration;
+
+use muster_proto::torchft::lighthouse_service_client::LighthouseServiceClient;
+use muster_proto::torchft::{HeartbeatRequest, Member, Quorum, QuorumRequest};
+use muster_tests::{Job, Members, Place, Role, until};
+use prost::Message as _;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+const TRAIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/torchft/train.py");
+const TORCH: &str = "pytorch/pytorch:latest";
+/// Field 99 with the text `new`, as a later torchft might send it.
+const UNKNOWN_FIELD: &[u8] = b"\x9a\x06\x03new";
+
+/// No test waits as long as the heartbeat timeout here, so a group that is left out was seen to die.
+fn annotated(job: Job, more: &Value) -> Job {
+    job.each_template(|template| {
+        let annotations = &mut template["metadata"]["annotations"];
+        *annotations = more.clone();
+        annotations["muster.dev/lighthouse"] = "test".into();
+        annotations["muster.dev/lighthouse-heartbeat-timeout"] = "3600".into();
+    })
+}
+
+fn submit(place: &Place, job: Job) {
+    place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
+}
+
+/// The rest of the first line of a job's log with this word.
+fn printed(place: &Place, job: &[&str], word: &str) -> String {
+    until(&format!("{job:?} prints {word}"), || {
+        let log = place.muster(&[&["logs"], job].concat()).stdout;
+        Some(log.split_once(word)?.1.lines().next()?.to_owned())
+    })
+}
+
+/// Waits for a further step of both groups, and checks that they have the same weights after it.
+fn step_together(place: &Place) {
+    let last = || {
+        let log = place.muster(&["logs", "one", "--tail", "100"]).stdout;
+        let (step, rest) = log.rsplit_once("] step ")?.1.split_once(": groups 2, weights ")?;
+        Some((step.parse::<u64>().ok()?, rest.split(',').next()?.to_owned()))
+    };
+    let (first, _) = until("both are in the quorum", last);
+    let (step, weights) = until("they go on", || last().filter(|(step, _)| *step > first + 10));
+    let others = printed(place, &["two"], &format!("step {step}: groups 2, weights "));
+    assert!(others.starts_with(&weights), "{weights} and {others}");
+}
+
+#[test]
+fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
+    let mut members = Members::start(3);
+    // Beside the torch of the other tests: an environment with both would take minutes.
+    let packages = members.agent.data().join("packages").display().to_string();
+    let script = "pip install opentelemetry-exporter-otlp-proto-http==1.39.1 && \
+                  pip install --no-deps torchft==0.2.0";
+    let install = Job::shell("install", 0, script).image(TORCH).env("PIP_TARGET", &packages);
+    submit(&members.agent, install.restart_policy("Never"));
+    members.agent.wait_for_phase("install", "Succeeded");
+    for name in ["one", "two"] {
+        let job = Job::new(name, 0, &["python", TRAIN, "--print-every=10", "--steps=100000000"]);
+        let job = job.image(TORCH).env("PYTHONPATH", &packages).env("OMP_NUM_THREADS", "1");
+        submit(&members.agent, annotated(job, &json!({})));
+    }
+    step_together(&members.agent);
+
+    let leader = members.leader();
+    members.places[leader].kill(Role::Coordinator);
+    let place = &mut members.agent;
+    step_together(place);
+    place.kill(Role::Agent);
+    place.start(Role::Agent);
+    place.wait_for_node();
+    step_together(place);
+    let described = |name| place.muster(&["describe", name]).ok().stdout;
+    let two = described("two");
+    assert!(two.contains("(0 restarts)") && !two.contains("Left the quorum"), "{two}");
+
+    let pid = printed(place, &["two"], "pid ").parse().ok().and_then(Pid::from_raw);
+    kill_process(pid.expect("a pid"), Signal::KILL).expect("it runs");
+    until("it has left and joined again", || {
+        described("two").split_once("Left the quorum")?.1.find("Joined the quorum")
+    });
+    step_together(place);
+    assert!(described("one").contains("(0 restarts)"), "{}", described("one"));
+}
+
+/// A connection to the lighthouse of a job that does nothing.
+struct Caller {
+    runtime: Runtime,
+    client: LighthouseServiceClient<Channel>,
+}
+
+type Call = JoinHandle<Result<Quorum, Status>>;
+
+fn idle(name: &str, more: &Value) -> Job {
+    annotated(Job::shell(name, 0, "echo url=$TORCHFT_LIGHTHOUSE; exec sleep 1000"), more)
+}
+
+fn member(name: &str, shrink_only: bool) -> Vec<u8> {
+    let known = Member { replica_id: name.into(), shrink_only, commit_failures: 0 };
+    [&known.encode_to_vec(), UNKNOWN_FIELD].concat()
+}
+
+impl Caller {
+    fn of(place: &Place, job: &[&str]) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("a runtime");
+        let endpoint = Channel::from_shared(printed(place, job, "url=")).expect("a URL");
+        let channel = runtime.block_on(endpoint.timeout(Duration::from_secs(120)).connect());
+        Self { client: LighthouseServiceClient::new(channel.expect("it listens")), runtime }
+    }
+
+    /// Returns when the shim has the call: it has refused a later one on the same connection.
+    fn ask(&self, member: Vec<u8>) -> Call {
+        let (mut client, mut later) = (self.client.clone(), self.client.clone());
+        let call = self.runtime.spawn(async move {
+            let reply = client.quorum(QuorumRequest { member: member.into() }).await?;
+            Ok(Quorum::decode(reply.into_inner().quorum).expect("a quorum"))
+        });
+        let later =
+            self.runtime.spawn(async move { later.heartbeat(HeartbeatRequest::default()).await });
+        let refused = self.runtime.block_on(later).expect("no panic");
+        assert_eq!(refused.expect_err("it has no name").code(), Code::InvalidArgument);
+        call
+    }
+
+    fn answer(&self, call: Call) -> Result<Quorum, Status> {
+        self.runtime.block_on(call).expect("no panic")
+    }
+
+    fn quorum(&self, member: Vec<u8>) -> Quorum {
+        self.answer(self.ask(member)).expect("a quorum")
+    }
+}
+
+#[test]
+fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
+    let mut place = Place::up_with(&["--node-name", "near"]);
+    let mut other = Place::new();
+    other.flags = vec!["--node-name".into(), "far".into()];
+    other.servers = Some(place.server());
+    other.token = Some(place.data().join("token"));
+    other.start(Role::Agent);
+    let settings = json!({
+        "muster.dev/lighthouse-min-replicas": "2",
+        "muster.dev/lighthouse-join-timeout": "1",
+    });
+    let [near, far] = ["near", "far"].map(|name| {
+        let job = idle(name, &settings).each_template(|template| {
+            template["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
+        });
+        submit(&place, job);
+        Caller::of(&place, &[name])
+    });
+    near.ask(member("a", false));
+    let first = far.quorum(member("b", false));
+    // The second round leaves `c` waiting, and shows that the leader has its call.
+    let waiting = far.ask(member("c", false));
+    far.ask(member("b", true));
+    assert_eq!(near.quorum(member("a", false)).id, first.id);
+    other.kill(Role::Agent);
+    let given = near.quorum(member("a", false));
+    assert_eq!(given.members, [member("a", false), member("c", false)]);
+    place.kill(Role::Up);
+    place.start(Role::Up);
+    other.start(Role::Agent);
+    assert_eq!(far.answer(waiting).expect("a quorum"), given);
+}
+
+#[test]
+fn only_changes_are_committed_ids_never_repeat_and_namespaces_are_apart() {
+    let place = Place::up();
+    submit(&place, idle("first", &json!({})));
+    let [one, two] = [(); 2].map(|()| Caller::of(&place, &["first"]));
+    let alone = one.quorum(member("b", false));
+    let applied = || place.applied().expect("it runs").0;
+    let before = applied();
+    assert!((0..100).all(|_| one.quorum(member("b", false)).id == alone.id));
+    assert!(applied() < before + 10);
+
+    two.ask(member("a", false));
+    let both = one.quorum(member("b", false));
+    assert_eq!(both.members, [member("a", false), member("b", false)]);
+    // As when a process dies under torchrun: its replica goes on.
+    drop(two);
+    let left = one.quorum(member("b", false));
+
+    submit(&place, idle("first", &json!({})).with("/metadata/namespace", "other".into()));
+    let stranger = Caller::of(&place, &["first", "-n", "other"]);
+    assert_eq!(stranger.quorum(member("c", false)).members.len(), 1);
+
+    place.muster(&["delete", "first"]).ok();
+    submit(&place, idle("second", &json!({})));
+    let later = Caller::of(&place, &["second"]).quorum(member("b", false));
+    assert!(alone.id < both.id && both.id < left.id && left.id < later.id);
+}
+
+#[test]
+fn bad_annotations_bad_calls_and_other_users_are_refused() {
+    let place = Place::up();
+    for key in ["muster.dev/lighthouse-join-timeout", "muster.dev/lighthouse-minimum"] {
+        let path = idle("bad", &json!({key: "soon"})).write(place.data());
+        let refused = place.muster(&["apply", "-f", &path.to_string_lossy()]);
+        assert!(refused.code != 0 && refused.stderr.contains(key), "{refused:?}");
+    }
+    submit(&place, idle("idle", &json!({})));
+    let caller = Caller::of(&place, &["idle"]);
+    let code = |member| caller.answer(caller.ask(member)).expect_err("it is bad").code();
+    assert_eq!(code(vec![0xff]), Code::InvalidArgument);
+    assert_eq!(code(member(&"x".repeat(1 << 20), false)), Code::OutOfRange);
+    let large = member(&"x".repeat(900_000), false);
+    assert!(caller.quorum(large.clone()).members == [large]);
+
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: it takes root to be another user");
+    }
+    let url = printed(&place, &["idle"], "url=");
+    let address = url.trim_start_matches("http://").replace(':', "/");
+    // A server of HTTP/2 speaks first.
+    let script = format!("exec 3</dev/tcp/{address} && head -c 1 <&3 | wc -c");
+    let as_other = ["setpriv", "--reuid=54321", "bash", "-c", &script];
+    let outside = Command::new(as_other[0]).args(&as_other[1..]).output().expect("util-linux");
+    assert_eq!(outside.stdout, b"0\n");
+    assert_eq!(place.muster(&[&["exec", "idle", "--"], &as_other[..]].concat()).ok().stdout, "1\n");
+}
