@@ -111,7 +111,7 @@ def restartable(train: _Function) -> _Function:
     def run(*args: Any, **kwargs: Any) -> Any:
         global _session, _is_restartable
         if _session is not None:
-            raise Error("call muster.init() within the restartable function, not before it")
+            raise Error("muster.init() was called before; call it in one restartable function only")
         _is_restartable, hook = True, sys.excepthook
         while True:
             try:

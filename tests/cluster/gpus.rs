@@ -109,8 +109,17 @@ fn slices_are_offered_and_lost_gpus_are_not() {
     submit(&place, "all", 4);
     assert!(told(&place, "all").contains("gpus=0,1,MIG-2-0,MIG-2-2"));
 
+    let holder = Job::shell("holder", 0, "echo gpus=$CUDA_VISIBLE_DEVICES.; sleep 1000")
+        .each_template(|template| {
+            template["spec"]["containers"][0]["resources"] =
+                json!({"limits": {"nvidia.com/gpu": 4}});
+        });
+    place.muster(&["apply", "-f", &holder.write(place.data()).to_string_lossy()]).ok();
+    place.wait_for_logs("holder", "gpus=", 1);
     fs::write(&lost, "").expect("room");
     until("the lost card is withdrawn", || offered().filter(|count| count == "3"));
+    // It has lost a card, and its node is too small now.
+    place.wait_for_phase("holder", "Queued");
     submit(&place, "rest", 3);
     assert!(told(&place, "rest").contains("gpus=0,MIG-2-0,MIG-2-2"));
 }

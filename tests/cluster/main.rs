@@ -37,6 +37,7 @@ mod running;
 mod same_objects;
 mod shared_images;
 mod telemetry;
+mod torchft;
 mod training;
 mod troubles;
 mod trust;

@@ -1,6 +1,7 @@
 """Counts steps with any world size, and outlives other ranks. Files make it misbehave."""
 
 import os
+import signal
 import socket
 import time
 from pathlib import Path
@@ -13,7 +14,9 @@ rank, world = os.environ["RANK"], os.environ["WORLD_SIZE"]
 @muster.restartable
 def train() -> None:
     socket.create_connection((os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))).close()
-    resume = muster.init(pause_within=5)
+    if Path(f"hang-{rank}-g{os.environ['MUSTER_GENERATION']}").exists():
+        signal.pause()
+    resume = muster.init(pause_within=5, timeout=float(os.environ.get("TIMEOUT", "600")))
     step = int(resume.path("step").read_text()) if resume else 0
     generation, node = os.environ["MUSTER_GENERATION"], os.environ["MUSTER_NODE"]
     muster.step(step)

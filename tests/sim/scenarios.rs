@@ -152,13 +152,13 @@ fn a_large_gang_survives_the_death_of_ranks_agents_and_leaders() {
         one_gang: Some(size),
         trains: true,
         agents: 8,
-        rates: Rates { member_crash: 40, agent_crash: 40, kill_program: 120, ..plan.rates },
+        rates: Rates { member_crash: 80, agent_crash: 40, kill_program: 60, ..plan.rates },
         programs: Programs {
-            shortest: Span::seconds(49),
-            longest: Span::seconds(50),
+            shortest: Span::seconds(64),
+            longest: Span::seconds(65),
             ..plan.programs
         },
-        storm: Span::seconds(45),
+        storm: Span::seconds(60),
         ..plan
     };
     let report = run(plan, Watch::default()).unwrap_or_else(|why| panic!("{why}"));

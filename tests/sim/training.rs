@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_agent_core::training::{Call, Hello, Reply, Trainers};
 use muster_model::{
-    CheckpointId, Fence, GangPhase, JobId, Millis, ProcessRank, Rank, Recovery, ReplicaId, Shards,
-    TrainingReport, TrainingSettings, TrainingStep,
+    AfterStop, CheckpointId, Fence, GangPhase, JobId, Millis, ProcessRank, Rank, Recovery,
+    ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
 };
-use muster_state::State;
+use muster_state::{State, Survivor};
 
 use crate::agent::Wish;
 use crate::dice::Dice;
@@ -82,6 +82,7 @@ impl World {
         let Some(shim) = agent.processes.shims.get_mut(&key) else { return Ok(()) };
         let program = self.trainings.advance(shim, &self.history.state, now)?;
         let adopted = program.survive(shim, now);
+        is_paused_if_counted_so(&self.history.state, shim)?;
         let mut wishes = Vec::new();
         if program.trainers.pause_deadline().is_some_and(|at| at <= now) {
             wishes.extend(agent.processes.stop(key, Millis(1000)).map(Wish::Plan));
@@ -135,6 +136,8 @@ impl Trainings {
         let rank = ProcessRank(id.rank.0);
         let call = match program.next {
             _ if self.dice.hits(3000) => None,
+            // A survivor makes its process group first.
+            Next::Hello if fence != key.1 && self.dice.hits(7000) => None,
             Next::Hello => {
                 let settings = TrainingSettings {
                     every: Some(Millis(1000)),
@@ -159,6 +162,10 @@ impl Trainings {
                 });
                 Some(sum.map_or_else(|| Call::Failed("torn".into()), Call::Done))
             }
+            // Failures during a recovery are the rare ones that matter.
+            Next::Wait if order.recovery == Some(Recovery::Wait) && self.dice.hits(rarely(200)) => {
+                Some(Call::Broken {})
+            }
             Next::Pause => Some(Call::Paused {}),
             // Its collective is aborted, which may take too long; or it has an error of its own.
             Next::Step
@@ -179,7 +186,11 @@ impl Trainings {
                 Some(Call::Failed("the disk is full".into()))
             }
             Next::Write(checkpoint) => {
-                self.files.write(&shim.spec, checkpoint, !self.dice.hits(rarely(1500)));
+                self.files.write(
+                    &shim.spec,
+                    checkpoint,
+                    self.files.committed.is_empty() || !self.dice.hits(rarely(1500)),
+                );
                 Some(Call::Done(SHARD))
             }
             Next::Step | Next::Wait => None,
@@ -216,6 +227,17 @@ impl Trainings {
         })?;
         Ok(program)
     }
+}
+
+fn is_paused_if_counted_so(state: &State, shim: &Shim) -> Result<(), Violation> {
+    let id = shim.spec.id;
+    let counts = state
+        .gang(id.job)
+        .is_some_and(|gang| gang.phase == GangPhase::Stopping { next: AfterStop::Judge })
+        && state.replica(id).is_some_and(|one| one.survivor == Survivor::Paused);
+    demand(!counts || shim.under.is_none(), "a failed generation is left by all", || {
+        format!("{id} counts as paused, and is in {:?}", shim.under)
+    })
 }
 
 fn all_have_adopted(

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use muster_benches::{Etcd, Samples, compare, describe, is_measurement, rounds};
 use muster_tests::{Job, Members, Role, until};
+use rustix::process::Signal;
 
 fn muster(times: usize) -> Samples {
     let mut samples = Samples::default();
@@ -28,8 +29,31 @@ fn muster(times: usize) -> Samples {
     samples
 }
 
+/// From SIGSTOP of the leader until a job that is submitted then has run.
+fn hangs(times: usize) -> Samples {
+    let mut samples = Samples::default();
+    let mut members = Members::start(3);
+    for round in 0..times {
+        let job = Job::shell(&format!("round-{round}"), 0, "true").write(members.agent.data());
+        let leader = members.leader();
+        let start = Instant::now();
+        members.signal(leader, Signal::STOP);
+        members.muster(&["run", &job.to_string_lossy()]).ok();
+        samples.add(start.elapsed());
+        members.signal(leader, Signal::CONT);
+        members.wait_for_agreement(&[0, 1, 2]);
+    }
+    samples
+}
+
 fn main() {
     println!("{}", describe());
+    let hung = hangs(rounds(10));
+    println!(
+        "leader stopped to the end of a new job: p50 {:.2} s, at most {:.2} s",
+        hung.median(),
+        hung.quantile(1.0)
+    );
     let times = rounds(50);
     let ours = muster(times);
     let mut theirs = Samples::default();

@@ -94,8 +94,8 @@ pub(crate) struct Program {
     /// Send the program a signal so many seconds before --time is up, 60 if not said, so that it saves its state: USR1@120.
     #[arg(long, value_name = "SIGNAL[@SECONDS]")]
     pub(crate) signal: Option<String>,
-    /// Start the program again after so many errors of its own. [default: none; ranks that were killed or lost with their node
-    /// are started again]
+    /// Start the program again so many times, whatever has failed. [default: never after an error of its own; without a limit
+    /// for ranks that were killed or lost with their node]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub(crate) max_restarts: Option<u32>,
     /// Run the program in a terminal, such as a shell on a GPU, and delete the job when it ends.

@@ -63,7 +63,9 @@ async fn try_edit(
         directory: std::env::current_dir()?,
         folder: None,
     };
-    let reply =
+    let mut reply =
         submit(client, &manifest, namespace, How { update_only: true, ..How::default() }).await?;
+    // The user has written none.
+    reply.refused.iter_mut().for_each(|one| one.document.clear());
     if reply.refused.is_empty() { Ok(true) } else { Err(refused(&manifest, &reply.refused)) }
 }

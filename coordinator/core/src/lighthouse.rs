@@ -2,7 +2,7 @@
 //!
 //! Shims report who is alive and who asks, always all of it. A round answers the calls of one step. Rounds are not
 //! committed, so a leader may die when it has answered some groups only. Those wait in a collective for the others and do
-//! not ask again. So their shims bring the round to the next leader, which hands it to the rest (ADR 26).
+//! not ask again. So their shims bring the round to the next leader, which hands it to the rest (ADR 25).
 
 #[cfg(test)]
 mod tests;

@@ -6,12 +6,14 @@
 mod barrier;
 mod copies;
 mod hang;
+mod joining;
 mod ranks;
 mod record;
 mod request;
 mod restore;
 mod timeline;
 
+use muster_model::copies::Durability;
 use muster_model::{
     Ack, AfterStop, CheckpointId, GangPhase, JobId, JobPhase, Rank, Reason, ReplicaId,
     TrainingReport,
@@ -66,6 +68,7 @@ pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
         if id.rank == Rank(0) {
             edit.training.configure(&report.settings);
         }
+        edit.joined(id.rank);
         if let Some(ack) = &report.verified {
             edit.verified(id.rank, ack);
         }
@@ -95,6 +98,45 @@ pub(crate) fn generation_begins(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| edit.begin_restore());
 }
 
+/// Its processes start.
+pub(crate) fn generation_opens(draft: &mut Draft<'_>, job: JobId) {
+    edit(draft, job, |edit| match edit.draft.the_status(job).phase {
+        JobPhase::Restarting => edit.await_replicas(),
+        // After a suspension it may be another program.
+        _ => edit.training.settings.hang_after = None,
+    });
+}
+
+/// The gang wants another size.
+pub(crate) fn scaled(draft: &mut Draft<'_>, job: JobId) {
+    edit(draft, job, |edit| edit.training.scaled = Some(edit.draft.now));
+}
+
+/// Whether the gang can do without some of its nodes. Where their disks hold its checkpoints, one from after it was scaled
+/// has to be uploaded first.
+pub(crate) fn may_shrink(draft: &Draft<'_>, job: JobId) -> bool {
+    draft.training(job).is_none_or(|training| {
+        training.settings.upload.is_none() || has_since_scaled(training, Durability::Uploaded)
+    })
+}
+
+/// Asks for that checkpoint.
+pub(crate) fn save_to_shrink(draft: &mut Draft<'_>, job: JobId) {
+    edit(draft, job, |edit| {
+        if !has_since_scaled(&edit.training, Durability::Written) {
+            // What stands against it now may be gone the next time.
+            let _ = edit.request();
+        }
+    });
+}
+
+fn has_since_scaled(training: &Training, least: Durability) -> bool {
+    training
+        .kept
+        .iter()
+        .any(|one| Some(one.committed) >= training.scaled && one.durability >= least)
+}
+
 /// The gang is about to be told to stop. One that is suspended, evicted or resized saves first.
 pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     edit(draft, job, |edit| {
@@ -108,6 +150,7 @@ pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
         }
         edit.training.scheduled = None;
         edit.training.hang = None;
+        edit.training.joining = None;
     });
 }
 
@@ -116,6 +159,7 @@ pub(crate) fn replica_exited(draft: &mut Draft<'_>, id: ReplicaId) {
     edit(draft, id.job, |edit| {
         edit.training.scheduled = None;
         edit.give_up_transfers(id.rank);
+        edit.training.joining = None;
         edit.training.hang.take_if(|_| edit.draft.the_gang(id.job).all_exited());
         if !edit.training.barrier.as_ref().is_some_and(|open| open.arrived.contains(id.rank)) {
             let why = format!("{} has ended", edit.name(id.rank));

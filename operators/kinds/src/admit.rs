@@ -140,6 +140,12 @@ impl Resource {
         if new == stored {
             return Ok(None);
         }
+        if let Some(error) = crate::pytorch::check_scale(stored, new) {
+            return Err(Rejection::Invalid {
+                object: metadata::describe(stored),
+                errors: vec![error],
+            });
+        }
         let errors = match self.job() {
             Some(kind) => update::immutable(stored, new, kind),
             None => {

@@ -12,7 +12,7 @@ use muster_model::{FOLDER, FieldError, FieldPath, Problem};
 use serde_json::Value;
 
 use crate::kind::Kind;
-use crate::pytorch::{LAUNCHER, WORKERS, check_scale, scales};
+use crate::pytorch::{LAUNCHER, WORKERS, scales};
 
 /// What may change below `spec` of the v1 training kinds. The last three have no effect in Muster.
 pub(crate) const TRAINING: [&str; 8] = [
@@ -53,7 +53,6 @@ fn is_suspended(stored: &Value) -> bool {
 /// Whether a job that may be changed so keeps the gang that it has.
 pub(crate) fn keeps_gang(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
     differences(stored, new, &mutable(stored, kind)).is_empty()
-        && check_scale(stored, new).is_none()
 }
 
 fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
@@ -75,7 +74,6 @@ pub(crate) fn immutable(stored: &Value, new: &Value, kind: &dyn Kind) -> Vec<Fie
             error.advice = "can change only while the job is suspended".into();
         }
     }
-    errors.extend(check_scale(stored, new));
     errors
 }
 

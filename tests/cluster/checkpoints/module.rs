@@ -16,8 +16,9 @@ fn it_passes_ruff_and_mypy() {
     let place = Place::up();
     let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
                  worker/agent/src/runtime/process/warm";
-    let all =
-        format!("--no-cache {typed} examples/checkpoints examples/pipelines tests/scripts/warm.py");
+    let all = format!(
+        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py"
+    );
     let script = format!(
         "cd '{ROOT}' && python -m ruff check {all} && python -m ruff format --diff {all} && \
          python -m mypy --cache-dir /dev/null {typed}"

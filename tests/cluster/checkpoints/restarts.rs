@@ -1,7 +1,10 @@
 //! Processes that outlive a restart, nodes that are replaced, and gangs that change their size.
 
+use std::fs;
+
 use muster_tests::{Job, Place, Role, ddp_script, until};
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::{JOB, Training, contains, send};
 use crate::kubernetes::Clients;
@@ -103,6 +106,36 @@ fn an_exception_costs_its_process_and_ends_the_job_when_it_repeats() {
 }
 
 #[test]
+fn a_survivor_that_hangs_on_its_way_back_is_named_and_started_anew() {
+    let place = Place::up();
+    let training = Training::submit(&place, surviving().env("TIMEOUT", "8"));
+    let first = ranks(&place, 1, 3);
+    training.tell("hang-2-g2");
+    send(&first[1].pid, Signal::KILL);
+    assert_eq!(survivors(&first, &ranks(&place, 3, 3)), [0]);
+    training.describes("hangs at its start: worker-1 on");
+}
+
+#[test]
+fn a_gang_gives_up_no_disk_before_a_new_checkpoint_is_uploaded() {
+    let place = Place::up();
+    let (storage, away) = (place.data().join("storage"), place.data().join("away"));
+    fs::create_dir(&storage).expect("room");
+    let job = surviving().with("/spec/elasticPolicy", json!({"minReplicas": 2, "maxReplicas": 3}));
+    let training =
+        Training::submit(&place, job.env("MUSTER_CHECKPOINT_UPLOAD", &storage.to_string_lossy()));
+    ranks(&place, 1, 3);
+    fs::rename(&storage, &away).expect("it is there");
+    place.muster(&["scale", JOB, "--replicas=1"]).ok();
+    until("the upload fails", || {
+        training.shown()["checkpoints"][0]["uploadError"].as_str().map(drop)
+    });
+    training.describes("size is 3 instead of 2: a new checkpoint has to be uploaded first");
+    fs::rename(&away, &storage).expect("it is there");
+    assert!(ranks(&place, 2, 2)[1].step > 0);
+}
+
+#[test]
 fn a_spare_replaces_a_lost_node_beside_the_survivor() {
     let place = Place::up();
     let (doomed, _spare) = (add_node(&place, "doomed"), add_node(&place, "spare"));
@@ -142,7 +175,8 @@ fn an_elastic_training_grows_is_scaled_and_shrinks_at_checkpoints() {
 fn the_survivors_of_ddp_repeat_the_loss_curve_from_the_committed_step() {
     let place = Place::up();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/checkpoints/restartable.py");
-    let job = Job::new(JOB, 2, &["python", script]).image("pytorch/pytorch:latest");
+    // In a ring of four, one rank is no neighbour of the one that dies.
+    let job = Job::new(JOB, 3, &["python", script]).image("pytorch/pytorch:latest");
     let training = Training::submit(&place, job.env("SAVE_EVERY", "9999"));
     until("it steps", || training.shown()["generations"][0]["lastStep"].as_u64());
     let step = training.save();
@@ -153,6 +187,6 @@ fn the_survivors_of_ddp_repeat_the_loss_curve_from_the_committed_step() {
     let logs = place.wait_for_logs(JOB, &later, 2);
     let losses: Vec<_> = logs.lines().filter(|line| line.contains(&later)).collect();
     assert_eq!(losses[0], losses[1]);
-    assert_eq!(logs.matches("goes on in generation 2").count(), 2, "{logs}");
+    assert_eq!(logs.matches("goes on in generation 2").count(), 3, "{logs}");
     training.describes("worker-0 ended with");
 }

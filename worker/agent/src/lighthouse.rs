@@ -1,7 +1,7 @@
 //! torchft's `LighthouseService`, for the programs of one replica.
 //!
 //! torchft does not repeat a call whose connection breaks. So the shim serves it, which lives as long as the program, and
-//! holds calls while the agent or the leader is away (ADR 26).
+//! holds calls while the agent or the leader is away (ADR 25).
 
 mod groups;
 mod uplink;

@@ -6,6 +6,7 @@ use crate::command::UpdateJob;
 use crate::draft::Draft;
 use crate::lifecycle;
 use crate::quota::Usage;
+use crate::training;
 
 pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId, Reason> {
     let id =
@@ -71,6 +72,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         take_effect(draft, id, &old, &new);
     }
     if is_scaled {
+        training::scaled(draft, id);
         lifecycle::resize(draft, id);
     }
     Ok(id)

@@ -69,6 +69,7 @@ pub(super) fn open(draft: &mut Draft<'_>, job: JobId) {
     gang.rendezvous = Some(OpenRendezvous { leader_address, store_port, free_port, peers });
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Running);
+    training::generation_opens(draft, job);
 }
 
 /// Where every replica is, for a gang whose replicas are told.

@@ -1,11 +1,17 @@
 //! The nodes of a gang that starts again. It keeps those that are fine, so that it does not lose them to the queue. Bad ones
 //! are replaced, hot spares first; an elastic gang also drops replicas that find no place, and adds those that do.
 
+use std::collections::BTreeMap;
+
 use muster_model::{JobId, NodeId, Resources, RoleIndex, RoleSpec, Taint};
 
 use super::placement::{self, SPARE};
 use crate::draft::Draft;
-use crate::record::{Replica, Survivor};
+use crate::record::{Job, Node, Replica, Survivor};
+use crate::{contents, training};
+
+/// How many waiting jobs are looked at before a gang grows. Each costs a pass over all nodes.
+const LOOKED_AT: usize = 16;
 
 /// The node of each rank of the next generation. `None`: the gang has to be placed anew.
 pub(super) fn next_nodes(draft: &Draft<'_>, job: JobId) -> Option<Vec<NodeId>> {
@@ -27,14 +33,21 @@ pub(super) fn next_nodes(draft: &Draft<'_>, job: JobId) -> Option<Vec<NodeId>> {
     }
     let mut room = Room::new(draft, job, &leaving);
     // With nothing to keep, the scheduler finds the better place.
-    let only_spares = leaving.len() == spec.size() as usize;
+    let only_spares = spec.elastic.is_none() && leaving.len() == spec.size() as usize;
     let mut nodes = Vec::new();
     for (index, mut places) in places.into_iter().enumerate() {
         let (role, elastic) = (&spec.roles[index], spec.elastic_of(RoleIndex(index)));
         let least = elastic.map_or(role.replicas, |one| one.least) as usize;
-        let wanted = elastic.map_or(role.replicas, |one| one.wanted) as usize;
-        if elastic.is_some() && may_grow(draft, job) {
-            places.resize(places.len().max(wanted), None);
+        let mut wanted = elastic.map_or(role.replicas, |one| one.wanted) as usize;
+        if !training::may_shrink(draft, job) {
+            wanted = wanted.max(places.iter().flatten().count());
+        }
+        // Survivors keep their world size.
+        if wanted > places.len()
+            && draft.the_gang(job).paused == 0
+            && older_waiting(draft, job).is_none()
+        {
+            places.resize(wanted, None);
         }
         let mut candidates = room.candidates(role, &places);
         let mut count = places.iter().flatten().count();
@@ -66,13 +79,27 @@ fn is_short(draft: &Draft<'_>, id: NodeId, role: &RoleSpec) -> bool {
     request.iter().any(|(name, _)| has(name) < reserved.get(name))
 }
 
-/// Survivors keep their world size. And room goes first to older jobs, unless the whole cluster is too small for them.
-fn may_grow(draft: &Draft<'_>, job: JobId) -> bool {
-    let mut all = Resources::new();
-    draft.base.tables().nodes.iter().for_each(|(_, node)| all.add(&node.capacity));
-    let older = draft.base.indexes().waiting.range(..job).filter_map(|id| draft.base.job(*id));
-    let mut needs = older.map(|job| job.gang.resized(*job.gang.sizes().start()).request());
-    draft.the_gang(job).paused == 0 && !needs.any(|need| !need.is_empty() && all.covers(&need))
+/// An older job that gets room first: one that waits for nodes that this gang could take, and would fit if nothing ran.
+pub(super) fn older_waiting<'a>(draft: &Draft<'a>, job: JobId) -> Option<&'a Job> {
+    let base = draft.base;
+    let places = |role: &RoleSpec| {
+        let (rules, request) = (role.pod.node_rules(), role.pod.request());
+        let count = move |node: &Node| {
+            let counts = request.iter().map(|(name, amount)| node.capacity.get(name) / amount);
+            node.obstacle(&rules).map_or(counts.min().unwrap_or(u32::MAX.into()), |_| 0)
+        };
+        base.tables().nodes.iter().map(move |(_, node)| count(node))
+    };
+    let own = draft.the_job(job).gang.roles.last()?;
+    let older = base.indexes().waiting.range(..job).take(LOOKED_AT).filter_map(|id| base.job(*id));
+    older.filter(|older| contents::contents(older, |key| draft.object(key)).is_ok()).find(|older| {
+        let gang = older.gang.resized(*older.gang.sizes().start());
+        let fits =
+            |role: &RoleSpec| places(role).sum::<u64>() >= role.replicas.min(gang.places(0)).into();
+        let competes =
+            |role: &RoleSpec| places(role).zip(places(own)).any(|(its, ours)| its.min(ours) > 0);
+        gang.roles.iter().all(fits) && gang.roles.iter().any(competes)
+    })
 }
 
 /// What is reserved on the nodes while places are chosen.
@@ -105,7 +132,7 @@ impl<'d, 'a> Room<'d, 'a> {
     fn candidates(&self, role: &RoleSpec, places: &[Option<NodeId>]) -> Vec<Candidate> {
         let (rules, request) = (placement::rules_with_spares(role), role.pod.request());
         let has_devices = |all: &Resources| all.iter().any(|(name, _)| name.is_extended());
-        let mut replicas = std::collections::BTreeMap::new();
+        let mut replicas = BTreeMap::new();
         places.iter().flatten().for_each(|id| *replicas.entry(*id).or_insert(0) += 1);
         let candidate = |id: NodeId| {
             let node = self.draft.node(id).filter(|node| node.obstacle(&rules).is_none())?;

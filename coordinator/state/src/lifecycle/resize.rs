@@ -5,6 +5,7 @@ use muster_model::{AfterStop, ConditionType, GangPhase, JobId, JobPhase, Severit
 use super::{replace, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::record::TimerKind;
+use crate::training;
 
 fn runs_with_another_size(draft: &Draft<'_>, job: JobId) -> bool {
     let spec = &draft.the_job(job).gang;
@@ -29,16 +30,27 @@ pub(crate) fn resize(draft: &mut Draft<'_>, job: JobId) {
     }
     let spec = &draft.the_job(job).gang;
     let (size, wanted) = (spec.size(), *spec.sizes().end());
-    let next = match size > wanted {
-        true => wanted,
-        false => replace::next_nodes(draft, job).map_or(0, |nodes| nodes.len() as u32).max(size),
+    let next = if size < wanted {
+        replace::next_nodes(draft, job).map_or(0, |nodes| nodes.len() as u32).max(size)
+    } else if training::may_shrink(draft, job) {
+        wanted
+    } else {
+        training::save_to_shrink(draft, job);
+        size
     };
-    if next != size {
-        let message =
-            format!("The gang restarts to go from {size} to {next} replicas; this is no failure.");
-        draft.event(job, Severity::Normal, "Resizing".into(), message.clone());
-        set_job_phase(draft, job, JobPhase::Restarting);
-        set_condition(draft, job, ConditionType::Restarting, true, message);
-        stop(draft, job, AfterStop::Resize);
+    if next == size {
+        let why = match replace::older_waiting(draft, job) {
+            _ if size > wanted => "a new checkpoint has to be uploaded first".to_owned(),
+            Some(older) => format!("{} is older and waits for room", older.key),
+            None => "no other node has room".to_owned(),
+        };
+        let message = format!("The gang's size is {size} instead of {wanted}: {why}.");
+        return draft.event(job, Severity::Normal, "NotResized".into(), message);
     }
+    let message =
+        format!("The gang restarts to change its size from {size} to {next}; this is no failure.");
+    draft.event(job, Severity::Normal, "Resizing".into(), message.clone());
+    set_job_phase(draft, job, JobPhase::Restarting);
+    set_condition(draft, job, ConditionType::Restarting, true, message);
+    stop(draft, job, AfterStop::Resize);
 }

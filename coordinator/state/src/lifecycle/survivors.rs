@@ -50,7 +50,7 @@ pub(crate) fn survival_reported(draft: &mut Draft<'_>, id: ReplicaId, survival: 
 /// An exception counts as if it had ended its process. If it only follows from the loss of a peer, the blame moves there.
 fn fail_generation(draft: &mut Draft<'_>, id: ReplicaId) {
     let failure =
-        Some(Failure { rank: id.rank, status: ExitStatus::Code(1), count: 1, message: None });
+        Some(Failure { rank: id.rank, status: ExitStatus::Code(1), count: 0, message: None });
     let gang = Gang { failure, ..draft.the_gang(id.job).clone() };
     draft.set_gang(id.job, Some(gang));
     stop(draft, id.job, AfterStop::Judge);

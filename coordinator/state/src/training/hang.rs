@@ -78,7 +78,11 @@ impl Edit<'_, '_> {
 }
 
 pub(super) fn restart_when_known(draft: &mut Draft<'_>, job: JobId) {
-    let Some(failure) = edit(draft, job, |edit| edit.diagnose()).flatten() else { return };
+    let Some(failure) =
+        edit(draft, job, |edit| edit.diagnose().or_else(|| edit.missing())).flatten()
+    else {
+        return;
+    };
     // The others cannot pause while they wait for it.
     lifecycle::dismiss(draft, replica_id(job, failure.rank));
     let gang =

@@ -7,6 +7,7 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use super::copies::Copies;
+use super::joining::Joining;
 use super::ranks::Ranks;
 
 /// See the module.
@@ -27,6 +28,11 @@ pub struct Training {
     /// When the next checkpoint is asked for.
     pub(super) scheduled: Option<Timestamp>,
     pub(super) hang: Option<Hang>,
+    #[serde(default)]
+    pub(super) joining: Option<Joining>,
+    /// When the gang was last scaled.
+    #[serde(default)]
+    pub(super) scaled: Option<Timestamp>,
     #[serde(default)]
     pub(super) copies: Copies,
 }
@@ -120,6 +126,7 @@ impl Training {
         let barrier = self.barrier.as_ref().map(|one| one.until);
         let request = self.request.as_ref().map(|one| one.until);
         let hang = self.hang.as_ref().map(|one| one.until);
-        [barrier, request, hang, self.scheduled].into_iter().flatten().min()
+        let joining = self.joining.as_ref().map(|one| one.until);
+        [barrier, request, hang, joining, self.scheduled].into_iter().flatten().min()
     }
 }

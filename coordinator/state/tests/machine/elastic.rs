@@ -77,9 +77,12 @@ fn an_elastic_gang_grows_shrinks_and_waits_below_its_minimum() {
 fn it_takes_neither_spares_nor_room_that_an_older_job_waits_for() {
     let mut world = world(&[1; 4]);
     world.taint(NodeId(3), &["muster.dev/spare:NoSchedule"]).expect("it is there");
-    start(&mut world, "older", &Shape::ddp(3));
+    start(&mut world, "never", &Shape::ddp(9));
+    start(&mut world, "short", &Shape::ddp(0));
+    start(&mut world, "older", &Shape { masters: 0, ..Shape::ddp(3) });
     let job = start(&mut world, "ddp", &elastic());
-    assert_eq!(nodes(&mut world, job), [0, 1]);
+    world.delete("short").expect("it is there");
+    assert_eq!(nodes(&mut world, job), [1, 2]);
     world.delete("older").expect("it is there");
-    assert_eq!(nodes(&mut world, job), [0, 1, 2]);
+    assert_eq!(nodes(&mut world, job), [1, 2, 0]);
 }
