@@ -136,7 +136,17 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
             }
         }
     }
+    if all && findings.is_empty() {
+        findings = timed("burn-in", || burn_in(root));
+    }
     findings
+}
+
+/// The crate that needs libtorch.
+fn burn_in(root: &Path) -> Findings {
+    let script = "worker/burn-in/check.sh";
+    let status = super::command("sh").arg(root.join(script)).status();
+    (!status.is_ok_and(|status| status.success())).then(|| script.to_owned()).into_iter().collect()
 }
 
 pub(crate) fn fix(root: &Path) -> Findings {

@@ -1,0 +1,95 @@
+//! L3: repeats one training step on every device of a node, and compares its gradients bit for bit.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use tch::{Cuda, Device, Kind, Tensor};
+use xxhash_rust::xxh3::Xxh3;
+
+const LAYERS: usize = 4;
+
+/// Repeats one training step on every GPU, and compares its gradients bit for bit. Prints a line of JSON for each device;
+/// the exit code is 1 if gradients differ.
+#[derive(Debug, Parser)]
+struct Args {
+    /// How long to repeat it.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// The side of the matrices.
+    #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(i64).range(1..=16_384))]
+    size: i64,
+    /// The digest of a good node with the same hardware, libraries and size. [default: that of the first device]
+    #[arg(long, value_name = "DIGEST", value_parser = |text: &str| u64::from_str_radix(text, 16))]
+    expect: Option<u64>,
+    /// Test the processor instead of the GPUs.
+    #[arg(long)]
+    cpu: bool,
+}
+
+/// A small network and its batch on one device.
+struct Step {
+    batch: Tensor,
+    weights: Vec<Tensor>,
+}
+
+impl Step {
+    fn new(device: Device, size: i64) -> Self {
+        // Drawn on the processor, so that all devices begin with the same bits.
+        tch::manual_seed(0);
+        let matrix = || Tensor::randn([size, size], (Kind::Float, Device::Cpu));
+        let weight = |_| (matrix() / (size as f64).sqrt()).to(device).set_requires_grad(true);
+        Self { batch: matrix().to(device), weights: (0..LAYERS).map(weight).collect() }
+    }
+
+    /// Takes the step, and hashes its gradients.
+    fn digest(&self) -> u64 {
+        let layer = |input: Tensor, weight| input.matmul(weight).tanh();
+        let output = self.weights.iter().fold(self.batch.shallow_clone(), layer);
+        let loss = output.square().mean(Kind::Float);
+        let mut hash = Xxh3::new();
+        for gradient in Tensor::run_backward(&[loss], &self.weights, false, false) {
+            let mut bytes = vec![0; gradient.numel() * size_of::<f32>()];
+            gradient.copy_data_u8(&mut bytes, gradient.numel());
+            hash.update(&bytes);
+        }
+        hash.digest()
+    }
+
+    /// Repeats it until the time is over or a digest differs. Answers whether all were as expected.
+    fn repeat(&self, expected: u64, lasts: Duration) -> bool {
+        let (began, mut steps, mut digest) = (Instant::now(), 1, self.digest());
+        while digest == expected && began.elapsed() < lasts {
+            (steps, digest) = (steps + 1, self.digest());
+        }
+        let (device, passed) = (self.batch.device(), digest == expected);
+        println!(
+            r#"{{"device":"{device:?}","steps":{steps},"digest":"{digest:016x}","passed":{passed}}}"#
+        );
+        passed
+    }
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    let devices: Vec<Device> = match args.cpu {
+        true => vec![Device::Cpu],
+        false => (0..Cuda::device_count() as usize).map(Device::Cuda).collect(),
+    };
+    let steps: Vec<Step> = devices.iter().map(|device| Step::new(*device, args.size)).collect();
+    let Some(first) = steps.first() else {
+        eprintln!(
+            "error: libtorch sees no GPU; set LD_PRELOAD=libtorch_cuda.so, or test the processor with --cpu"
+        );
+        return ExitCode::from(2);
+    };
+    let expected = args.expect.unwrap_or_else(|| first.digest());
+    eprintln!("testing {devices:?} for {} s against {expected:016x}", args.seconds);
+    let lasts = Duration::from_secs(args.seconds);
+    let passed = std::thread::scope(|scope| {
+        let start = |step: Step| scope.spawn(move || step.repeat(expected, lasts));
+        let threads: Vec<_> = steps.into_iter().map(start).collect();
+        threads.into_iter().filter_map(|one| one.join().ok()).filter(|passed| *passed).count()
+    });
+    ExitCode::from(u8::from(passed < devices.len()))
+}
