@@ -11,12 +11,15 @@ use muster_client::api::agents_client::AgentsClient;
 use muster_client::api::coordinator_message::Body as ToAgent;
 use muster_client::api::{self, order, report};
 use serde_json::json;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
 /// A quarter of the default lease, as real agents do.
 const BEAT: Duration = Duration::from_millis(2_500);
+
+/// Thousands of new connections at once are partly reset, and unlike real agents these do not try again.
+static CONNECTING: Semaphore = Semaphore::const_new(64);
 
 /// Many agents.
 #[derive(Debug)]
@@ -125,7 +128,9 @@ async fn run(
     request.metadata_mut().insert("authorization", bearer);
     let endpoint = Endpoint::from_shared(server).expect("an address").tcp_nodelay(true);
     let mut client = AgentsClient::new(endpoint.connect_lazy());
+    let turn = CONNECTING.acquire().await;
     let session = client.session(request).await.expect("the agent is welcome");
+    drop(turn);
     let mut session = session.into_inner();
     let mut beat = tokio::time::interval(BEAT);
     let (mut number, mut awaited) = (0, None);
