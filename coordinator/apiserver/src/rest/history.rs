@@ -177,20 +177,30 @@ impl History {
         resource: Resource,
         namespace: Option<&'h str>,
     ) -> impl Iterator<Item = (&'h Key, &'h Entry)> {
-        self.list_after(resource, namespace, None)
+        self.list_after(resource, namespace, None, None)
     }
 
-    /// As [`Self::list`], behind a place.
+    /// As [`Self::list`], behind a place. Within a namespace, a name spares the look at all other objects.
     pub(super) fn list_after<'h>(
         &'h self,
         resource: Resource,
         namespace: Option<&'h str>,
+        name: Option<&'h str>,
         after: Option<Key>,
     ) -> impl Iterator<Item = (&'h Key, &'h Entry)> {
-        let first = (resource, namespace.unwrap_or_default().to_owned(), String::new());
+        let name = name.filter(|_| namespace.is_some());
+        let first = (
+            resource,
+            namespace.unwrap_or_default().to_owned(),
+            name.unwrap_or_default().to_owned(),
+        );
         let from =
-            after.filter(|after| *after > first).map_or(Bound::Included(first), Bound::Excluded);
-        let within = move |key: &Key| key.0 == resource && namespace.is_none_or(|one| key.1 == one);
+            after.filter(|after| *after >= first).map_or(Bound::Included(first), Bound::Excluded);
+        let within = move |key: &Key| {
+            key.0 == resource
+                && namespace.is_none_or(|one| key.1 == one)
+                && name.is_none_or(|one| key.2 == one)
+        };
         self.objects.range((from, Bound::Unbounded)).take_while(move |(key, _)| within(key))
     }
 
@@ -314,9 +324,11 @@ mod tests {
         let counts = [None, Some("default"), Some("none")].map(|one| history.count(maps(), one));
         assert_eq!(counts, [3, 2, 0]);
         for (after, rest) in [(other, "ac"), (key("a"), "c"), (key("b"), "c"), (key("c"), "")] {
-            let found = history.list_after(maps(), Some("default"), Some(after));
+            let found = history.list_after(maps(), Some("default"), None, Some(after));
             assert_eq!(found.map(|(key, _)| &*key.2).collect::<String>(), rest);
         }
+        let named = |name| history.list_after(maps(), Some("default"), Some(name), None).count();
+        assert_eq!(["a", "b", "c"].map(named), [1, 0, 1]);
     }
 
     #[test]

@@ -70,6 +70,11 @@ impl Filter {
         }
     }
 
+    /// The only name that matches, as with `kubectl wait`.
+    pub(super) fn name(&self) -> Option<&str> {
+        self.fields.get("metadata.name")
+    }
+
     pub(super) fn matches(&self, object: &Value) -> bool {
         self.labels.matches(object) && self.fields.matches(object)
     }
@@ -270,7 +275,12 @@ fn page(
     let filter = filter.with_events_of_gang(history, asked);
     let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
     let resource = target.resource.collection();
-    let all = history.list_after(resource, namespace, after.map(|after| after.last.clone()));
+    let all = history.list_after(
+        resource,
+        namespace,
+        filter.name(),
+        after.map(|after| after.last.clone()),
+    );
     let mut wanted = all.filter(|(_, entry)| filter.matches(&entry.object));
     let (mut objects, mut last) = (Vec::new(), None);
     for (key, entry) in wanted.by_ref().take(limit) {

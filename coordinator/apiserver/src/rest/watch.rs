@@ -177,7 +177,12 @@ impl Watch {
         let target = &self.asked.target;
         let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
         let found = self.context.feed.peek(|history| {
-            let entries = history.list(target.resource.collection(), namespace);
+            let entries = history.list_after(
+                target.resource.collection(),
+                namespace,
+                self.filter.name(),
+                None,
+            );
             let wanted = entries.filter(|(_, entry)| self.wants(&entry.object));
             let mut found: Vec<(u64, Arc<Value>)> =
                 wanted.map(|(_, entry)| (entry.version, Arc::clone(&entry.object))).collect();
