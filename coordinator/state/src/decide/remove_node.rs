@@ -17,7 +17,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, remove: &RemoveNode) -> Result<Accep
     draft.set_node(id, None);
     let replicas: Vec<_> = draft.base.replicas_on(id).collect();
     for replica in replicas {
-        let live = draft.replica(replica).is_some_and(|replica| !replica.phase.is_exited());
+        // The loss of the one before may have moved it to another node.
+        let live =
+            draft.replica(replica).is_some_and(|one| one.node == id && !one.phase.is_exited());
         if live {
             let exit = Exit { status: ExitStatus::Lost, after_stop: false, message: None };
             let at = draft.now;

@@ -1,6 +1,6 @@
 //! Gangs that keep their good nodes: replacements, hot spares, shrinking and growing.
 
-use muster_model::{GangPhase, JobId, Millis, NodeId};
+use muster_model::{ExitStatus, GangPhase, JobId, Millis, NodeId, Rank, ReplicaId};
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
@@ -45,6 +45,17 @@ fn a_lost_node_is_replaced_by_a_spare_first_and_the_other_ranks_stay() {
     destroy(&mut world, 1);
     assert_eq!(nodes(&mut world, job), [4, 3, 2]);
     assert_eq!(world.gang_phase(waiting), GangPhase::Waiting);
+}
+
+#[test]
+fn a_rank_that_had_ended_on_a_lost_node_is_not_lost_again_on_its_new_one() {
+    let mut world = world(&[1, 2, 2]);
+    let job = start(&mut world, "ddp", &Shape::ddp(2));
+    world.end(ReplicaId { job, rank: Rank(2) }, ExitStatus::Signal(9));
+    world.obey(NodeId(0), |_| None);
+    destroy(&mut world, 1);
+    assert_eq!(world.gang_phase(job), GangPhase::Preparing);
+    assert_eq!(nodes(&mut world, job), [0, 2, 2]);
 }
 
 #[test]
