@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_proto::torchft::lighthouse_service_client::LighthouseServiceClient;
 use muster_proto::torchft::{HeartbeatRequest, Member, Quorum, QuorumRequest};
-use muster_tests::{Job, Members, Place, Role, until};
+use muster_tests::{Job, Machines, Members, Net, Place, Role, is_long_run, until};
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -54,20 +54,29 @@ fn step_together(place: &Place) {
     assert!(others.starts_with(&weights), "{weights} and {others}");
 }
 
-#[test]
-fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
-    let mut members = Members::start(3);
-    // Beside the torch of the other tests: an environment with both would take minutes.
-    let packages = members.agent.data().join("packages").display().to_string();
+/// Answers a folder with torchft, beside the torch of the other tests: an environment with both would take minutes.
+fn install(place: &Place) -> String {
+    let packages = place.data().join("packages").display().to_string();
     let script = "pip install opentelemetry-exporter-otlp-proto-http==1.39.1 && \
                   pip install --no-deps torchft==0.2.0";
     let install = Job::shell("install", 0, script).image(TORCH).env("PIP_TARGET", &packages);
-    submit(&members.agent, install.restart_policy("Never"));
-    members.agent.wait_for_phase("install", "Succeeded");
+    submit(place, install.restart_policy("Never"));
+    place.wait_for_phase("install", "Succeeded");
+    packages
+}
+
+fn group(name: &str, packages: &str, wrapper: &[&str]) -> Job {
+    let train = ["python", TRAIN, "--print-every=10", "--steps=100000000"];
+    let job = Job::new(name, 0, &[wrapper, &train].concat());
+    job.image(TORCH).env("PYTHONPATH", packages).env("OMP_NUM_THREADS", "1")
+}
+
+#[test]
+fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
+    let mut members = Members::start(3);
+    let packages = install(&members.agent);
     for name in ["one", "two"] {
-        let job = Job::new(name, 0, &["python", TRAIN, "--print-every=10", "--steps=100000000"]);
-        let job = job.image(TORCH).env("PYTHONPATH", &packages).env("OMP_NUM_THREADS", "1");
-        submit(&members.agent, annotated(job, &json!({})));
+        submit(&members.agent, annotated(group(name, &packages, &[]), &json!({})));
     }
     step_together(&members.agent);
 
@@ -90,6 +99,48 @@ fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
     });
     step_together(place);
     assert!(described("one").contains("(0 restarts)"), "{}", described("one"));
+}
+
+#[test]
+fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent() {
+    if !is_long_run("torchft on separate machines") {
+        return;
+    }
+    let Some(machines) = Machines::start(3, 2) else { return };
+    // Where the machines are, nothing can be fetched.
+    let outside = Place::up();
+    let packages = install(&outside);
+    machines.lead(1);
+    for (name, machine) in [("one", 3), ("two", 4)] {
+        // torchft tells the others its host's name, which these machines share.
+        let rename = r#"echo $0 > /proc/sys/kernel/hostname && exec "$@""#;
+        let wrapper = ["unshare", "--uts", "sh", "-c", rename, &Net::address(machine)];
+        let node = format!("node-{machine}");
+        let job = group(name, &packages, &wrapper).each_template(|template| {
+            template["metadata"]["annotations"] = json!({"muster.dev/lighthouse": "test"});
+            template["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
+        });
+        machines.muster(&["apply", "-f", &job.write(machines.shared()).to_string_lossy()]).ok();
+    }
+    let steps = |groups: u32| {
+        let last = || {
+            let log = machines.muster(&["logs", "one", "--tail", "100"]).stdout;
+            let (step, _) =
+                log.rsplit_once("] step ")?.1.split_once(&format!(": groups {groups}"))?;
+            step.parse::<u64>().ok()
+        };
+        let first = until(&format!("the quorum has {groups}"), last);
+        until("it goes on", || last().filter(|step| *step > first + 10));
+    };
+    steps(2);
+    machines.net.part(&[1], &[0, 2, 3, 4]);
+    steps(2);
+    machines.net.part(&[4], &[0, 2, 3]);
+    steps(1);
+    machines.net.join(&[4], &[0, 2, 3]);
+    steps(2);
+    let one = machines.muster(&["describe", "one"]).ok().stdout;
+    assert!(one.contains("(0 restarts)") && !one.contains("Left the quorum"), "{one}");
 }
 
 /// A connection to the lighthouse of a job that does nothing.
