@@ -292,6 +292,10 @@ impl<'a> Draft<'a> {
         self.object_events.set((key.clone(), id), Some(event));
     }
 
+    pub(crate) fn level(&self) -> Level {
+        self.meta.level
+    }
+
     /// Refuses what not every member can read: finalizers of jobs, status and events of resources.
     pub(crate) fn require_resources(&self) -> Result<(), Reason> {
         self.meta.level.require(Level::RESOURCES)

@@ -3,7 +3,7 @@
 //! A record that an older version cannot read, or reads without some of its fields, is written only once every member runs a
 //! version that reads it whole. Until then what needs it is refused.
 
-use muster_model::Reason;
+use muster_model::{GangSpec, Reason};
 use serde::{Deserialize, Serialize};
 
 /// The records that every member can read. Each level includes those before it.
@@ -27,6 +27,22 @@ impl Level {
     /// Whether it is that of records without this field.
     pub(crate) fn is_first(&self) -> bool {
         *self == Self::FIRST
+    }
+
+    /// A gang as the oldest member would run it, which took the same manifests.
+    ///
+    /// `securityContext` stays, although 0.1 passes over it: without it the job would have more rights for good.
+    pub(crate) fn readable(self, mut gang: GangSpec) -> GangSpec {
+        if self < Self::RESOURCES {
+            for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
+                for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
+                    container.message_path = None;
+                }
+            }
+            gang.at_a_time = None;
+            gang.elastic = None;
+        }
+        gang
     }
 
     /// Refuses what needs records of another level.

@@ -27,17 +27,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     if create.held {
         draft.require_resources()?;
     }
-    let mut gang = create.gang.clone();
-    if draft.require_resources().is_err() {
-        for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
-            for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
-                container.message_path = None;
-            }
-        }
-        // Members of before would lead without knowing of it: all run at the same time, as there.
-        gang.at_a_time = None;
-        gang.elastic = None;
-    }
+    let gang = draft.level().readable(create.gang.clone());
     let id = draft.new_job_id();
     let is_suspended = create.external || create.gang.run_policy.suspend;
     let (job_phase, gang_phase) = if is_suspended {

@@ -195,3 +195,16 @@ fn what_older_members_cannot_read_is_refused_until_the_last_one_is_upgraded() {
     assert!(!before.iter().any(level), "older members get no field that they do not know");
     assert!(world.state.applied() > Index(0));
 }
+
+#[test]
+fn a_changed_job_gets_no_field_that_older_members_cannot_read() {
+    let mut world = World::with_nodes(&[4]);
+    let job = world.submit("one", &Shape::ddp(3));
+    world.suspend("one", true).unwrap();
+    world.settle();
+    for (version, stored) in [("0.1.0", None), ("0.2.0", Some(2))] {
+        announce(&mut world, version).unwrap();
+        world.change("one", |gang| gang.at_a_time = Some(2)).unwrap();
+        assert_eq!(world.state.job(job).unwrap().gang.at_a_time, stored);
+    }
+}
