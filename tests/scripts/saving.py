@@ -36,6 +36,8 @@ while not muster.should_stop():
     time.sleep(0.02)
     if step == 4 and is_told("raise"):
         raise ValueError("the batch is empty")
+    if is_told("miss"):
+        raise RuntimeError("Connection closed by peer")
     muster.step(step, loss=1 / step)
     hold("hold-step")
     if muster.should_save() and not is_told("ignore"):

@@ -1,6 +1,6 @@
 //! Ranks that hang or raise.
 
-use muster_tests::{Place, until};
+use muster_tests::{Job, Place, ddp_script, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -45,4 +45,19 @@ fn the_same_exception_at_the_same_step_ends_the_job_and_is_its_message() {
     assert_eq!(place.wait_for_phase(JOB, "Failed")["generation"], 2);
     training.describes("worker-1 on only failed after step 3 with ValueError: the batch is empty at <module> (saving.py:");
     training.describes("another one would not help");
+}
+
+#[test]
+fn a_process_that_dies_behind_a_launcher_is_blamed_and_not_the_one_that_misses_it() {
+    let place = Place::up_with(&["--node-name", "only"]);
+    // As torchrun does, it hides the signal. The launcher of rank 0 is slow to end.
+    let script = ddp_script("saving.py");
+    let launcher = format!("python3 '{script}' {{}}; [ $RANK = 0 ] && sleep 1000; exit 1");
+    let training = Training::submit(&place, Job::shell(JOB, 2, &launcher).restart_policy("Never"));
+    training.resumes(1, 0);
+    training.tell("miss-0");
+    place.wait_for_logs(JOB, "RuntimeError: Connection", 1);
+    training.signal(1, Signal::KILL);
+    place.wait_for_phase(JOB, "Failed");
+    training.describes("worker-0 on only failed after step");
 }

@@ -13,6 +13,21 @@ const AT_START: Millis = Millis(20_000);
 /// How many characters of a program's message go into sentences.
 const HEADLINE: usize = 300;
 
+/// What gloo and NCCL raise in the ranks that wait for a failed one. torch has no class for these.
+const OF_A_PEER: [&str; 5] = [
+    "Connection closed by peer",
+    "Connection reset by peer",
+    "Timed out waiting",
+    "remote process exit",
+    "collective operation timeout",
+];
+
+/// Whether a later error is the more likely cause: the earlier one only says that a peer is gone.
+pub(crate) fn supersedes(later: &str, earlier: &str) -> bool {
+    let is_of_a_peer = |error: &str| OF_A_PEER.iter().any(|words| error.contains(words));
+    is_of_a_peer(earlier) && !is_of_a_peer(later)
+}
+
 /// The beginning of what a program said about its own failure, on one line.
 pub(super) fn headline(exit: &Exit) -> Option<String> {
     let message = exit.message.as_ref().filter(|_| exit.status.cause() == Cause::Program)?;

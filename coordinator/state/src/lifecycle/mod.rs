@@ -17,6 +17,7 @@ mod suspend;
 mod timers;
 
 pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, taints_changed};
+pub(crate) use failures::supersedes;
 pub(crate) use finish::{deadline_passed, delete, let_go};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now};
 pub(crate) use placement::{keeps, next_attempt};

@@ -133,8 +133,8 @@ fn failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     }
 }
 
-/// Records the failure. The first rank that failed is blamed, unless a later one was killed from
-/// outside or lost: then the first has only noticed that.
+/// Records the failure. The first rank that failed is blamed, unless it has only noticed the end of a later one:
+/// it says so, or the later one was killed from outside or lost.
 fn blame(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let mut gang = draft.the_gang(id.job).clone();
     let (mut rank, mut status): (Rank, _) = (id.rank, exit.status.clone());
@@ -143,7 +143,10 @@ fn blame(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     if let Some(earlier) = gang.failure.take() {
         count += earlier.count;
         let noticed = earlier.status.cause() == Cause::Program && !earlier.status.is_permanent();
-        if !(noticed && exit.status.cause() == Cause::Surroundings) {
+        let says_so = earlier.message.as_ref().is_some_and(|earlier| {
+            failures::supersedes(message.as_deref().unwrap_or_default(), earlier)
+        });
+        if !(noticed && (says_so || exit.status.cause() == Cause::Surroundings)) {
             (rank, status, message) = (earlier.rank, earlier.status, earlier.message);
         }
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ranks::name;
 use crate::draft::Draft;
+use crate::lifecycle::supersedes;
 use crate::narrate;
 
 /// How many generations are kept. Older ones still count for the goodput.
@@ -169,7 +170,8 @@ pub(super) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
         }
         // The program has survived an error from before its latest checkpoint.
         let is_news = |fault: &&Fault| {
-            span.fault.is_none() && (fault.step.is_none() || fault.step >= span.saved)
+            span.fault.as_ref().is_none_or(|first| supersedes(&fault.what, &first.fault.what))
+                && (fault.step.is_none() || fault.step >= span.saved)
         };
         if let Some(fault) = report.fault.as_ref().filter(is_news) {
             span.fault = Some(FirstFault {

@@ -201,6 +201,19 @@ fn the_rank_that_was_killed_is_blamed_and_not_the_one_that_noticed_first() {
 }
 
 #[test]
+fn the_first_exception_that_is_not_about_a_peer_is_the_message() {
+    let (mut world, job) = running(&Shape { restart: RestartPolicy::ExitCode, ..Shape::ddp(3) });
+    crate::owners::announce(&mut world, "0.2.0").unwrap();
+    world.raise(rank(job, 0), "RuntimeError: Connection closed by peer [10.0.0.3]:4711");
+    world.raise(rank(job, 1), "RuntimeError: Read error: Connection reset by peer");
+    world.raise(rank(job, 2), "KeyError: 'label'");
+    world.raise(rank(job, 3), "KeyError: 'later'");
+    world.settle();
+    let message = world.message(job, ConditionType::Failed);
+    assert!(message.starts_with("worker-1 ") && message.contains("'label'"), "{message}");
+}
+
+#[test]
 fn exit_code_policy_takes_small_codes_as_permanent() {
     let shape = Shape { restart: RestartPolicy::ExitCode, ..Shape::ddp(1) };
     let (mut world, job) = running(&shape);

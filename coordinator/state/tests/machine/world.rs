@@ -355,6 +355,12 @@ impl World {
         self.end_as(id, Exit { status, after_stop: false, message: None });
     }
 
+    /// Ends one running replica with an exception.
+    pub(crate) fn raise(&mut self, id: ReplicaId, exception: &str) {
+        let message = Some(exception.into());
+        self.end_as(id, Exit { status: ExitStatus::Code(1), after_stop: false, message });
+    }
+
     /// Ends one replica as if it had been told to stop.
     pub(crate) fn end_stopped(&mut self, id: ReplicaId, status: ExitStatus) {
         self.end_as(id, Exit { status, after_stop: true, message: None });
