@@ -267,5 +267,10 @@ pub(crate) fn unsettled(state: &State) -> Option<String> {
         return Some(format!("{key} has made {:?} of {JOBS} jobs", series.status));
     }
     let mut lost = state.owners().filter(|owner| state.object_by_uid(owner).is_none());
-    lost.next().map(|owner| format!("{owner} is gone, and what it owned is there"))
+    lost.next().map(|owner| {
+        format!(
+            "{owner} is gone, and what it owned is there: {:?}",
+            state.owned(owner).collect::<Vec<_>>()
+        )
+    })
 }

@@ -58,6 +58,8 @@ pub struct Manager {
     wakes: BTreeSet<(Timestamp, Concern)>,
     /// What may have lost its owners.
     suspects: BTreeSet<Owned>,
+    /// Those of the last command, which are looked at again unless it is committed.
+    collecting: BTreeSet<Owned>,
     asked: BTreeSet<(ObjectKey, Question)>,
     answers: BTreeMap<ObjectKey, BTreeMap<Question, Answer>>,
     /// The answers that were there when an object's last command was made.
@@ -88,11 +90,11 @@ impl Manager {
         self.busy.remove(&concern);
         match outcome {
             // What has changed by it is observed like any other change.
-            Ok(()) => {
-                if let Concern::Object(key) = &concern {
-                    self.went_on(key);
-                }
-            }
+            Ok(()) => match &concern {
+                Concern::Object(key) => self.went_on(key),
+                Concern::Orphans => self.collecting.clear(),
+                Concern::Foreground(_) => {}
+            },
             Err(Some(Reason::StalePlan { .. })) => {
                 self.due.insert(concern);
             }
@@ -340,10 +342,12 @@ impl Manager {
     }
 
     fn orphans(&mut self, state: &State) -> Option<Body> {
+        self.suspects.append(&mut self.collecting);
         let mut orphans = Vec::new();
         while let Some(thing) = self.suspects.pop_first() {
             if is_orphan(state, &thing) && !crate::namespaces::is_deleting(state, &thing) {
                 let owners = state.owners_of(&thing).to_vec();
+                self.collecting.insert(thing.clone());
                 orphans.push((thing, owners));
             }
             if orphans.len() == TOGETHER {

@@ -58,6 +58,22 @@ fn what_has_lost_its_last_owner_goes_also_at_a_new_leader() {
 }
 
 #[test]
+fn orphans_are_not_forgotten_when_their_deletion_fails() {
+    let mut member = Member::new(Vec::new());
+    member.put(&key("configmaps", "team", "a"), &["gone"], &[]);
+    let now = member.now();
+    member.manager.observe(&member.state);
+    let task = member.manager.work(&member.state, now).pop();
+    let Some(Task::Submit { concern, .. }) = task else { panic!("it is not seen") };
+    member.manager.done(concern, Err(None), now);
+    member.settle();
+    assert_eq!(member.left(), ["a"], "a full disk is not tried again at once");
+    member.ahead += 1000;
+    member.settle();
+    assert_eq!(member.left(), [""; 0]);
+}
+
+#[test]
 fn an_owner_that_goes_in_the_foreground_waits_for_what_it_owns() {
     let map = |name: &str| key("configmaps", "team", name);
     let mut member = Member::new(Vec::new());
