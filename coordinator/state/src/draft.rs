@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_model::{
-    Event, EventId, EventReason, JobId, JobKey, MemberId, Metric, Namespace, NodeId, ObjectKey,
-    Rank, Reason, ReplicaId, RequestId, Resources, Severity, Timestamp, TokenId, Uid,
+    Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, Namespace, NodeId,
+    ObjectKey, Rank, Reason, ReplicaId, RequestId, Resources, Severity, Timestamp, TokenId, Uid,
 };
 
 use crate::change::{Change, Changes};
@@ -292,8 +292,12 @@ impl<'a> Draft<'a> {
         self.object_events.set((key.clone(), id), Some(event));
     }
 
-    pub(crate) fn level(&self) -> Level {
-        self.meta.level
+    /// A gang as all members can read it. Before the first one has announced itself, there is only the one that decides.
+    pub(crate) fn readable(&self, gang: GangSpec) -> GangSpec {
+        match self.members.values().next() {
+            Some(_) => self.meta.level.readable(gang),
+            None => gang,
+        }
     }
 
     /// Refuses what not every member can read: finalizers of jobs, status and events of resources.

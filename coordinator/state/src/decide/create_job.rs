@@ -27,7 +27,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     if create.held {
         draft.require_resources()?;
     }
-    let gang = draft.level().readable(create.gang.clone());
+    let gang = draft.readable(create.gang.clone());
+    let is_fixed = gang.elastic != create.gang.elastic || gang.at_a_time != create.gang.at_a_time;
     let id = draft.new_job_id();
     let is_suspended = create.external || create.gang.run_policy.suspend;
     let (job_phase, gang_phase) = if is_suspended {
@@ -94,6 +95,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     }
     for warning in &create.warnings {
         draft.event(id, Severity::Warning, "Manifest".into(), warning.clone());
+    }
+    if is_fixed {
+        let warning = "A member of the coordinator is older than 0.2, so this job needs room for all its replicas at once. \
+                       Submit it again after the upgrade to run it with fewer.";
+        draft.event(id, Severity::Warning, "Manifest".into(), warning.into());
     }
     Ok(id)
 }

@@ -81,7 +81,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
 /// The gang that takes the place of a suspended job's; `None` while replicas of the old one are there. Those that have
 /// succeeded for good count on.
 fn replaced(draft: &Draft<'_>, id: JobId, old: &GangSpec, new: &GangSpec) -> Option<GangSpec> {
-    let mut gang = draft.level().readable(new.clone());
+    let mut gang = draft.readable(new.clone());
     if !draft.replica_ids(id).is_empty() {
         old.at_a_time.filter(|_| old.size() == new.size())?;
         gang.at_a_time.get_or_insert(new.size());
