@@ -35,7 +35,7 @@ pub(crate) fn file_system(folder: &Path) -> Result<PathBuf, String> {
 /// An archive as `docker save` writes it, of an image with this configuration.
 ///
 /// # Errors
-/// As [`file_system`].
+/// As `file_system`.
 pub fn image_archive(folder: &Path, config: serde_json::Value) -> Result<PathBuf, String> {
     let layer = file_system(folder)?;
     let digest = Command::new("sha256sum").arg(&layer).output().expect("coreutils are there");

@@ -44,7 +44,7 @@ impl Default for RetryPolicy {
     }
 }
 
-/// What is called once when a call takes longer than [`NOTICE_AFTER`], because it fails and is tried again.
+/// What is called once when a call takes longer than `NOTICE_AFTER`, because it fails and is tried again.
 pub type Notice = fn(&Error);
 
 /// After this long somebody who waits should know for what.

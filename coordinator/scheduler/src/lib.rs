@@ -1,6 +1,6 @@
 //! L1: schedules whole gangs, or explains why they have to wait.
 //!
-//! [`plan`] is a pure function of a snapshot, a policy and the time. It runs outside of the thread that drives Raft; the
+//! [`plan()`] is a pure function of a snapshot, a policy and the time. It runs outside of the thread that drives Raft; the
 //! state machine checks each placement again before it is committed.
 
 mod candidate;

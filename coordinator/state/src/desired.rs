@@ -98,7 +98,7 @@ impl State {
     }
 
     /// The other nodes of a gang whose agents one of its nodes asks whether they hear a leader: those of the ranks that
-    /// follow on its own, in the order of ranks, and [`MOST_WITNESSES`] at most. None for a gang on a single node.
+    /// follow on its own, in the order of ranks, and `MOST_WITNESSES` at most. None for a gang on a single node.
     #[must_use]
     pub fn witnesses(&self, job: JobId, node: NodeId) -> Vec<NodeId> {
         let own = self.replicas_on(node).find(|id| id.job == job).map_or(Rank(0), |id| id.rank);

@@ -8,7 +8,7 @@
 //! - [`LabelSelector`], [`FieldSelector`]: what a list or a watch is about.
 //! - [`Query`]: the options in a URL.
 //! - [`Column`], [`render_table`]: objects as rows, for `kubectl get`.
-//! - [`merge_patch`], [`json_patch`], [`strategic_patch`]: how objects are changed.
+//! - [`merge_patch`], [`json_patch()`], [`strategic_patch`]: how objects are changed.
 //! - [`apply_configuration`], [`record_update`]: who has set which field.
 //! - [`decode_protobuf`]: bodies of clients that do not send JSON.
 

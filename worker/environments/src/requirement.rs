@@ -2,7 +2,7 @@
 //!
 //! The grammar is that of the packaging guide's dependency specifiers (PEP 508) with names compared
 //! as PEP 503 says. Options such as `--index-url`, local paths and editable installs are refused:
-//! requirements come from manifests and end up on a tool's command line. `-r` is read here ([`file`]).
+//! requirements come from manifests and end up on a tool's command line. `-r` is read here ([`mod@file`]).
 //!
 //! In an image map a version may hold a placeholder, `torch=={version}`, that the image's tag fills.
 //! A clause whose placeholder has no value is left out, so that `latest` means unpinned; `==` with

@@ -120,7 +120,7 @@ impl Agent {
     /// Looks at the machine, opens the runtime and takes over what runs already.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`enum@Error`].
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
         std::fs::create_dir_all(&config.data).map_err(|error| {

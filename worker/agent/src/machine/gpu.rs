@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 /// One GPU, or one slice of a card that is divided (MIG).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gpu {
-    /// Its number on this machine. A card has its index, in the order of bus ids; a slice see [`slice_number`].
+    /// Its number on this machine. A card has its index, in the order of bus ids; a slice see `slice_number`.
     pub index: u32,
     /// The index of its card.
     pub card: u32,
