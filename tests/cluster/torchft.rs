@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_proto::torchft::lighthouse_service_client::LighthouseServiceClient;
 use muster_proto::torchft::{HeartbeatRequest, Member, Quorum, QuorumRequest};
-use muster_tests::{Job, Machines, Members, Net, Place, Role, is_long_run, until};
+use muster_tests::{Job, Machines, Members, Net, Outcome, Place, Role, is_long_run, until};
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -41,15 +41,21 @@ fn printed(place: &Place, job: &[&str], word: &str) -> String {
     })
 }
 
-/// Waits for a further step of both groups, and checks that they have the same weights after it.
-fn step_together(place: &Place) {
+/// Waits for further steps of the group `one` in a quorum of this size. Answers the last, and the weights after it.
+fn further_step(groups: u32, muster: impl Fn(&[&str]) -> Outcome) -> (u64, String) {
+    let between = format!(": groups {groups}, weights ");
     let last = || {
-        let log = place.muster(&["logs", "one", "--tail", "100"]).stdout;
-        let (step, rest) = log.rsplit_once("] step ")?.1.split_once(": groups 2, weights ")?;
+        let log = muster(&["logs", "one", "--tail", "100"]).stdout;
+        let (step, rest) = log.rsplit_once("] step ")?.1.split_once(&between)?;
         Some((step.parse::<u64>().ok()?, rest.split(',').next()?.to_owned()))
     };
-    let (first, _) = until("both are in the quorum", last);
-    let (step, weights) = until("they go on", || last().filter(|(step, _)| *step > first + 10));
+    let (first, _) = until(&format!("the quorum has {groups}"), last);
+    until("it goes on", || last().filter(|(step, _)| *step > first + 10))
+}
+
+/// Waits for a further step of both groups, and checks that they have the same weights after it.
+fn step_together(place: &Place) {
+    let (step, weights) = further_step(2, |arguments| place.muster(arguments));
     let others = printed(place, &["two"], &format!("step {step}: groups 2, weights "));
     assert!(others.starts_with(&weights), "{weights} and {others}");
 }
@@ -122,16 +128,7 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
         });
         machines.muster(&["apply", "-f", &job.write(machines.shared()).to_string_lossy()]).ok();
     }
-    let steps = |groups: u32| {
-        let last = || {
-            let log = machines.muster(&["logs", "one", "--tail", "100"]).stdout;
-            let (step, _) =
-                log.rsplit_once("] step ")?.1.split_once(&format!(": groups {groups}"))?;
-            step.parse::<u64>().ok()
-        };
-        let first = until(&format!("the quorum has {groups}"), last);
-        until("it goes on", || last().filter(|step| *step > first + 10));
-    };
+    let steps = |groups| further_step(groups, |arguments| machines.muster(arguments));
     steps(2);
     machines.net.part(&[1], &[0, 2, 3, 4]);
     steps(2);
