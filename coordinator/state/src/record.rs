@@ -156,8 +156,7 @@ pub struct RoleTally {
 /// Why a generation ended before its job did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// The rank that is blamed: the first that failed, unless a later one was killed from outside,
-    /// because then the first has only noticed the loss.
+    /// The rank that is blamed: the first that failed, unless it has only noticed the end of a later one.
     pub rank: Rank,
     /// How it ended.
     pub status: ExitStatus,

@@ -48,7 +48,7 @@ pub struct Span {
     pub saved: Option<TrainingStep>,
     /// How long checkpoints and restarts by a launcher have kept it from training.
     pub paused: Millis,
-    /// Its first error. Later ones mostly follow from it.
+    /// Its first error; one about a lost peer gives way to any other. Later ones mostly follow from it.
     pub fault: Option<FirstFault>,
     /// How it ended.
     pub end: Option<End>,
