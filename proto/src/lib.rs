@@ -4,19 +4,19 @@
 //! the coordinator and the agent translate.
 
 /// Version 1 of the protocol.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
+#[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("muster.v1");
 }
 
 /// Katib's protocols, which its clients and services speak.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
+#[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod katib {
     tonic::include_proto!("api.v1.beta1");
 }
 
 /// The protocol of torchft's lighthouse.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
+#[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod torchft {
     tonic::include_proto!("torchft");
 }

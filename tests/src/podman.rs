@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::busybox::{self, BUSYBOX, text};
@@ -74,7 +74,7 @@ impl Podman {
 
     /// Ends the service. What runs goes on.
     pub fn stop(&self) {
-        let mut service = self.service.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut service = self.service.lock();
         let _ = service.kill();
         let _ = service.wait();
     }

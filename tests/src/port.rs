@@ -3,7 +3,8 @@
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Below the ports that the kernel gives to outgoing connections, and below those that Muster keeps free for
 /// programs: none of them can take a port between its choice and the daemon's start, or while a killed daemon
@@ -19,7 +20,7 @@ static TAKEN: Mutex<(Vec<UnixListener>, Option<u16>)> = Mutex::new((Vec::new(), 
 /// When none is left.
 #[must_use]
 pub fn free_port() -> u16 {
-    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut taken = TAKEN.lock();
     // Processes begin apart, so that they seldom look at each other's ports.
     let width = u32::from(PORTS.end - PORTS.start);
     let begin =

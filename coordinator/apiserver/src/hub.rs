@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_model::{JobId, JobKey, NodeId, ReplicaId, Uid};
 use muster_state::Effect;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 /// What has changed for one subscriber since it last looked.
@@ -99,7 +100,7 @@ pub struct Watcher {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Every critical section here leaves the data whole, so a panic elsewhere is no reason to stop.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 // === impl Inbox ===
@@ -108,7 +109,7 @@ impl<T: Default> Inbox<T> {
     /// Waits until something has changed and takes it.
     pub async fn take(&self) -> T {
         self.wake.notified().await;
-        std::mem::take(&mut *lock(&self.changed))
+        std::mem::take(&mut *self.changed.lock())
     }
 
     /// Waits until something has changed, and leaves it there.
@@ -118,12 +119,12 @@ impl<T: Default> Inbox<T> {
 
     /// Takes what has changed, if anything has.
     pub fn take_now(&self) -> T {
-        std::mem::take(&mut *lock(&self.changed))
+        std::mem::take(&mut *self.changed.lock())
     }
 
     /// Adds to what has changed.
     pub fn put(&self, add: impl FnOnce(&mut T)) {
-        add(&mut lock(&self.changed));
+        add(&mut self.changed.lock());
         self.wake.notify_one();
     }
 }
@@ -133,7 +134,7 @@ impl<T: Default> Inbox<T> {
 impl Hub {
     /// Spreads the effects of a commit.
     pub fn publish(&self, effects: &[Effect]) {
-        let subscribers = lock(&self.subscribers);
+        let subscribers = self.subscribers.lock();
         let to_session = |node: &NodeId, replica: ReplicaId| {
             if let Some(session) = subscribers.sessions.get(node) {
                 session.inbox.put(|changes| {
@@ -172,7 +173,7 @@ impl Hub {
 
     /// Something that only this leader knows of a job has changed, such as why it waits.
     pub fn job_detail_changed(&self, job: JobId) {
-        let subscribers = lock(&self.subscribers);
+        let subscribers = self.subscribers.lock();
         subscribers.to_watchers(|changes| {
             changes.jobs.insert(job);
         });
@@ -208,20 +209,20 @@ impl Hub {
         let (current, replaced) = oneshot::channel();
         let inbox = Arc::new(Inbox::default());
         let session = Session { inbox: Arc::clone(&inbox), current: Some(current) };
-        lock(&self.subscribers).sessions.insert(node, session);
+        self.subscribers.lock().sessions.insert(node, session);
         (inbox, replaced)
     }
 
     /// Makes the agent of a node, if it has a session, begin another one.
     pub fn renew_session(&self, node: NodeId) {
-        if let Some(session) = lock(&self.subscribers).sessions.get_mut(&node) {
+        if let Some(session) = self.subscribers.lock().sessions.get_mut(&node) {
             session.current = None;
         }
     }
 
     /// Ends a session's inbox, unless a later session has replaced it; answers whether it did.
     pub fn detach_session(&self, node: NodeId, inbox: &Arc<Inbox<SessionChanges>>) -> bool {
-        let mut subscribers = lock(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         let current = subscribers.sessions.get(&node);
         let ours = current.is_some_and(|current| Arc::ptr_eq(&current.inbox, inbox));
         if ours {
@@ -232,7 +233,7 @@ impl Hub {
 
     /// The inboxes of sessions, of one node or of all.
     pub fn sessions(&self, node: Option<NodeId>) -> Vec<Arc<Inbox<SessionChanges>>> {
-        let subscribers = lock(&self.subscribers);
+        let subscribers = self.subscribers.lock();
         let wanted = match node {
             Some(node) => subscribers.sessions.range(node..=node),
             None => subscribers.sessions.range(..),
@@ -242,41 +243,41 @@ impl Hub {
 
     /// The nodes whose agents have a session.
     pub fn connected(&self) -> BTreeSet<NodeId> {
-        lock(&self.subscribers).sessions.keys().copied().collect()
+        self.subscribers.lock().sessions.keys().copied().collect()
     }
 
     /// How many sessions there are.
     pub fn session_count(&self) -> usize {
-        lock(&self.subscribers).sessions.len()
+        self.subscribers.lock().sessions.len()
     }
 
     /// How many watchers there are.
     pub fn watcher_count(&self) -> usize {
-        let subscribers = lock(&self.subscribers);
+        let subscribers = self.subscribers.lock();
         subscribers.watchers.len() + subscribers.followers
     }
 
     /// A client begins to watch over HTTP.
     pub fn follow(self: &Arc<Self>) -> Follower {
-        lock(&self.subscribers).followers += 1;
+        self.subscribers.lock().followers += 1;
         Follower(Arc::clone(self))
     }
 
     /// The inbox of jobs of which something has changed that no commit tells. Replaces an earlier one.
     pub fn attach_feed(&self) -> Arc<Inbox<BTreeSet<JobId>>> {
         let inbox = Arc::new(Inbox::default());
-        lock(&self.subscribers).feed = Some(Arc::clone(&inbox));
+        self.subscribers.lock().feed = Some(Arc::clone(&inbox));
         inbox
     }
 
     /// Nobody renders objects any more.
     pub fn detach_feed(&self) {
-        lock(&self.subscribers).feed = None;
+        self.subscribers.lock().feed = None;
     }
 
     /// Starts a watch.
     pub fn watch(self: &Arc<Self>) -> Watcher {
-        let mut subscribers = lock(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         let id = subscribers.next_watcher;
         subscribers.next_watcher += 1;
         let inbox = Arc::new(Inbox::default());
@@ -296,7 +297,7 @@ impl Subscribers {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        lock(&self.0.subscribers).followers -= 1;
+        self.0.subscribers.lock().followers -= 1;
     }
 }
 
@@ -311,7 +312,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        lock(&self.hub.subscribers).watchers.remove(&self.id);
+        self.hub.subscribers.lock().watchers.remove(&self.id);
     }
 }
 

@@ -2,11 +2,12 @@
 //! them: each stream is a bounded channel, and a reader that is slow slows the sender.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_model::NodeId;
 use muster_proto::v1 as wire;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
@@ -123,7 +124,7 @@ impl LogRelay {
     }
 
     fn readers(&self) -> std::sync::MutexGuard<'_, Readers> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.readers.lock()
     }
 }
 

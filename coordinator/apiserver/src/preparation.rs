@@ -1,9 +1,9 @@
 //! How preparations go on: sentences that agents send and people read, and that nobody stores.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use muster_model::{Fence, ReplicaId};
+use parking_lot::Mutex;
 
 /// The latest sentence about each replica that is being prepared.
 #[derive(Debug, Default)]
@@ -18,20 +18,20 @@ impl PreparationProgress {
     /// Takes a sentence; answers whether it is new.
     pub fn set(&self, id: ReplicaId, fence: Fence, text: &str) -> bool {
         let text: String = text.chars().take(MAX_CHARS).collect();
-        let mut by_replica = self.by_replica.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_replica = self.by_replica.lock();
         let old = by_replica.insert(id, (fence, text.clone()));
         old != Some((fence, text))
     }
 
     /// The sentence about a replica under a fence.
     pub fn get(&self, id: ReplicaId, fence: Fence) -> Option<String> {
-        let by_replica = self.by_replica.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_replica = self.by_replica.lock();
         by_replica.get(&id).filter(|(known, _)| *known == fence).map(|(_, text)| text.clone())
     }
 
     /// Forgets a replica that is no longer being prepared.
     pub fn forget(&self, id: ReplicaId) {
-        self.by_replica.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.by_replica.lock().remove(&id);
     }
 }
 

@@ -1,13 +1,14 @@
 //! What only nodes know, such as what they use at this moment: their agents are asked, and nobody remembers the answers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_model::NodeId;
 use muster_proto::v1 as wire;
 use muster_proto::v1::{answer, question};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use crate::hub::Hub;
@@ -82,6 +83,6 @@ impl Questions {
     }
 
     fn asking(&self) -> MutexGuard<'_, BTreeMap<u64, Answers>> {
-        self.asking.lock().unwrap_or_else(PoisonError::into_inner)
+        self.asking.lock()
     }
 }

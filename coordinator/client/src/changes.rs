@@ -2,13 +2,14 @@
 //! client that changes much would pay each time.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use muster_proto::v1 as api;
 use muster_proto::v1::change_reply::Outcome;
 use muster_proto::v1::change_request::Change;
 use muster_proto::v1::muster_client::MusterClient;
 use muster_trust::is_broken;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -52,10 +53,6 @@ struct Callers {
     ended: Option<Status>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 // === impl Changes ===
 
 impl Changes {
@@ -80,9 +77,9 @@ impl Changes {
     }
 
     fn stream(&self, address: &str, service: MusterClient<Connection>) -> Stream {
-        let mut streams = lock(&self.0);
+        let mut streams = self.0.lock();
         let goes_on =
-            |stream: &&Stream| stream.address == address && lock(&stream.waiting.0).ended.is_none();
+            |stream: &&Stream| stream.address == address && stream.waiting.0.lock().ended.is_none();
         if let Some(stream) = streams.current.as_ref().filter(goes_on) {
             return stream.clone();
         }
@@ -106,7 +103,7 @@ impl Stream {
         mut request: api::ChangeRequest,
     ) -> Result<oneshot::Receiver<Result<Outcome, Status>>, Status> {
         let (caller, answer) = oneshot::channel();
-        let mut callers = lock(&self.waiting.0);
+        let mut callers = self.waiting.0.lock();
         if let Some(status) = &callers.ended {
             return Err(status.clone());
         }
@@ -124,7 +121,7 @@ impl Stream {
 impl Waiting {
     /// No answer comes any more.
     fn end(&self, status: Status) {
-        let mut callers = lock(&self.0);
+        let mut callers = self.0.lock();
         for (_, caller) in callers.waiting.drain() {
             let _ = caller.send(Err(status.clone()));
         }
@@ -166,7 +163,7 @@ async fn answer(
             None => Err(Status::internal("an answer without an outcome")),
         };
         // The caller may have given up.
-        if let Some(caller) = lock(&waiting.0).waiting.remove(&reply.number) {
+        if let Some(caller) = waiting.0.lock().waiting.remove(&reply.number) {
             let _ = caller.send(outcome);
         }
     }

@@ -1,10 +1,11 @@
 //! The connection to the member that leads, found among those that are known.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_trust::Credentials;
+use parking_lot::{Mutex, MutexGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -163,7 +164,7 @@ impl LeaderChannel {
     }
 
     fn lock(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Messages on their way from the Raft thread to the tasks that talk to peers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use muster_consensus::Message;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// How many messages may wait for one peer.
@@ -34,29 +35,29 @@ impl Outbox {
             None => Letter::Plain(message.bytes),
             Some(index) => Letter::WithSnapshot(index.0, message.bytes),
         };
-        let queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let queues = self.queues.lock();
         let carries_snapshot = message.snapshot.is_some();
         let is_taken =
             queues.get(&message.to.0).is_some_and(|queue| queue.try_send(letter).is_ok());
         if carries_snapshot && !is_taken {
-            self.lost.lock().unwrap_or_else(PoisonError::into_inner).insert(message.to.0);
+            self.lost.lock().insert(message.to.0);
         }
     }
 
     /// Takes the peers whose snapshots nobody could take.
     pub(crate) fn lost_snapshots(&self) -> BTreeSet<u64> {
-        std::mem::take(&mut *self.lost.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.lost.lock())
     }
 
     /// Opens the queue of a peer.
     pub fn open(&self, peer: u64) -> mpsc::Receiver<Letter> {
         let (queue, letters) = mpsc::channel(WAITING);
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, queue);
+        self.queues.lock().insert(peer, queue);
         letters
     }
 
     /// Closes the queue of a peer, which ends its task.
     pub fn close(&self, peer: u64) {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+        self.queues.lock().remove(&peer);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::{Hub, PendingReasons};
@@ -14,6 +14,7 @@ use muster_proto::v1 as wire;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_scheduler::{Plan, Policy, plan};
 use muster_state::{BindGang, Body, CutOff, NodeUnreachable, State};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -85,7 +86,7 @@ impl Leader {
     }
 
     fn lock(&self) -> MutexGuard<'_, LeaderServices<Outbound>> {
-        self.services.lock().unwrap_or_else(PoisonError::into_inner)
+        self.services.lock()
     }
 }
 

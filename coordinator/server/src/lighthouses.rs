@@ -3,7 +3,7 @@
 mod rounds;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::{Caller, caller, status_of};
@@ -13,6 +13,7 @@ use muster_model::{LighthouseSettings, LighthouseSpec, QuorumId};
 use muster_proto::{torchft, v1 as wire};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_state::{GroupHost, State};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -93,7 +94,7 @@ impl Lighthouses {
         let LighthouseSpec { name, settings } =
             LighthouseSpec::of(&job.gang.role(replica.role).pod.annotations).ok()??;
         let key = format!("{}/{name}", job.key.namespace);
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.retain(|_, one| one.latest.has_changed().is_ok());
         if let Some(one) = running.get(&key)
             && let Some(inputs) = one.inputs.upgrade()

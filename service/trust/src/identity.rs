@@ -4,9 +4,10 @@
 //! uses it and never leaves it. Each renewal creates a new one.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::RwLock;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
@@ -198,7 +199,7 @@ impl Identity {
     }
 
     fn read(&self) -> std::sync::RwLockReadGuard<'_, Current> {
-        self.0.current.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.current.read()
     }
 
     /// Its subject.
@@ -248,7 +249,7 @@ impl Identity {
             valid_from: new.valid_from,
             expires: new.expires,
         };
-        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.0.current.write() = new;
         Ok(())
     }
 

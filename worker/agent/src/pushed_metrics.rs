@@ -4,7 +4,6 @@
 //! the name that the package asks for.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use muster_model::Timestamp;
@@ -16,6 +15,7 @@ use muster_proto::katib::{
 };
 use muster_shim::machine::random;
 use muster_shim::{Pushed, log_error};
+use parking_lot::Mutex;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
@@ -93,7 +93,7 @@ impl DbManager for Service {
         };
         let values = logs.iter().map(read).collect::<Result<Vec<_>, Status>>()?;
         (self.take)(values);
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         kept.extend(logs);
         let surplus = kept.len().saturating_sub(MOST_KEPT);
         kept.drain(..surplus);
@@ -105,7 +105,7 @@ impl DbManager for Service {
         request: Request<GetObservationLogRequest>,
     ) -> Result<Response<GetObservationLogReply>, Status> {
         let wanted = request.into_inner().metric_name;
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.kept.lock();
         let is_wanted = |log: &&MetricLog| {
             wanted.is_empty() || log.metric.as_ref().is_some_and(|metric| metric.name == wanted)
         };

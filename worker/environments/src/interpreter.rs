@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::cancel::Cancel;
@@ -83,7 +83,7 @@ impl Interpreters {
 
     /// Another Python has come.
     pub(crate) fn forget(&self) {
-        self.chosen.lock().unwrap_or_else(|e| e.into_inner()).clear();
+        self.chosen.lock().clear();
     }
 
     /// The interpreter for a wish.
@@ -95,7 +95,7 @@ impl Interpreters {
     ) -> Result<Choice, Error> {
         let key = wish.map_or_else(String::new, ToString::to_string);
         {
-            let chosen = self.chosen.lock().unwrap_or_else(|e| e.into_inner());
+            let chosen = self.chosen.lock();
             if let Some((at, choice)) = chosen.get(&key)
                 && at.elapsed() < REMEMBERED
                 && is_program(&choice.interpreter.program)
@@ -105,7 +105,7 @@ impl Interpreters {
         }
         let search = Search { machine, cancel, fetched: self.fetched.clone() };
         let choice = search.choose(wish)?;
-        let mut chosen = self.chosen.lock().unwrap_or_else(|e| e.into_inner());
+        let mut chosen = self.chosen.lock();
         chosen.insert(key, (Instant::now(), choice.clone()));
         Ok(choice)
     }

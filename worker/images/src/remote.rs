@@ -1,10 +1,11 @@
 //! One repository in its registry, and in the mirrors that stand for it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, AUTHORIZATION, RANGE, RETRY_AFTER};
 use reqwest::{Client, Response, StatusCode, redirect};
 use rustls::{ClientConfig, RootCertStore};
@@ -274,14 +275,14 @@ impl Endpoint {
         if shown.is_none() {
             return Err(Failure::Final(self.no_login()));
         }
-        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown;
+        *self.shown.lock() = shown;
         self.judge(self.ask(path, from).await?)
     }
 
     async fn ask(&self, path: &str, from: u64) -> Result<Response, Failure> {
         let accept = if path.starts_with("manifests/") { &*MANIFESTS.join(", ") } else { "*/*" };
         let mut request = self.client.get(format!("{}/{path}", self.base)).header(ACCEPT, accept);
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let shown = self.shown.lock().clone();
         if let Some(shown) = shown {
             request = request.header(AUTHORIZATION, shown);
         }

@@ -5,12 +5,13 @@ use std::io;
 use std::mem;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::event::{Event, Reporter};
@@ -172,11 +173,11 @@ impl Shared {
     }
 
     pub(crate) fn take_questions(&self) -> Vec<Question> {
-        mem::take(&mut *self.questions.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut *self.questions.lock())
     }
 
     fn ask(&self, question: Question) {
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner).push(question);
+        self.questions.lock().push(question);
         self.ring();
     }
 

@@ -1,10 +1,11 @@
 //! Tokens, revocations and role bindings as the state has them, which every request is judged by.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use muster_model::{ObjectKey, Timestamp, TokenId};
 use muster_state::{Change, Changes, State, Token};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::rbac::{GROUP, Rbac};
@@ -79,7 +80,7 @@ impl Authorities {
     #[must_use]
     pub fn snapshot(&self) -> Arc<AuthSnapshot> {
         let count = *self.changes.borrow();
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         match &*made {
             Some(made) if made.changes == count => Arc::clone(&made.snapshot),
             _ => {

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -18,6 +17,7 @@ use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_driver::Clock;
 use muster_model::{Millis, Timestamp};
 use muster_trust::{Seed, exists, read_private, write_private};
+use parking_lot::Mutex;
 use ring::hmac;
 
 use super::own_programs::{check_host, own_socket};
@@ -150,7 +150,7 @@ impl BrowserGuard {
 
     fn redeem(&self, code: &str, now: Timestamp) -> Option<String> {
         self.verify(CODE, code, now).filter(|issued| *issued >= self.started)?;
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         used.retain(|old| self.verify(CODE, old, now).is_some());
         used.insert(code.to_owned()).then(|| self.sign(SESSION, now))
     }

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
 use muster_state::{Index, State};
 use tokio::sync::{Notify, watch};
@@ -125,7 +126,7 @@ impl Feed {
     async fn follow(&self, details: &Arc<Inbox<BTreeSet<JobId>>>) -> Result<(), DriverError> {
         let mut memory = Memory::default();
         let mut states = self.driver.states();
-        lock(&self.bases).clear();
+        self.bases.lock().clear();
         let everything = self.render(self.driver.snapshot().await?, None, BTreeSet::new()).await?;
         let mut seen = Arc::clone(&everything.state);
         let mut history = History::new(seen.applied().0);
@@ -165,7 +166,7 @@ impl Feed {
         let render = move || {
             let mut changed = Changed::between(older.as_deref(), &state);
             changed.jobs.extend(details);
-            let (shown, namespaces) = render(&state, &waits, changed, &mut lock(&bases));
+            let (shown, namespaces) = render(&state, &waits, changed, &mut bases.lock());
             Rendered { state, shown, namespaces }
         };
         if is_at_once {
@@ -207,11 +208,11 @@ impl Feed {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<History>> {
+    fn self.lock() -> MutexGuard<'_, Option<History>> {
         match self.history.try_lock() {
             Ok(history) => history,
             // Many objects may just be taken up: other tasks leave this thread meanwhile.
-            Err(_) => tokio::task::block_in_place(|| lock(&self.history)),
+            Err(_) => tokio::task::block_in_place(|| self.history.lock()),
         }
     }
 
@@ -279,7 +280,7 @@ pub(super) fn aside<T>(objects: usize, work: impl FnOnce() -> T) -> T {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Every critical section here leaves the data whole, so a panic elsewhere is no reason to stop.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Whether a state differs from an older one by a few objects that run nothing. To wake a thread for these takes longer than

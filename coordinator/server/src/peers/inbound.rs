@@ -1,7 +1,9 @@
 //! Streams that other members hold to this one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Counts the streams of each member. One that has any is alive, also while its listener refuses connections.
 #[derive(Debug, Clone, Default)]
@@ -24,7 +26,7 @@ impl InboundStreams {
     }
 
     fn counts(&self) -> MutexGuard<'_, BTreeMap<u64, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -25,7 +27,7 @@ impl Room {
 
     /// A member has told.
     pub(super) fn told(&self, member: u64, is_full: bool) {
-        let mut full = self.full.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full = self.full.lock();
         if is_full {
             full.insert(member)
         } else {
@@ -38,6 +40,6 @@ impl Room {
         if member == self.member {
             return self.is_own_full();
         }
-        self.full.lock().unwrap_or_else(PoisonError::into_inner).contains(&member)
+        self.full.lock().contains(&member)
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::{
@@ -22,6 +22,7 @@ use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_state::{Accepted, Body, NodeKnows, NodeTopology, ReportReplicas, TaintNode};
 use muster_trust::{Peer, Subject};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -154,7 +155,7 @@ impl AgentService {
     }
 
     fn instances(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Vec<u8>>> {
-        self.instances.lock().unwrap_or_else(PoisonError::into_inner)
+        self.instances.lock()
     }
 
     async fn run(

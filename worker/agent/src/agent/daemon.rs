@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
@@ -13,6 +13,7 @@ use muster_proto::v1::agent_message::Body as ToCoordinator;
 use muster_proto::v1::coordinator_message::Body as FromCoordinator;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
+use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -299,13 +300,13 @@ impl Agent {
         let (standing, promise) = (Arc::clone(&self.standing), self.promise);
         self.tasks.spawn(LINK, async move {
             let hello = move || {
-                let mut standing = standing.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut standing = standing.lock();
                 standing.announces(promise, since_boot());
                 wire::Hello {
                     cluster: Identity::cluster_in(&data),
                     log_jobs: runtime.jobs_with_logs().into_iter().map(|uid| uid.0).collect(),
                     members: standing.members().to_vec(),
-                    ..hello.lock().unwrap_or_else(PoisonError::into_inner).clone()
+                    ..hello.lock().clone()
                 }
             };
             link.run(hello, events).await.map(|never| match never {})
@@ -384,7 +385,7 @@ impl Agent {
     }
 
     fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standing.lock()
     }
 
     async fn beat(&mut self) {
@@ -405,7 +406,7 @@ impl Agent {
     fn withdraw_gpus(&mut self) {
         let lost = self.lost_gpus.borrow_and_update().clone();
         let left = self.runtime.withdraw_gpus(&lost) as u64;
-        let mut hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hello = self.hello.lock();
         hello.capacity.insert(ResourceName::nvidia_gpu().to_string(), left);
         // The next one begins with what there is.
         self.session = None;
@@ -415,7 +416,7 @@ impl Agent {
     fn stand(&mut self) {
         let live: Vec<_> = self.replicas.live().collect();
         let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
-        let mut standing = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut standing = self.standing.lock();
         let questions = standing.look(since_boot(), jobs);
         let mut leases = BTreeMap::new();
         for (id, fence, spec) in live {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_model::Millis;
@@ -12,6 +12,7 @@ use muster_proto::v1::agents_client::AgentsClient;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_shim::machine::clock::since_boot;
 use muster_trust::Credentials;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -127,7 +128,7 @@ impl Link {
     }
 
     fn members(&self) -> MutexGuard<'_, Members> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 
     /// A session has told where the members are.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_images::{Error, Image, Login, Patience, Progress, Registries, Source, Store};
 use muster_model::PullPolicy;
 use muster_trust::Credentials;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::image_parts;
@@ -175,12 +176,12 @@ impl OwnImages {
     }
 
     fn has_failed_lately(&self, image: &str) -> bool {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = self.failed.lock();
         failed.get(image).is_some_and(|at| at.elapsed() < LEFT_ALONE)
     }
 
     fn remember(&self, image: &str) {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed.lock();
         failed.retain(|_, at| at.elapsed() < LEFT_ALONE);
         failed.insert(image.to_owned(), Instant::now());
     }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use muster_agent_core::{Answer, Standing};
 use muster_proto::v1 as wire;
@@ -10,6 +10,7 @@ use muster_proto::v1::witness_server::{Witness, WitnessServer};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
 use muster_trust::{Identity, Listener, ListenerLimits, Peer, Subject};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 use tracing::warn;
@@ -32,7 +33,7 @@ impl Witness for Service {
         request: Request<wire::AskRequest>,
     ) -> Result<Response<wire::AskReply>, Status> {
         check_peer(&request)?;
-        let standing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let standing = self.0.lock();
         let leader = standing.witness(since_boot()) == Answer::Leader;
         Ok(Response::new(wire::AskReply { leader }))
     }

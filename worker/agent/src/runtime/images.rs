@@ -266,7 +266,7 @@ impl Drop for Waiting {
 impl Turns {
     /// Waits for an image, together with others that do. Images that nobody waits for are forgotten.
     pub(crate) fn of(&self, image: &str, annotations: &BTreeMap<String, String>) -> Turn {
-        let mut turns = self.0.lock().expect("nothing panics while it is held");
+        let mut turns = self.0.lock();
         turns.retain(|_, queue| Arc::strong_count(&queue.lock) > 1);
         let wanted = (image.to_owned(), annotations.clone());
         let queue = turns.entry(wanted).or_default();

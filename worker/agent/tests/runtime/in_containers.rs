@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use muster_agent::runtime::{
     LogError, LogQuery, LogStream, ProcessRuntime, ReplicaUsage, Runtime, Until,
@@ -14,11 +14,12 @@ use muster_model::{
     TrainingOrder, Uid, Volume, VolumeMount, VolumeSource,
 };
 use muster_tests::Podman;
+use parking_lot::Mutex;
 
 /// The engine that the tests of this process share; the last of them ends it. `None` where there can be none.
 pub(crate) fn shared() -> Option<Arc<Podman>> {
     static SHARED: Mutex<Weak<Podman>> = Mutex::new(Weak::new());
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shared = SHARED.lock();
     if let Some(podman) = shared.upgrade() {
         return Some(podman);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -12,6 +12,7 @@ use axum::serve::ListenerExt as _;
 use http::{Method, StatusCode};
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_trust::Credentials;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -65,7 +66,7 @@ impl WebProxy {
     }
 
     fn members(&self) -> MutexGuard<'_, VecDeque<Member>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 
     fn add_members(&self, list: &str) {

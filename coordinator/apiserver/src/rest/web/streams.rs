@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,6 +14,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_apimachinery::Query;
 use muster_driver::Clock;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -95,7 +96,7 @@ pub(super) async fn open(context: &RestContext, caller: Caller, query: Query) ->
 }
 
 fn subscribe(context: &RestContext, wanted: Wanted) -> Arc<Subscription> {
-    let mut open = context.pages.open.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut open = context.pages.open.lock();
     open.retain(|one| one.upgrade().is_some_and(|one| one.sections.has_changed().is_ok()));
     if let Some(same) = open.iter().filter_map(Weak::upgrade).find(|one| one.wanted == wanted) {
         return same;

@@ -8,10 +8,11 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::inotify::{self, CreateFlags, Reader, WatchFlags};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
@@ -109,7 +110,7 @@ impl Drop for Watched {
 
 impl Inner {
     fn folders(&self) -> MutexGuard<'_, Folders> {
-        self.folders.lock().expect("nothing panics while it is held")
+        self.folders.lock()
     }
 
     fn enter(&self, path: &Path) -> Option<watch::Receiver<()>> {

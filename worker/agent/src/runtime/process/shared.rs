@@ -7,13 +7,14 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::Observation;
 use muster_model::{Exit, Fence, GenerationContext, Millis, ReplicaId, TrainingOrder, Uid};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::cgroup::Cgroups;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::warn;
 
@@ -165,7 +166,7 @@ impl Shared {
     }
 
     pub(super) fn replicas(&self) -> MutexGuard<'_, BTreeMap<Key, Handle>> {
-        self.replicas.lock().expect("nothing panics while it is held")
+        self.replicas.lock()
     }
 
     /// The directories of all replicas that have not ended.
@@ -183,7 +184,7 @@ impl Shared {
     }
 
     pub(super) fn devices(&self) -> MutexGuard<'_, Devices> {
-        self.devices.lock().expect("nothing panics while it is held")
+        self.devices.lock()
     }
 
     pub(super) async fn tell(&self, (id, fence): Key, seen: Seen) {
@@ -215,7 +216,7 @@ impl Shared {
 
     /// Whether the job is yet to be told that limits are not enforced.
     pub(super) fn is_first_to_tell(&self, job: &Uid) -> bool {
-        let mut told = self.told.lock().expect("nothing panics while it is held");
+        let mut told = self.told.lock();
         told.insert(job.clone())
     }
 
@@ -226,7 +227,7 @@ impl Shared {
     }
 
     pub(super) fn forget_logs(&self, job: &Uid) {
-        self.told.lock().expect("nothing panics while it is held").remove(job);
+        self.told.lock().remove(job);
         if !directory::is_plain(&job.0) {
             return;
         }

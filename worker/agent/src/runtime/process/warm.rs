@@ -8,7 +8,6 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
@@ -17,6 +16,7 @@ use muster_shim::BINARY;
 use muster_shim::machine::{random, socket};
 use muster_shim::record::{LAYERS, Launch};
 use muster_shim::warm::Plan;
+use parking_lot::Mutex;
 
 use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
@@ -112,7 +112,7 @@ impl ForkServers {
         environment: &Environment,
         folder: &Path,
     ) -> io::Result<Option<String>> {
-        let mut servers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = self.0.lock();
         servers.retain(|_, server| {
             let runs = matches!(server.child.try_wait(), Ok(None));
             if !runs {
