@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use std::time::Duration;
 use muster_agent_core::training::{CopierOrder, CopierReport};
 use muster_model::copies::{Committed, CopiesReport, FirstCopier};
 use muster_model::{Ack, CheckpointId, Shards, host_of};
+use muster_service::Backoff;
 use muster_shim::machine::socket;
 use muster_trust::Group;
 use serde::Deserialize;
@@ -35,7 +35,7 @@ use peers::{Member, receive, send};
 use store::{Error, Result, Store};
 
 /// The pauses between attempts double from the first to the last.
-const PAUSES: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(10);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 /// The argument, as JSON.
 #[derive(Debug, Deserialize)]
@@ -63,7 +63,7 @@ struct Copier {
 }
 
 pub(crate) fn run(setup: &str) -> ExitCode {
-    let done = tokio::runtime::Builder::new_current_thread().enable_all().build().map(|runtime| {
+    let done = muster_service::current_thread_runtime().map(|runtime| {
         let (close, closed) = tokio::sync::oneshot::channel();
         std::thread::spawn(|| close.send(io::copy(&mut io::stdin(), &mut io::sink())));
         let done = runtime.block_on(async {
@@ -216,14 +216,13 @@ impl Copier {
 }
 
 async fn retry<T>(attempt: impl AsyncFn() -> Result<T>, first_failure: impl Fn(Error)) -> T {
-    let mut pause = PAUSES.start;
+    let mut backoff = RETRY_BACKOFF;
     loop {
         match attempt().await {
             Ok(done) => return done,
-            Err(error) if pause == PAUSES.start => first_failure(error),
+            Err(error) if backoff.failures() == 0 => first_failure(error),
             Err(_) => {}
         }
-        tokio::time::sleep(pause).await;
-        pause = PAUSES.end.min(pause * 2);
+        backoff.wait().await;
     }
 }

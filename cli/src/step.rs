@@ -14,9 +14,8 @@ use muster_pipelines::{ExecutorOutput, OUTPUT_FILE, in_bucket, local_path};
 use crate::output::say;
 
 pub(crate) fn run(words: &[String]) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string());
-    runtime.and_then(|runtime| runtime.block_on(step(words))).unwrap_or_else(|why| {
+    let result = muster_service::block_on(step(words)).map_err(|error| error.to_string());
+    result.flatten().unwrap_or_else(|why| {
         say(why);
         ExitCode::FAILURE
     })

@@ -14,7 +14,7 @@ use crate::Findings;
 
 /// What crates of L0 and L1 may depend on besides each other. `raft` and what belongs to it only
 /// behind muster-consensus, wire types only in muster-proto.
-const PURE: [&str; 22] = [
+const PURE: &[&str] = &[
     "base64",
     "bytes",
     "cel",
@@ -40,7 +40,7 @@ const PURE: [&str; 22] = [
 ];
 
 /// The crates that are put together from others of their own layer, each from parts and from what stands before it here.
-const ASSEMBLED: [&str; 9] = [
+const ASSEMBLED: &[&str] = &[
     "muster-coordinator-core",
     "muster-kinds",
     "muster-controllers",
@@ -53,7 +53,7 @@ const ASSEMBLED: [&str; 9] = [
 ];
 
 /// All that muster-shim may depend on from outside: it starts once for each replica, and must stay small.
-const SHIM: [&str; 7] = ["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json"];
+const SHIM: &[&str] = &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json"];
 
 /// What forbids clippy to let a pure crate read a clock, a file or a hash table's order. Each has a copy.
 const PURE_CLIPPY: &str = "coordinator/model/clippy.toml";
@@ -133,6 +133,10 @@ fn check_metadata(metadata: &Value) -> Findings {
 
 /// Whether a crate may be put together from another one of its layer.
 fn may_use(name: &str, other: &str) -> bool {
+    if other == "muster-service" {
+        // Every L2 crate may use it, except the shim, which must not link an async runtime.
+        return name != "muster-shim";
+    }
     let place = |name: &str| ASSEMBLED.iter().position(|one| *one == name);
     place(name).is_some_and(|own| place(other).is_none_or(|other| other < own))
 }

@@ -124,7 +124,7 @@ pub(crate) fn rsh(words: Vec<String>) -> Result<ExitCode, Failure> {
 
 /// Runs a client command.
 fn client(command: impl Future<Output = Result<ExitCode, Failure>>) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = muster_service::current_thread_runtime()?;
     let result = runtime.block_on(command);
     // Do not wait for reads of standard input or for spinners.
     runtime.shutdown_background();

@@ -1,15 +1,16 @@
 //! Retries as a value.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
+
+use muster_service::Backoff;
 
 use crate::error::Error;
 use crate::leader_channel::Next;
 
-/// The first and the longest pause while members do not answer or know no leader. A dead leader is replaced within
+/// Used while members do not answer or know no leader. A dead leader is replaced within
 /// milliseconds, a silent one within a second.
-const ELECTION_PAUSES: (Duration, Duration) =
-    (Duration::from_millis(5), Duration::from_millis(100));
+const ELECTION_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
 /// The code of an answer that does not know whether the call has had its effect.
 const UNDECIDED: &str = "M2012";
@@ -56,9 +57,9 @@ pub(crate) struct Tries {
     policy: RetryPolicy,
     notice: Option<Notice>,
     begin: Instant,
-    /// The next pause after an answer that asks for patience, and the next one while there is no leader.
-    pause: Duration,
-    election_pause: Duration,
+    /// Used after an answer that asks the client to retry later.
+    busy_backoff: Backoff,
+    election_backoff: Backoff,
     /// How many members can be asked one after the other, and how many of them are left until the next pause.
     members: usize,
     left: usize,
@@ -74,8 +75,8 @@ impl Tries {
             policy,
             notice,
             begin: Instant::now(),
-            pause: policy.first,
-            election_pause: ELECTION_PAUSES.0,
+            busy_backoff: Backoff::new(policy.first, policy.longest),
+            election_backoff: ELECTION_BACKOFF,
             members,
             left: members,
             undecided: None,
@@ -108,21 +109,10 @@ impl Tries {
             return Some(Duration::ZERO);
         }
         self.left = self.members;
-        if !error.is_elsewhere() {
-            let pause = self.pause;
-            self.pause = (pause * 2).min(self.policy.longest);
-            return Some(pause);
-        }
-        let pause = self.election_pause;
-        self.election_pause = (pause * 2).min(ELECTION_PAUSES.1);
-        Some(spread(pause))
+        let backoff =
+            if error.is_elsewhere() { &mut self.election_backoff } else { &mut self.busy_backoff };
+        Some(backoff.next_delay())
     }
-}
-
-/// Between half of a pause and all of it: many clients lose their leader at the same moment.
-fn spread(pause: Duration) -> Duration {
-    let part = RandomState::new().hash_one(0) % 1024;
-    pause / 2 + pause / 2 * part as u32 / 1024
 }
 
 #[cfg(test)]
@@ -144,7 +134,10 @@ mod tests {
     #[test]
     fn pauses_double_up_to_the_longest() {
         let pauses = |policy, kind| pauses(policy, &refused(kind), Next::SameMember, 5);
-        assert_eq!(pauses(RetryPolicy::default(), Code::Aborted), [50, 100, 200, 400, 400]);
+        let delays = pauses(RetryPolicy::default(), Code::Aborted);
+        for (index, bound) in [50, 100, 200, 400, 400].into_iter().enumerate() {
+            assert!((bound / 2..=bound).contains(&delays[index]), "{delays:?}");
+        }
         assert!(pauses(RetryPolicy::default(), Code::NotFound).is_empty());
         assert!(pauses(RetryPolicy::none(), Code::Unavailable).is_empty());
     }

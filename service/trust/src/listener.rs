@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use muster_service::Backoff;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -164,9 +165,7 @@ struct Tls {
 /// The first byte of a connection with TLS (RFC 8446, section 5.1): a record with a handshake message.
 const TLS_HANDSHAKE: u8 = 22;
 
-/// The first pause after accepting has failed. It doubles up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 impl Listener {
     /// Without TLS, for loopback.
@@ -270,7 +269,7 @@ impl Drop for PendingGuard {
 async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible {
     let mut running = JoinSet::new();
     let pending = Pending::default();
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = ACCEPT_BACKOFF;
     loop {
         let accepted = tokio::select! {
             accepted = socket.accept() => accepted,
@@ -280,15 +279,14 @@ async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible 
             Ok(accepted) => accepted,
             Err(error) => {
                 // Without a pause, running out of file descriptors would cause a busy loop.
-                if pause == FIRST_PAUSE {
+                if backoff.failures() == 0 {
                     warn!(%error, "cannot accept connections; retrying");
                 }
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                backoff.wait().await;
                 continue;
             }
         };
-        pause = FIRST_PAUSE;
+        backoff.reset();
         let guard = pending.add(address.ip(), handshakes.limits.pending_per_address);
         let Some(guard) = guard.filter(|_| running.len() < handshakes.limits.pending) else {
             count(&handshakes.counts.over_limit);

@@ -13,15 +13,14 @@ use tonic_health::pb::health_client::HealthClient;
 
 /// Asks a server whether one of its services is serving.
 pub(crate) fn check(host: &str, port: u16, service: &str, until: Instant) -> Result<(), String> {
-    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let tokio = tokio.map_err(|error| error.to_string())?;
-    tokio.block_on(async {
+    muster_service::block_on(async {
         let answer = timeout_at(until.into(), status(host, port, service)).await;
         match answer.map_err(|_| NO_ANSWER.to_owned())?? {
             ServingStatus::Serving => Ok(()),
             other => Err(format!("the server says {}", other.as_str_name())),
         }
     })
+    .map_err(|error| error.to_string())?
 }
 
 async fn status(host: &str, port: u16, service: &str) -> Result<ServingStatus, String> {

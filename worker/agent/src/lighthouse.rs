@@ -42,7 +42,7 @@ pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result
     let of_ranks = value_of(&launch.node.agent, AGENT_SOCKET).map(Path::new);
     let data = of_ranks.and_then(|socket| socket.ancestors().nth(2));
     let data = data.ok_or_else(|| io::Error::other("the agent has no socket"))?.to_owned();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = muster_service::current_thread_runtime()?;
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
     let address = listener.local_addr()?;
     let groups = Arc::new(Groups::new(settings.heartbeat_timeout));

@@ -62,13 +62,12 @@ fn run_task(file: &Path) -> io::Result<ExitCode> {
         return exec::run(&record::read(directory, name)?.ok_or_else(unusable)?);
     }
     let task: ContainerTask = record::read(directory, name)?.ok_or_else(unusable)?;
-    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status = tokio.block_on(async {
+    let status = muster_service::block_on(async {
         let requests = Requests::listen()?;
         // Until now this process died with the shim, which was right as long as there was no container.
         set_parent_process_death_signal(Some(Signal::INT))?;
         Ok::<_, io::Error>(monitor(&task, requests).await)
-    })?;
+    })??;
     record::write(directory, &outcome(name), &status).map(|()| ExitCode::SUCCESS)
 }
 

@@ -77,13 +77,12 @@ pub(crate) fn serve(
 
 fn accept(listener: TcpListener, tls: Loopback, endpoint: Endpoint) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let router =
         Router::new().fallback(answer).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(endpoint);
-    runtime.block_on(async {
+    muster_service::block_on(async {
         let listener = TlsListener { listener: tokio::net::TcpListener::from_std(listener)?, tls };
         axum::serve(listener, router).await
-    })
+    })?
 }
 
 /// Accepts TLS connections.

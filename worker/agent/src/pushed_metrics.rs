@@ -39,16 +39,13 @@ pub(crate) fn serve(take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>) -> Result<Ipv4
     listener.set_nonblocking(true).map_err(|error| error.to_string())?;
     let service = Service { take, kept: Mutex::default() };
     let serving = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let served = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
-            runtime.block_on(async {
-                let listener = tokio::net::TcpListener::from_std(listener);
-                let incoming = TcpListenerStream::new(listener.map_err(|error| error.to_string())?);
-                let server = Server::builder().add_service(DbManagerServer::new(service));
-                server.serve_with_incoming(incoming).await.map_err(|error| error.to_string())
-            })
+        let served = muster_service::block_on(async {
+            let listener = tokio::net::TcpListener::from_std(listener);
+            let incoming = TcpListenerStream::new(listener.map_err(|error| error.to_string())?);
+            let server = Server::builder().add_service(DbManagerServer::new(service));
+            server.serve_with_incoming(incoming).await.map_err(|error| error.to_string())
         });
-        if let Err(error) = served {
+        if let Err(error) = served.map_err(|error| error.to_string()).flatten() {
             log_error(format_args!("pushed metrics are not accepted any more: {error}"));
         }
     };

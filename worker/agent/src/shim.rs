@@ -64,9 +64,8 @@ impl Network for Clients {
                 }),
             }
         };
-        let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let tokio = tokio.map_err(|error| error.to_string())?;
-        let result = tokio.block_on(async { timeout(patience, attempt).await });
+        let result = muster_service::block_on(async { timeout(patience, attempt).await });
+        let result = result.map_err(|error| error.to_string())?;
         result.unwrap_or_else(|_| Err(muster_shim::NO_ANSWER.into()))
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use muster_service::Backoff;
 use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, AUTHORIZATION, RANGE, RETRY_AFTER};
 use reqwest::{Client, Response, StatusCode, redirect};
@@ -172,7 +173,9 @@ impl Remote {
         for (number, endpoint) in self.endpoints.iter().enumerate() {
             let is_last = number + 1 == self.endpoints.len();
             let mut tries = if is_last { self.patience.tries } else { 1 };
-            let (mut made, mut pause) = (0, self.patience.pause);
+            let mut made = 0;
+            // Jitter can halve a delay, and `pause` is the least that a registry gets to recover.
+            let mut backoff = Backoff::new(self.patience.pause * 2, self.patience.longest);
             last = loop {
                 made += 1;
                 let (problem, after) = match attempt(endpoint).await {
@@ -183,7 +186,8 @@ impl Remote {
                     Err(Failure::Final(error)) => break error,
                     Err(Failure::Passing { problem, after, moved }) => {
                         if moved {
-                            (made, tries, pause) = (1, tries.max(2), self.patience.pause);
+                            (made, tries) = (1, tries.max(2));
+                            backoff.reset();
                         }
                         (problem, after)
                     }
@@ -199,10 +203,9 @@ impl Remote {
                 let problem = problem.split(';').next().unwrap_or_default();
                 let trouble = format!("{problem}; trying again ({} of {tries})", made + 1);
                 self.progress.send_modify(|seen| seen.trouble = Some(trouble));
-                // Many nodes pull at once: they should not all come back at once.
-                let spread = pause.mul_f64(f64::from(uuid::Uuid::new_v4().as_bytes()[0]) / 512.0);
-                tokio::time::sleep(after.unwrap_or(pause) + spread).await;
-                pause = (pause * 2).min(self.patience.longest);
+                // The jitter comes on top of `Retry-After`, because many nodes pull at once.
+                let delay = backoff.next_delay();
+                tokio::time::sleep(after.map_or(delay, |after| after + delay / 4)).await;
             };
         }
         Err(last)

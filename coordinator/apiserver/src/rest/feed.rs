@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
 use muster_state::{Index, State};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use super::history::{History, Key};
@@ -208,11 +208,11 @@ impl Feed {
         }
     }
 
-    fn self.lock() -> MutexGuard<'_, Option<History>> {
+    fn lock(&self) -> MutexGuard<'_, Option<History>> {
         match self.history.try_lock() {
-            Ok(history) => history,
+            Some(history) => history,
             // Many objects may just be taken up: other tasks leave this thread meanwhile.
-            Err(_) => tokio::task::block_in_place(|| self.history.lock()),
+            None => tokio::task::block_in_place(|| self.history.lock()),
         }
     }
 
@@ -276,11 +276,6 @@ const MANY: usize = 1000;
 /// Does something with so many objects. Where that takes long, other tasks leave this thread first.
 pub(super) fn aside<T>(objects: usize, work: impl FnOnce() -> T) -> T {
     if objects < MANY { work() } else { tokio::task::block_in_place(work) }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every critical section here leaves the data whole, so a panic elsewhere is no reason to stop.
-    mutex.lock()
 }
 
 /// Whether a state differs from an older one by a few objects that run nothing. To wake a thread for these takes longer than

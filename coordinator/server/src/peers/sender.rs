@@ -9,6 +9,7 @@ use muster_apiserver::{Dial, PeerClient};
 use muster_consensus::SnapshotOutcome;
 use muster_driver::{AddressBook, Driver, DriverError, Letter, Outbox, PeerInbox};
 use muster_proto::v1 as wire;
+use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_store::Snapshots;
 use muster_trust::is_refused;
@@ -24,9 +25,9 @@ use super::join::cause;
 use super::room::Room;
 use super::snapshot;
 
-/// The pauses between attempts to reach a peer double from the first to the last. After a stream that stood for longer the
-/// next attempt comes at once: it tells whether the peer's process has died.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
+/// A stream that has lasted this long was healthy, so the first reconnect after it is immediate.
+const HEALTHY_STREAM_DURATION: Duration = Duration::from_millis(100);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), HEALTHY_STREAM_DURATION);
 /// How many messages go out together,
 const TOGETHER: usize = 64;
 /// as long as they have about so many bytes.
@@ -103,15 +104,17 @@ impl Sender {
         };
         // What was logged last: a member that stays away is not told of ten times a second.
         let mut told = "";
-        let mut pause = Duration::ZERO;
+        let mut backoff = RECONNECT_BACKOFF;
+        let mut delay = Duration::ZERO;
         loop {
             let began = Instant::now();
             let status = match self.stream(&client, &mut letters).await {
                 Ended::Closed => return,
                 Ended::Broken(status) => status,
             };
-            if began.elapsed() > PAUSES.1 {
-                (told, pause) = ("", Duration::ZERO);
+            if began.elapsed() > HEALTHY_STREAM_DURATION {
+                (told, delay) = ("", Duration::ZERO);
+                backoff.reset();
             }
             self.context.inbox.unreachable(self.peer);
             let mut what = "a member cannot be reached; trying on";
@@ -123,8 +126,8 @@ impl Sender {
                 let why = cause(&status).unwrap_or_else(|| status.message().to_owned());
                 info!(member = self.peer, address = %self.address, why, "{what}");
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).clamp(PAUSES.0, PAUSES.1);
+            tokio::time::sleep(delay).await;
+            delay = backoff.next_delay();
             // What waited for the broken stream is old by now; consensus sends what is missing.
             while let Ok(letter) = letters.try_recv() {
                 if matches!(letter, Letter::WithSnapshot(..)) {

@@ -158,19 +158,17 @@ impl Containers {
                 permanent: true,
             });
         };
-        let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let found = tokio.map_err(|error| Failure::passing(error.to_string())).and_then(|tokio| {
-            tokio.block_on(async {
-                let found = async {
-                    let engine = Engine::connect(socket).await?;
-                    engine.image(request.image, request.pull, &logins, progress).await
-                };
-                tokio::select! {
-                    found = found => found,
-                    () = request.given_up() => Err(Failure::passing("nobody waits for it".to_owned())),
-                }
-            })
+        let found = muster_service::block_on(async {
+            let found = async {
+                let engine = Engine::connect(socket).await?;
+                engine.image(request.image, request.pull, &logins, progress).await
+            };
+            tokio::select! {
+                found = found => found,
+                () = request.given_up() => Err(Failure::passing("nobody waits for it".to_owned())),
+            }
         });
+        let found = found.map_err(|error| Failure::passing(error.to_string())).flatten();
         let image = found.map_err(|Failure { why, permanent }| ImageError { why, permanent })?;
         Ok(Some(ExecutionEnvironment {
             description: format!("container image {}", image.id),

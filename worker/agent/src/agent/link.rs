@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use muster_model::Millis;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agents_client::AgentsClient;
 use muster_proto::v1::trust_client::TrustClient;
+use muster_service::Backoff;
 use muster_shim::machine::clock::since_boot;
 use muster_trust::Credentials;
 use parking_lot::{Mutex, MutexGuard};
@@ -22,8 +22,8 @@ use tracing::{info, warn};
 
 /// How many messages may wait for the coordinator.
 const OUTBOUND: usize = 256;
-/// The first and the longest pause between attempts to connect. A dead leader is replaced within milliseconds.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(3));
+/// Starts low, because a dead leader is replaced within milliseconds.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(4));
 /// The metadata key with which a member that does not lead names the one that does.
 const LEADER: &str = "muster-leader";
 /// How long one attempt may take.
@@ -181,7 +181,7 @@ impl Link {
         hello: impl Fn() -> wire::Hello + Send,
         events: mpsc::Sender<LinkEvent>,
     ) -> Result<Infallible, Closed> {
-        let mut pause = PAUSES.0;
+        let mut backoff = RECONNECT_BACKOFF;
         // What is in the log since the last session. A coordinator that stays away is one line there and not one a second,
         // also when its members give different reasons in turn.
         let mut told = BTreeSet::new();
@@ -189,7 +189,7 @@ impl Link {
         loop {
             let failure = match self.session(&hello, &events).await {
                 Ok(()) => {
-                    pause = PAUSES.0;
+                    backoff.reset();
                     told.clear();
                     "the session ended".to_owned()
                 }
@@ -199,7 +199,7 @@ impl Link {
                         status.metadata().get(LEADER).and_then(|value| value.to_str().ok());
                     self.members().move_on(&self.pass, leader);
                     if welcomed {
-                        pause = PAUSES.0;
+                        backoff.reset();
                         told.clear();
                     }
                     // The first time it was only the wrong address, which says nothing about the right one. Members that name
@@ -207,7 +207,7 @@ impl Link {
                     let is_hint = leader.is_some() && !welcomed && !was_sent_on;
                     was_sent_on = is_hint;
                     if is_hint {
-                        tokio::time::sleep(spread(PAUSES.0)).await;
+                        RECONNECT_BACKOFF.clone().wait().await;
                         continue;
                     }
                     explain(&status)
@@ -217,8 +217,7 @@ impl Link {
                 warn!(reason = %failure, "no session with the coordinator; running jobs continue; reconnecting");
                 told.insert(failure);
             }
-            tokio::time::sleep(spread(pause)).await;
-            pause = (pause * 2).min(PAUSES.1);
+            backoff.wait().await;
         }
     }
 
@@ -253,12 +252,6 @@ impl Link {
         tell(events, LinkEvent::Down).await?;
         ended
     }
-}
-
-/// Between half of a pause and one and a half: all agents lose their leader at the same moment.
-fn spread(pause: Duration) -> Duration {
-    let part = RandomState::new().hash_one(0) % 1024;
-    pause / 2 + pause * part as u32 / 1024
 }
 
 /// Why a session ended badly.

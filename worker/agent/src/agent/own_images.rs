@@ -195,7 +195,7 @@ fn ask(
     login: Option<&Login>,
     tell: &mut dyn FnMut(String),
 ) -> Result<Image, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = muster_service::current_thread_runtime();
     let runtime = runtime.map_err(|source| Error::Io {
         action: "start a runtime for",
         path: PathBuf::from("images"),

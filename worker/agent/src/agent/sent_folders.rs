@@ -61,12 +61,11 @@ impl SentFolders {
             permanent: false,
         };
         let store = Store::open(&self.root).map_err(|error| failed(error.to_string()))?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| failed(error.to_string()))?;
-        runtime.block_on(async {
+        muster_service::block_on(async {
             let sources = self.sources(spec).into_iter().map(FolderPartsClient::new).collect();
             fetch(&store, &self.arrivals, folder, sources).await.map_err(failed)
-        })?;
+        })
+        .map_err(|error| failed(error.to_string()))??;
         let written = match before.and_then(|before| before.parse().ok()) {
             Some(before) => store.update(before, folder, to),
             None => store.unpack(folder, to),

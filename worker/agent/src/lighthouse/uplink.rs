@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_proto::{MAX_MESSAGE_BYTES, v1 as wire};
+use muster_service::Backoff;
 use muster_shim::frame::{Frames, encode};
 use muster_shim::machine::socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,7 +18,7 @@ use super::groups::Groups;
 
 /// The longest time between two reports, and between attempts to connect: a quarter of the least heartbeat timeout.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const INITIAL_RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 struct Uplink<'a> {
     replica: wire::ReplicaRef,
@@ -30,14 +31,15 @@ pub(super) async fn run(data: &Path, replica: wire::ReplicaRef, groups: &Groups)
     // Most replicas of a gang have no manager, and never connect.
     groups.changed.notified().await;
     let mut uplink = Uplink { replica, groups, reports: 0, latest: None };
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(INITIAL_RECONNECT_DELAY, REPORT_EVERY);
     loop {
         let began = Instant::now();
         // The agent logs why it has no leader.
         let Err(_) = uplink.talk(data).await;
-        let has_lasted = began.elapsed() > REPORT_EVERY;
-        pause = if has_lasted { FIRST_PAUSE } else { REPORT_EVERY.min(pause * 2) };
-        tokio::time::sleep(pause).await;
+        if began.elapsed() > REPORT_EVERY {
+            backoff.reset();
+        }
+        backoff.wait().await;
     }
 }
 

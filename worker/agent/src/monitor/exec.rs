@@ -27,8 +27,7 @@ const SIGNALS: [Signal; 6] =
 
 /// Runs the program, and answers its exit code.
 pub(super) fn run(task: &ExecTask) -> io::Result<ExitCode> {
-    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    tokio.block_on(run_program(task)).map(ExitCode::from)
+    muster_service::block_on(run_program(task))?.map(ExitCode::from)
 }
 
 async fn run_program(task: &ExecTask) -> io::Result<u8> {

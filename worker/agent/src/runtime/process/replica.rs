@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use muster_agent_core::{Observation, Update};
 use muster_model::{Exit, ExitStatus, LaunchSpec, Millis};
+use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::Failure;
 use muster_shim::machine::cgroup::Limits;
@@ -379,14 +380,13 @@ async fn reap(child: Option<Child>) {
 /// Waits for the end of a child, without holding a thread up.
 async fn has_ended(mut child: Child, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
-    let mut pause = Duration::from_micros(200);
+    let mut backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(50));
     loop {
         match child.try_wait() {
-            Ok(None) if Instant::now() < deadline => tokio::time::sleep(pause).await,
+            Ok(None) if Instant::now() < deadline => backoff.wait().await,
             Ok(None) => return false,
             Ok(Some(_)) | Err(_) => return true,
         }
-        pause = (pause * 2).min(Duration::from_millis(50));
     }
 }
 
