@@ -198,7 +198,7 @@ impl Identity {
         files::write_private(path, &self.read().text)
     }
 
-    fn read(&self) -> std::sync::RwLockReadGuard<'_, Current> {
+    fn read(&self) -> parking_lot::RwLockReadGuard<'_, Current> {
         self.0.current.read()
     }
 
