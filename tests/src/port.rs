@@ -65,6 +65,6 @@ mod tests {
             let address = claim.local_addr().expect("it is bound");
             address.as_abstract_name() != Some(name.as_bytes())
         };
-        TAKEN.lock().expect("nobody panicked").0.retain(is_other);
+        TAKEN.lock().0.retain(is_other);
     }
 }

@@ -123,7 +123,7 @@ impl LogRelay {
         self.readers().len()
     }
 
-    fn readers(&self) -> std::sync::MutexGuard<'_, Readers> {
+    fn readers(&self) -> parking_lot::MutexGuard<'_, Readers> {
         self.readers.lock()
     }
 }

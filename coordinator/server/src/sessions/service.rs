@@ -154,7 +154,7 @@ impl AgentService {
         }
     }
 
-    fn instances(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Vec<u8>>> {
+    fn instances(&self) -> parking_lot::MutexGuard<'_, BTreeMap<NodeId, Vec<u8>>> {
         self.instances.lock()
     }
 

@@ -235,7 +235,7 @@ type Wanted = (String, BTreeMap<String, String>);
 
 /// Lets one replica at a time ask for an image; the others wait and then find it made.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(std::sync::Mutex<BTreeMap<Wanted, Queue>>);
+pub(crate) struct Turns(parking_lot::Mutex<BTreeMap<Wanted, Queue>>);
 
 /// What those share who want the same image.
 #[derive(Debug, Default)]
