@@ -17,11 +17,31 @@ pub(crate) enum Challenge {
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
-/// What that server answers.
+/// The token server's response. It may use either field; Docker Hub sends both.
 #[derive(Deserialize)]
-struct Answer {
-    #[serde(alias = "access_token")]
-    token: String,
+struct TokenResponse {
+    token: Option<String>,
+    access_token: Option<String>,
+}
+
+/// Why the token server provided no token.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TokenError {
+    #[error(transparent)]
+    Request(#[from] reqwest::Error),
+    // The parser's message is left out because it may quote a token.
+    #[error("the response of its token server is not a JSON object with a token")]
+    Unreadable,
+}
+
+impl TokenResponse {
+    fn parse(body: &[u8]) -> Option<String> {
+        let response: Self = serde_json::from_slice(body).ok()?;
+        [response.token, response.access_token]
+            .into_iter()
+            .flatten()
+            .find(|token| !token.is_empty())
+    }
 }
 
 impl Challenge {
@@ -63,7 +83,7 @@ impl Challenge {
         client: &Client,
         login: Option<&Login>,
         repository: &str,
-    ) -> Result<Option<String>, reqwest::Error> {
+    ) -> Result<Option<String>, TokenError> {
         let (realm, service, scope) = match self {
             Self::Basic => return Ok(login.and_then(basic)),
             Self::Bearer { realm, service, scope } => (realm, service, scope),
@@ -88,9 +108,9 @@ impl Challenge {
                 None => request,
             }
         };
-        let answer = request.send().await?.error_for_status()?.bytes().await?;
-        let answer: Option<Answer> = serde_json::from_slice(&answer).ok();
-        Ok(answer.map(|answer| format!("Bearer {}", answer.token)))
+        let body = request.send().await?.error_for_status()?.bytes().await?;
+        let token = TokenResponse::parse(&body).ok_or(TokenError::Unreadable)?;
+        Ok(Some(format!("Bearer {token}")))
     }
 }
 

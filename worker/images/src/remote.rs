@@ -14,7 +14,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 
-use crate::authorization::Challenge;
+use crate::authorization::{Challenge, TokenError};
 use crate::error::Error;
 use crate::manifest::MANIFESTS;
 use crate::reference::Reference;
@@ -269,11 +269,17 @@ impl Endpoint {
             return self.judge(response);
         };
         let shown = challenge.answer(&self.client, self.login.as_ref(), &self.repository).await;
-        let shown = shown.map_err(|error| match error.status() {
-            Some(status) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
-                Failure::Final(self.no_login())
-            }
-            _ => self.broken(&error, false),
+        let shown = shown.map_err(|error| match &error {
+            TokenError::Request(error) => match error.status() {
+                Some(status)
+                    if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS =>
+                {
+                    Failure::Final(self.no_login())
+                }
+                _ => self.broken(error, false),
+            },
+            // A proxy's error page, for example. A login would not help, but a retry may.
+            TokenError::Unreadable => self.passing(error.to_string(), false),
         })?;
         if shown.is_none() {
             return Err(Failure::Final(self.no_login()));

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use muster_images::{Error, Login, Progress, Source};
+use muster_images::{Error, Image, Login, Progress, Source};
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -162,4 +162,40 @@ async fn tokens_are_fetched_where_the_registry_says() {
         "{:?}",
         asked[2]
     );
+}
+
+/// Pulls from a registry that demands a token, and whose token server sends `response`.
+async fn pull_with_token_response(response: &str) -> (Server, Result<Image, Error>) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start();
+    let name = server.put("1", &large());
+    server.file("/token", response.as_bytes());
+    let challenge =
+        format!("401 Who\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\"", server.address);
+    let attempts = if response.contains("good") { 1 } else { registries().patience.tries };
+    server.fail("manifests/1", vec![Fault::Status(challenge.leak()); attempts as usize]);
+    let pulled = pull(&open(folder.path()), &name).await;
+    (server, pulled)
+}
+
+#[tokio::test]
+async fn a_token_may_come_in_either_field_or_in_both() {
+    for response in [
+        r#"{"token": "good", "access_token": "good", "expires_in": 300, "issued_at": "2026-01-01T00:00:00Z"}"#,
+        r#"{"token": "good"}"#,
+        r#"{"token": "", "access_token": "good"}"#,
+        r#"{"token": null, "access_token": "good"}"#,
+    ] {
+        let (server, pulled) = pull_with_token_response(response).await;
+        pulled.expect(response);
+        assert_eq!(server.requests("manifests/1")[1].authorization, "Bearer good", "{response}");
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_token_response_is_not_reported_as_a_missing_login() {
+    for response in ["<html>Bad gateway</html>", "{}", r#"{"token": 7}"#] {
+        let error = pull_with_token_response(response).await.1.expect_err(response);
+        assert!(error.is_transient() && error.to_string().contains("token server"), "{error}");
+    }
 }
