@@ -48,6 +48,7 @@ const ASSEMBLED: &[&str] = &[
     "muster-shim",
     "muster-agent",
     "muster-driver",
+    "muster-sessions",
     "muster-apiserver",
     "muster-coordinator",
 ];

@@ -1,21 +1,14 @@
 //! L2: resources over HTTP, who may do what with them, and what any API shows of the state.
 //!
 //! `rest` is the Kubernetes-style API. The rest is what it shares with the gRPC API and with agents' sessions, which the
-//! daemon puts together with it: callers and their roles, objects made from the state, relays for logs and programs, and who
-//! is told of commits.
+//! daemon puts together with it: callers and their roles, and objects made from the state.
 
 mod access;
-mod dial;
-mod exec_relay;
 mod experiment_results;
 mod grpc_status;
-mod hub;
-mod log_relay;
 mod node_changes;
 mod objects;
 mod pending;
-mod preparation;
-mod questions;
 mod random;
 mod rest;
 mod write;
@@ -24,22 +17,14 @@ pub use access::{
     AccessLayer, Activity, AuthSnapshot, Authorities, BrowserGuard, Caller, Guard, OPERATOR,
     StreamCaller, Wish, caller,
 };
-pub use dial::{Dial, PeerClient};
-pub use exec_relay::{
-    ExecRelay, Inputs, Outputs, ReplicaLocation, UntilStop, first_input, running,
-};
 pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
-pub use hub::{Hub, Inbox, LogOrder, Replaced, SessionChanges, WatchChanges, Watcher};
-pub use log_relay::{LogReader, LogRelay, LogRequest};
 pub use node_changes::{checked_labels, checked_taints};
 pub use objects::{
     LeaderView, event_object, gang_phase, has_pods, job_object, job_ref, job_summary, node_object,
     node_ref, object_event, objects_of, pod_name, replica_summaries, shown_pod, waiting_event,
 };
 pub use pending::{PendingReasons, wait_text};
-pub use preparation::PreparationProgress;
-pub use questions::Questions;
 pub use rest::{
     Feed, ObjectChange, ObjectNews, ObjectWatch, PeerInfo, RestContext, WebProxy, WebService,
     WebStreams, forwarded, forwarded_program, serve,

@@ -20,10 +20,10 @@ use muster_controllers::{known_runtimes, served_algorithms};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_kinds::{AdmitContext, Resource, Runtimes};
 use muster_model::{Namespace, Reason, RequestId, Timestamp, Uid};
+use muster_sessions::Hub;
 use muster_state::{Apply, Body, Command, Index, Policy, State, decide};
 use serde_json::Value;
 
-use crate::hub::Hub;
 use crate::objects::object_key;
 use crate::random::name_suffix;
 

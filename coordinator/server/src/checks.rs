@@ -7,10 +7,10 @@ mod search;
 
 use std::sync::{Arc, OnceLock};
 
-use muster_apiserver::Questions;
 use muster_driver::Driver;
 use muster_model::all_reduce::Measurement;
 use muster_model::{JobId, Millis, NodeId};
+use muster_sessions::Questions;
 use muster_state::{Body, NodesMeasured, State};
 
 pub(crate) use preflight::preflights;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{AuthSnapshot, Hub};
+use muster_apiserver::AuthSnapshot;
 use muster_driver::Subscriber;
+use muster_sessions::Hub;
 use muster_state::{Changes, Effect};
 use tokio::sync::watch;
 

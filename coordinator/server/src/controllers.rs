@@ -5,13 +5,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_apiserver::Questions;
 use muster_controllers::{
     Answer, Concern, Controller, Experiments, Manager, Namespaces, Question, Recurring, Runs, Task,
     Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{ObjectKey, Reason, Timestamp};
+use muster_sessions::Questions;
 use muster_state::State;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};

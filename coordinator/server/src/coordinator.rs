@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::{
-    AccessLayer, Activity, Authorities, BrowserGuard, Dial, ExecRelay, Feed, Guard, Hub, LogRelay,
-    PendingReasons, PreparationProgress, Questions, RestContext, WebService, WebStreams, Writer,
+    AccessLayer, Activity, Authorities, BrowserGuard, Feed, Guard, PendingReasons, RestContext,
+    WebService, WebStreams, Writer,
 };
 use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
@@ -23,6 +23,9 @@ use muster_proto::v1::peers_server::PeersServer;
 use muster_proto::v1::trust_server::TrustServer;
 use muster_proto::v1::witness_server::WitnessServer;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
+use muster_sessions::{
+    Dial, ExecRelay, Hub, LogRelay, PreparationProgress, Questions, WitnessService,
+};
 use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Subject};
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -42,7 +45,7 @@ use crate::idle;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
 use crate::peers::{self, InboundStreams, Joined, PeerContext, PeerService, Room};
-use crate::sessions::{AgentService, SessionContext, WitnessService};
+use crate::sessions::{AgentService, SessionContext};
 use crate::token;
 use crate::trust::{Error as TrustError, Trust, TrustApi};
 

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_apiserver::Dial;
 use muster_controllers::Experiments;
 use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, Store, fetch};
 use muster_model::FOLDER;
+use muster_sessions::Dial;
 use muster_state::State;
 use tracing::warn;
 

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_apiserver::{Activity, Hub};
+use muster_apiserver::Activity;
 use muster_driver::{Driver, DriverError};
+use muster_sessions::Hub;
 
 /// Waits until, for the given span, no request came, nobody watched and every job had ended.
 pub(crate) async fn idle(span: Duration, driver: Driver, hub: Arc<Hub>, activity: Activity) {

@@ -6,13 +6,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_apiserver::{Hub, PendingReasons};
+use muster_apiserver::PendingReasons;
 use muster_coordinator_core::{Beat, LeaderServices, Lost, Task};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{JobId, Millis, NodeId, Placement};
 use muster_proto::v1 as wire;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_scheduler::{Plan, Policy, plan};
+use muster_sessions::Hub;
 use muster_state::{BindGang, Body, CutOff, NodeUnreachable, State};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};

@@ -12,6 +12,7 @@ use muster_driver::Driver;
 use muster_model::{LighthouseSettings, LighthouseSpec, QuorumId};
 use muster_proto::{torchft, v1 as wire};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_sessions::convert::replica;
 use muster_state::{GroupHost, State};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -20,7 +21,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
 use self::rounds::{Input, Rounds};
-use crate::sessions::replica;
 
 const LIGHTHOUSE: TaskKind =
     TaskKind { name: "lighthouse", on_stop: OnStop::Abort, on_end: OnEnd::Log };

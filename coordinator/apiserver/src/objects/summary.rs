@@ -2,10 +2,10 @@
 
 use muster_model::{ConditionType, GangPhase, JobId, JobPhase, ReplicaPhase};
 use muster_proto::v1 as wire;
+use muster_sessions::PreparationProgress;
 use muster_state::{Gang, Job, JobStatus, State};
 
 use crate::pending::{PendingReasons, wait_text};
-use crate::preparation::PreparationProgress;
 
 /// What only this leader knows beside the state.
 #[derive(Debug, Clone, Copy)]

@@ -9,13 +9,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
+use muster_sessions::{Hub, Inbox};
 use muster_state::{Index, State};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use super::history::{History, Key};
 use super::render::{self, PodsBasis, Shown};
-use crate::hub::{Hub, Inbox};
 use crate::objects::implied_namespace;
 use crate::pending::PendingReasons;
 use muster_driver::{Driver, DriverError};

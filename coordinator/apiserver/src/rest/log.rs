@@ -8,6 +8,7 @@ use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_model::{NodeId, ReplicaPhase, Timestamp};
 use muster_proto::v1::LogLine;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_sessions::{LogReader, LogRequest};
 use muster_state::State;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -17,7 +18,6 @@ use super::answer::{Answer, driver_status};
 use super::read::{bad, entry};
 use super::serve::{Asked, RestContext};
 use super::write::uid;
-use crate::log_relay::{LogReader, LogRequest};
 use muster_driver::Clock;
 
 /// How many pieces may be on their way before the agent has to wait.

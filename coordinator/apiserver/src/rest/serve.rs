@@ -12,6 +12,7 @@ use muster_apimachinery::{
 use muster_kinds::{Resource, Source};
 use muster_model::AccessRole;
 use muster_service::Tasks;
+use muster_sessions::{Dial, ExecRelay, Hub, LogRelay};
 use muster_trust::Peer;
 use serde_json::json;
 use tracing::{Instrument as _, debug_span};
@@ -25,10 +26,6 @@ use super::{
     schemas, tokens, watch, web, write,
 };
 use crate::access::{BrowserGuard, Caller, Guard, Wish, check_headers, check_program};
-use crate::dial::Dial;
-use crate::exec_relay::ExecRelay;
-use crate::hub::Hub;
-use crate::log_relay::LogRelay;
 use crate::write::Writer;
 use muster_driver::Driver;
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use muster_apiserver::Questions;
 use muster_buckets::Location;
 use muster_controllers::{Answer, Runs};
 use muster_model::ObjectKey;
 use muster_pipelines::in_bucket;
 use muster_proto::v1::{answer, question};
+use muster_sessions::Questions;
 use muster_state::State;
 use serde_json::Value;
 use tokio::sync::Semaphore;

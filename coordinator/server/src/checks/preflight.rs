@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_apiserver::Questions;
 use muster_driver::{Driver, DriverError};
 use muster_model::{Fence, GangPhase, JobId, NodeId};
+use muster_sessions::Questions;
 use muster_state::{Body, Checked, Gang, Preflight, State};
 use tokio::task::JoinSet;
 

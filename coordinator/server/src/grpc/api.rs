@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use muster_apiserver::{
-    Caller, ExecRelay, Feed, Hub, LeaderView, LogRelay, Outputs, PendingReasons,
-    PreparationProgress, Questions, Writer, caller, job_ref, job_summary, replica_summaries,
-    status_of, wait_text,
+    Caller, Feed, LeaderView, PendingReasons, Writer, caller, job_ref, job_summary,
+    replica_summaries, status_of, wait_text,
 };
 use muster_driver::Driver;
 use muster_model::AccessRole;
 use muster_proto::v1 as wire;
 use muster_service::Tasks;
+use muster_sessions::{ExecRelay, Hub, LogRelay, Outputs, PreparationProgress, Questions};
 use muster_state::{Body, RemoveNode, State};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};

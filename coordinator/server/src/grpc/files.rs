@@ -1,8 +1,9 @@
 //! Files that ranks wrote, on their way from a node to whoever wants them.
 
-use muster_apiserver::{LogReader, LogRequest, caller, with_code};
+use muster_apiserver::{caller, with_code};
 use muster_model::{AccessRole, Rank, ReplicaId};
 use muster_proto::v1 as wire;
+use muster_sessions::{LogReader, LogRequest};
 use tokio_stream::Stream;
 use tonic::{Code, Request, Status};
 

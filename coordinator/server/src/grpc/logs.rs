@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_apiserver::{LogReader, LogRequest, with_code};
+use muster_apiserver::with_code;
 use muster_model::{GangPhase, JobId, NodeId, ReplicaId};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_sessions::{LogReader, LogRequest};
 use muster_state::State;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -1,11 +1,10 @@
 //! Who may run a program where.
 
-use muster_apiserver::{
-    Caller, ExecRelay, Outputs, ReplicaLocation, caller, first_input, running, status_of, with_code,
-};
+use muster_apiserver::{Caller, caller, status_of, with_code};
 use muster_driver::Driver;
 use muster_model::{AccessRole, Attempt, Fence, Generation, JobId, Rank, ReplicaId, Uid};
 use muster_proto::v1 as wire;
+use muster_sessions::{ExecRelay, Outputs, ReplicaLocation, first_input, running};
 use muster_state::State;
 use tonic::{Code, Request, Status, Streaming};
 

@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_apiserver::{Dial, leader_of};
+use muster_apiserver::leader_of;
 use muster_driver::{AddressBook, Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
+use muster_sessions::Dial;
 use muster_state::{AnnounceMember, Body};
 use muster_trust::{
     AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_broken, is_distrust,

@@ -5,12 +5,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster_apiserver::{Dial, PeerClient};
 use muster_consensus::SnapshotOutcome;
 use muster_driver::{AddressBook, Driver, DriverError, Letter, Outbox, PeerInbox};
 use muster_proto::v1 as wire;
 use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_sessions::{Dial, PeerClient};
 use muster_store::Snapshots;
 use muster_trust::is_refused;
 use tokio::sync::mpsc;

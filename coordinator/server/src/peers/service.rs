@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Outputs, RestContext, forwarded, forwarded_program, status_of};
+use muster_apiserver::{RestContext, forwarded, forwarded_program, status_of};
 use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
+use muster_sessions::Outputs;
 use muster_state::{Accepted, AddMember, AnnounceMember, Body};
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,7 +1,7 @@
 //! Snapshots between members: streamed from file to file in pieces, so that no member holds one in memory.
 
-use muster_apiserver::PeerClient;
 use muster_proto::v1 as wire;
+use muster_sessions::PeerClient;
 use muster_store::{Position, SnapshotMeta, Snapshots};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

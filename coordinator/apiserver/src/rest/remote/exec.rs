@@ -10,6 +10,7 @@ use muster_proto::v1 as wire;
 use muster_proto::v1::exec_end::How;
 use muster_proto::v1::exec_input::Body as Input;
 use muster_proto::v1::exec_output::Body as Output;
+use muster_sessions::{Inputs, Outputs, ReplicaLocation, first_input, running};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,8 +25,6 @@ use super::super::serve::{Asked, RestContext};
 use super::super::{read, write};
 use super::{Wanted, channels};
 use crate::access::Caller;
-use crate::exec_relay::Inputs;
-use crate::exec_relay::{Outputs, ReplicaLocation, first_input, running};
 
 /// How many messages may wait for the agent.
 const WAITING: usize = 8;

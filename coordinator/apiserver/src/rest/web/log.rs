@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_apimachinery::{ApiStatus, Query};
 use muster_model::{Rank, ReplicaId};
 use muster_proto::v1::LogLine;
+use muster_sessions::LogRequest;
 use muster_state::Job;
 use serde_json::Value;
 
@@ -14,7 +15,6 @@ use super::subject::{Subject, not_found};
 use super::view::View;
 use super::{Result, streams};
 use crate::access::Caller;
-use crate::log_relay::LogRequest;
 use crate::rest::answer::{self, Answer, driver_status};
 use crate::rest::serve::RestContext;
 

@@ -14,6 +14,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_apimachinery::Query;
 use muster_driver::Clock;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_sessions::PreparationProgress;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +24,6 @@ use super::view::View;
 use crate::access::Caller;
 use crate::objects::LeaderView;
 use crate::pending::PendingReasons;
-use crate::preparation::PreparationProgress;
 use crate::rest::answer::{self, Answer, driver_status};
 use crate::rest::serve::RestContext;
 

@@ -10,7 +10,7 @@ use muster_proto::v1 as wire;
 use muster_state::{Order, Ordered, RegisterNode, ReplicaReport, Reported, State};
 
 /// A replica and its fence.
-pub(crate) fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
+pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
     let wire = wire?;
     let id = ReplicaId { job: JobId(wire.job), rank: Rank(wire.rank) };
     let fence = Fence { attempt: Attempt(wire.attempt), generation: Generation(wire.generation) };
@@ -18,7 +18,7 @@ pub(crate) fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fenc
 }
 
 /// What an agent reports; `None` for what this version does not know.
-pub(super) fn report(wire: wire::Report) -> Option<ReplicaReport> {
+pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
     let (id, fence) = replica(wire.replica)?;
     let what = match wire.what? {
         wire::report::What::Ready(ready) => Reported::Ready {
@@ -82,7 +82,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
 }
 
 /// What an agent says of itself.
-pub(super) fn register(hello: &wire::Hello, name: NodeName) -> RegisterNode {
+pub fn register(hello: &wire::Hello, name: NodeName) -> RegisterNode {
     let capacity = hello.capacity.iter();
     RegisterNode {
         name,
@@ -104,13 +104,13 @@ fn peer_role(replicas: &[Peer]) -> wire::PeerRole {
 }
 
 /// A heartbeat.
-pub(super) fn beat(wire: &wire::Heartbeat) -> Beat {
+pub fn beat(wire: &wire::Heartbeat) -> Beat {
     let wire::Heartbeat { number, hearing, lapses, heard, disk_full: _ } = *wire;
     Beat { number, hearing, lapses, heard }
 }
 
 /// An order as its agent gets it: a replica has all labels that its pod is shown with, since its program may ask for them.
-pub(super) fn told(state: &State, mut ordered: Ordered) -> wire::Order {
+pub fn told(state: &State, mut ordered: Ordered) -> wire::Order {
     if let (Order::Prepare(spec), Some(job)) = (&mut ordered.order, state.job(ordered.id.job)) {
         spec.role.pod.labels = replica_labels(&job.key, &job.gang, ordered.id.rank);
     }
@@ -141,7 +141,7 @@ fn order(ordered: &Ordered) -> wire::Order {
 }
 
 /// The order to clear a replica that the state no longer knows, whatever its fence.
-pub(super) fn clear(id: ReplicaId) -> wire::Order {
+pub fn clear(id: ReplicaId) -> wire::Order {
     let newest = Fence { attempt: Attempt(u32::MAX), generation: Generation(u32::MAX) };
     wire::Order {
         replica: Some(reference(id, newest)),

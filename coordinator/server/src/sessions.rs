@@ -10,16 +10,17 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_apiserver::{
-    Authorities, Caller, ExecRelay, Hub, Inbox, Inputs, LogOrder, LogRelay, Outputs,
-    PreparationProgress, Questions, SessionChanges, UntilStop, caller, status_of, with_code,
-};
+use muster_apiserver::{Authorities, Caller, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as FromAgent;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_sessions::{
+    ExecRelay, Hub, Inbox, Inputs, LogOrder, LogRelay, Outputs, PreparationProgress, Questions,
+    SessionChanges, UntilStop, convert,
+};
 use muster_state::{Accepted, Body, NodeKnows, NodeTopology, ReportReplicas, TaintNode};
 use muster_trust::{Peer, Subject};
 use parking_lot::Mutex;
@@ -29,7 +30,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 
-use super::convert;
 use crate::grpc::exec_in_peer;
 use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};

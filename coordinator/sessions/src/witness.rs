@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status};
 
 /// The gRPC service.
 #[derive(Debug, Clone)]
-pub(crate) struct WitnessService(pub(crate) Driver);
+pub struct WitnessService(pub Driver);
 
 #[tonic::async_trait]
 impl wire::witness_server::Witness for WitnessService {
