@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     let words = || std::env::args().skip(2).collect::<Vec<_>>();
     let done = match arguments.next().as_ref().and_then(|first| first.to_str()) {
         Some("shim") => match (arguments.next(), arguments.next()) {
-            (Some(directory), None) => Ok(muster_agent::shim::run(directory.as_ref())),
+            (Some(directory), None) => Ok(muster_shim_services::run(directory.as_ref())),
             _ => Err(Failure::usage("usage: muster shim DIRECTORY")),
         },
         Some("warm") => Ok(muster_shim::warm::run(&arguments.collect::<Vec<_>>())),

@@ -46,6 +46,8 @@ const ASSEMBLED: &[&str] = &[
     "muster-controllers",
     "muster-client",
     "muster-shim",
+    "muster-engine",
+    "muster-shim-services",
     "muster-agent",
     "muster-driver",
     "muster-sessions",

@@ -28,7 +28,6 @@ mod witness;
 
 pub use config::{Access, Certify, Config, CutOff, Error as ConfigError, default_node_name};
 pub use containers::{ANNOTATION_RUNTIME, Containers, RuntimeChoice};
-pub(crate) use convert::reference;
 pub use daemon::{Agent, Error};
 pub use enrol::Error as EnrolError;
 pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_of};

@@ -10,7 +10,7 @@ mod xid;
 
 pub use capacity::{Error, Machine, detect, is_disk_full};
 pub use gpu::Gpu;
-pub(crate) use gpu::{Activity, Checkup, cards, toolkit_name};
+pub(crate) use gpu::{Activity, Checkup, cards};
 pub(crate) use interface::network_variables;
 pub use muster_shim::machine::cgroup::Options as CgroupOptions;
 pub use muster_shim::machine::socket;

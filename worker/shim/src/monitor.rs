@@ -2,7 +2,7 @@
 //!
 //! A container is no child of the shim: its engine starts it. So the shim starts a monitor in its place, which has the
 //! container made, passes its output on, and ends when the container has ended and is removed. Monitors talk to engines,
-//! whose client this crate does not link: they are part of muster-agent.
+//! whose client this crate does not link: they are part of muster-shim-services.
 
 use std::path::PathBuf;
 

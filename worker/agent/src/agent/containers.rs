@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use muster_engine::{self as engine, Engine, login};
 use muster_environments::ANNOTATION_IMAGE;
 use muster_shim::Failure;
 
 use super::own_images::{OwnImages, can_mount};
-use crate::engine::{self, Engine, login};
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source};
 
 /// The annotation of a pod template by which a job chooses for itself.
@@ -140,7 +140,7 @@ impl Containers {
         is_needed: bool,
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
-        let logins = || login::all(request, self.logins.as_deref());
+        let logins = || login::all(request.image, request.logins.0, self.logins.as_deref());
         let Some(socket) = self.listening() else {
             if let Some(own) = &self.own {
                 return own.fetch(request, &logins(), is_needed, progress);

@@ -10,7 +10,7 @@ use muster_model::{
 use muster_proto::v1 as wire;
 use tracing::warn;
 
-pub(crate) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
+pub(super) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
     wire::ReplicaRef {
         job: id.job.0,
         rank: id.rank.0,

@@ -10,13 +10,13 @@ use muster_proto::MAX_MESSAGE_BYTES;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::frame::Frames;
 use muster_shim::machine::socket;
+use muster_shim_services::LIGHTHOUSE_SOCKET;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::link::Link;
 use super::programs::carry;
-use crate::lighthouse::SOCKET;
 
 const LIGHTHOUSE: TaskKind =
     TaskKind { name: "lighthouse", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -29,9 +29,9 @@ pub(super) fn listen_for_shims(data: &Path, link: &Link, tasks: &Tasks) {
 }
 
 fn listen(data: &Path) -> io::Result<UnixListener> {
-    let _ = fs::remove_file(data.join(SOCKET));
-    let listener = socket::listen(data, SOCKET)?;
-    fs::set_permissions(data.join(SOCKET), Permissions::from_mode(0o600))?;
+    let _ = fs::remove_file(data.join(LIGHTHOUSE_SOCKET));
+    let listener = socket::listen(data, LIGHTHOUSE_SOCKET)?;
+    fs::set_permissions(data.join(LIGHTHOUSE_SOCKET), Permissions::from_mode(0o600))?;
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }

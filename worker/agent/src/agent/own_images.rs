@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_engine::login;
 use muster_images::{Error, Image, Login, Patience, Progress, Registries, Source, Store};
 use muster_model::PullPolicy;
 use muster_trust::Credentials;
@@ -12,7 +13,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::image_parts;
-use crate::engine::login;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source as Programs};
 
 /// How often progress is told.
@@ -84,7 +84,7 @@ impl OwnImages {
             pull: Some(PullPolicy::Always),
             ..ImageRequest::new(image, &annotations)
         };
-        let logins = login::all(&request, login::file(variables).as_deref());
+        let logins = login::all(request.image, request.logins.0, login::file(variables).as_deref());
         self.fetch(&request, &logins, true, progress).map(drop)
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_engine::slice_number;
 use muster_shim::record::Card;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::structs::device::CudaComputeCapability;
@@ -34,25 +35,9 @@ impl Gpu {
     }
 }
 
-/// The number of a slice: above those of all cards, and the same as long as the card is divided in the same way.
-fn slice_number(card: u32, slice: u32) -> u32 {
-    SLICES * (card + 1) + slice
-}
-
-/// What NVIDIA's container toolkit calls a GPU.
-pub(crate) fn toolkit_name(index: u32) -> String {
-    match index.checked_sub(SLICES) {
-        Some(slice) => format!("{}:{}", slice / SLICES, slice % SLICES),
-        None => index.to_string(),
-    }
-}
-
 /// The library that a driver package installs; the bare name without a version is only there with
 /// developer packages, so it comes second.
 const LIBRARIES: [&str; 2] = ["libnvidia-ml.so.1", "libnvidia-ml.so"];
-
-/// More than there are cards in a machine, or slices of a card.
-const SLICES: u32 = 100;
 
 /// Whoever starts the agent may give it a part of the machine's GPUs, as Slurm does.
 const VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
@@ -260,6 +245,5 @@ mod tests {
         let offered = only_visible(gpus, "MIG-1abc,4");
         let offered: Vec<u32> = offered.iter().map(|gpu| gpu.index).collect();
         assert_eq!(offered, [501, 500], "CUDA takes a divided card for its first slice");
-        assert_eq!([3, 501].map(toolkit_name), ["3", "4:1"]);
     }
 }

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [mode, directory] if mode == "shim" => muster_agent::shim::run(Path::new(directory)),
+        [mode, directory] if mode == "shim" => muster_shim_services::run(Path::new(directory)),
         [mode, options] if mode == "agent" => agent::serve(options),
         _ => {
             eprintln!("usage: muster-agent-testbed shim DIR | agent OPTIONS");

@@ -6,12 +6,11 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use muster_engine::Engine;
 use muster_model::{Exit, ExitStatus};
 use muster_shim::machine::cgroup::Groups;
 use muster_shim::machine::processes;
 use muster_shim::record::{self, EXIT, ExitRecord, Launch, SHIM, ShimProcess};
-
-use crate::engine::Engine;
 
 /// How long processes may take to die. One that takes longer hangs in the kernel.
 const PATIENCE: Duration = Duration::from_secs(20);

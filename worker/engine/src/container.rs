@@ -19,18 +19,19 @@ use muster_shim::monitor::{Bind, NewContainer};
 use rustix::process::{Resource, getrlimit};
 use tokio_stream::Stream;
 
-use super::{Engine, is_missing, libpod, plain};
-use crate::machine::toolkit_name;
+use crate::engine::{Engine, is_missing, plain};
+use crate::gpu::toolkit_name;
+use crate::libpod;
 
 /// The label with the name of the replica's directory, by which its containers are found.
 const REPLICA: &str = "muster.dev/replica";
 
 /// What a container writes.
-pub(crate) type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, ApiError>> + Send>>;
+pub type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, ApiError>> + Send>>;
 
 /// How far a container is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stand {
+pub enum Stand {
     /// Its first process, as the machine counts.
     Runs(i32),
     /// It has ended, and how is not known yet.
@@ -44,7 +45,7 @@ pub(crate) enum Stand {
 
 impl Engine {
     /// Makes a container, which does not run yet.
-    pub(crate) async fn create(&self, container: &NewContainer) -> Result<(), Failure> {
+    pub async fn create(&self, container: &NewContainer) -> Result<(), Failure> {
         self.check_user(container).await?;
         let options = CreateContainerOptionsBuilder::new().name(&container.name).build();
         let body = self.body(container);
@@ -138,7 +139,7 @@ impl Engine {
     }
 
     /// Attaches to the output of a container, from now on.
-    pub(crate) async fn attach(&self, name: &str) -> Result<Output, Failure> {
+    pub async fn attach(&self, name: &str) -> Result<Output, Failure> {
         let options = AttachContainerOptionsBuilder::new().stream(true).stdout(true).stderr(true);
         match self.api.attach_container(name, Some(options.build())).await {
             Ok(attached) => Ok(attached.output),
@@ -146,12 +147,12 @@ impl Engine {
         }
     }
 
-    pub(crate) async fn start(&self, name: &str) -> Result<(), Failure> {
+    pub async fn start(&self, name: &str) -> Result<(), Failure> {
         self.api.start_container(name, None).await.map_err(|error| not_started(&error))
     }
 
     /// How far a container is; `None` when there is none, or it was never started.
-    pub(crate) async fn stand(&self, name: &str) -> Result<Option<Stand>, Failure> {
+    pub async fn stand(&self, name: &str) -> Result<Option<Stand>, Failure> {
         let found = match self.api.inspect_container(name, None).await {
             Ok(found) => found.state,
             Err(error) if is_missing(&error) => None,
@@ -163,14 +164,14 @@ impl Engine {
     }
 
     /// Sends a signal to the first process of a container.
-    pub(crate) async fn signal(&self, name: &str, signal: &str) -> Result<(), Failure> {
+    pub async fn signal(&self, name: &str, signal: &str) -> Result<(), Failure> {
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
         let sent = self.api.kill_container(name, Some(options)).await;
         sent.map_err(|error| not_started(&error))
     }
 
     /// Ends a container, if it is there, and removes it.
-    pub(crate) async fn remove(&self, name: &str) -> Result<(), Failure> {
+    pub async fn remove(&self, name: &str) -> Result<(), Failure> {
         // Left to itself, Podman would first ask it to end, and wait.
         let _ = self.signal(name, "KILL").await;
         let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
@@ -184,7 +185,7 @@ impl Engine {
     }
 
     /// Ends and removes everything of a replica, which is named by its directory.
-    pub(crate) async fn remove_all(&self, replica: &str) -> Result<(), Failure> {
+    pub async fn remove_all(&self, replica: &str) -> Result<(), Failure> {
         let filters = HashMap::from([("label", vec![format!("{REPLICA}={replica}")])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let found = self.api.list_containers(Some(options)).await.map_err(|error| {
@@ -254,14 +255,14 @@ fn ulimits() -> Vec<ResourcesUlimits> {
 }
 
 /// Why a container does not run.
-pub(super) fn not_started(error: &ApiError) -> Failure {
+pub(crate) fn not_started(error: &ApiError) -> Failure {
     let failure = not_started_because(&plain(error));
     let refused = matches!(error, ApiError::DockerResponseServerError { status_code: 400, .. });
     Failure { permanent: failure.permanent || refused, ..failure }
 }
 
 /// The same in the engine's words.
-pub(super) fn not_started_because(why: &str) -> Failure {
+pub(crate) fn not_started_because(why: &str) -> Failure {
     let lower = why.to_ascii_lowercase();
     let mistakes = [
         "executable file not found",

@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::process::ExitCode;
 use std::task::Poll;
 
+use muster_engine::{Engine, Program};
 use muster_shim::monitor::ExecTask;
 use muster_shim::{Failure, log_error};
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,7 +17,6 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
 use super::{ENGINE_TIMEOUT, POLL, copy};
-use crate::engine::{Engine, Program};
 
 /// The exit code of shells for a program that cannot be run.
 const CANNOT_RUN: u8 = 126;

@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use bollard::container::LogOutput;
 use muster_agent_core::launch::{MARKER_VARIABLE, value_of};
+use muster_engine::{Engine, Output, Stand};
 use muster_model::ExitStatus;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
-use crate::engine::{Engine, Output, Stand};
 use muster_shim::machine::processes;
 use muster_shim::monitor::{ContainerTask, EXEC, NewContainer, outcome};
 use muster_shim::{Failure, log_error, record};

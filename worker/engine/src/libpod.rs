@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use super::container::not_started_because;
-use crate::machine::toolkit_name;
+use crate::container::not_started_because;
+use crate::gpu::toolkit_name;
 
 /// Makes the container that `body` describes, with its GPUs.
-pub(super) async fn create(
+pub(crate) async fn create(
     socket: &Path,
     container: &NewContainer,
     body: ContainerCreateBody,

@@ -1,14 +1,4 @@
-//! A container engine, Podman or Docker, by the API that both serve at a socket of the machine.
-//!
-//! The agent asks it for images and has it clear away what a replica left; a replica's containers are started and
-//! watched by their monitors ([`crate::monitor`]), which ask it for little else. Whatever is asked may be asked again.
-
-mod command;
-mod container;
-mod exec;
-mod image;
-mod libpod;
-pub(crate) mod login;
+//! Finding an engine and connecting to it.
 
 use std::error::Error as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,14 +8,11 @@ use bollard::errors::Error as ApiError;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use muster_shim::Failure;
 
-pub(crate) use container::{Output, Stand};
-pub(crate) use exec::Program;
-
 /// How long the engine may take for one answer, in seconds. A pull answers all the time.
 const PATIENCE: u64 = 120;
 
 /// The sockets at which engines listen: what the variables of the agent name, those of its own user, the machine's.
-pub(crate) fn sockets(variables: &[(String, String)]) -> Vec<PathBuf> {
+pub fn sockets(variables: &[(String, String)]) -> Vec<PathBuf> {
     let variable = |name: &str| {
         let found = variables.iter().find(|(have, _)| have == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
@@ -41,23 +28,23 @@ pub(crate) fn sockets(variables: &[(String, String)]) -> Vec<PathBuf> {
 }
 
 /// Whether somebody listens at a socket, who may be asked.
-pub(crate) fn listens(socket: &Path) -> bool {
+pub fn listens(socket: &Path) -> bool {
     std::os::unix::net::UnixStream::connect(socket).is_ok()
 }
 
 /// A connection to an engine.
 #[derive(Debug)]
-pub(crate) struct Engine {
-    api: Docker,
+pub struct Engine {
+    pub(crate) api: Docker,
     /// Whom containers must run as, as `uid:gid`: an engine that is root must not make an agent root that is not.
-    user: Option<String>,
-    socket: PathBuf,
-    is_podman: bool,
+    pub(crate) user: Option<String>,
+    pub(crate) socket: PathBuf,
+    pub(crate) is_podman: bool,
 }
 
 impl Engine {
     /// Connects to the engine that listens there.
-    pub(crate) async fn connect(socket: &Path) -> Result<Self, Failure> {
+    pub async fn connect(socket: &Path) -> Result<Self, Failure> {
         let silent = |error: &ApiError| {
             Failure::passing(format!(
                 "the container engine at {} does not answer: {}; start it, such as with systemctl start podman.socket",
@@ -81,7 +68,7 @@ impl Engine {
 }
 
 /// An error in the engine's own words.
-fn plain(error: &ApiError) -> String {
+pub(crate) fn plain(error: &ApiError) -> String {
     match error {
         ApiError::DockerResponseServerError { message, .. } => message.trim().to_owned(),
         ApiError::DockerStreamError { error } => error.trim().to_owned(),
@@ -97,7 +84,7 @@ fn plain(error: &ApiError) -> String {
     }
 }
 
-fn is_missing(error: &ApiError) -> bool {
+pub(crate) fn is_missing(error: &ApiError) -> bool {
     matches!(error, ApiError::DockerResponseServerError { status_code: 404, .. })
 }
 

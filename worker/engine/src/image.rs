@@ -9,20 +9,21 @@ use muster_model::PullPolicy;
 use muster_shim::Failure;
 use tokio_stream::StreamExt as _;
 
-use super::{Engine, is_missing, login, plain};
+use crate::engine::{Engine, is_missing, plain};
+use crate::login;
 
 /// An image that the engine has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Image {
+pub struct Image {
     /// Names it for ever, whatever its tag names later.
-    pub(crate) id: String,
+    pub id: String,
     /// What the owner of the job should know.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
 }
 
 impl Engine {
     /// Finds an image, and fetches it if its policy says so. `logins` makes texts of [`login`].
-    pub(crate) async fn image(
+    pub async fn image(
         &self,
         name: &str,
         policy: Option<PullPolicy>,

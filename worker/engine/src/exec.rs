@@ -7,19 +7,19 @@ use bollard::models::ExecConfig;
 use muster_shim::Failure;
 use tokio::io::AsyncWrite;
 
-use super::container::not_started;
-use super::{Engine, Output};
+use crate::container::{Output, not_started};
+use crate::engine::Engine;
 
 /// A program that runs in a container.
-pub(crate) struct Program {
+pub struct Program {
     id: String,
-    pub(crate) output: Output,
-    pub(crate) input: Pin<Box<dyn AsyncWrite + Send>>,
+    pub output: Output,
+    pub input: Pin<Box<dyn AsyncWrite + Send>>,
 }
 
 impl Engine {
     /// Starts a program in a container, in its environment and with its rights.
-    pub(crate) async fn exec(
+    pub async fn exec(
         &self,
         container: &str,
         command: &[String],
@@ -47,13 +47,13 @@ impl Engine {
     }
 
     /// The size of a program's terminal has changed.
-    pub(crate) async fn resize(&self, program: &Program, height: u16, width: u16) {
+    pub async fn resize(&self, program: &Program, height: u16, width: u16) {
         let size = ResizeExecOptions { height, width };
         let _ = self.api.resize_exec(&program.id, size).await;
     }
 
     /// The pid of a program on the machine, or its exit code.
-    pub(crate) async fn inspect_exec(&self, program: &Program) -> Result<Option<i32>, i64> {
+    pub async fn inspect_exec(&self, program: &Program) -> Result<Option<i32>, i64> {
         let Ok(found) = self.api.inspect_exec(&program.id).await else { return Ok(None) };
         match found.running {
             Some(true) => Ok(found.pid.and_then(|pid| i32::try_from(pid).ok())),

@@ -21,6 +21,7 @@ use muster_proto::torchft::lighthouse_service_server::{
     LighthouseService, LighthouseServiceServer,
 };
 use muster_proto::torchft::{HeartbeatReply, HeartbeatRequest, Member, QuorumReply, QuorumRequest};
+use muster_proto::v1 as wire;
 use muster_shim::machine::processes;
 use muster_shim::record::Launch;
 use muster_shim::{AGENT_SOCKET, log_error};
@@ -30,10 +31,9 @@ use tokio::task::JoinSet;
 use tonic::{Request, Response, Status};
 
 use self::groups::Groups;
-use crate::agent::reference;
 
 /// The agent's socket for shims, in its data directory, which containers do not see.
-pub(crate) const SOCKET: &str = "lighthouse.sock";
+pub const LIGHTHOUSE_SOCKET: &str = "lighthouse.sock";
 /// The longest request, in bytes. After 0.2.0, torchft sends about 100 for each rank of the group.
 const LONGEST: usize = 1 << 20;
 
@@ -46,7 +46,14 @@ pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
     let address = listener.local_addr()?;
     let groups = Arc::new(Groups::new(settings.heartbeat_timeout));
-    let (replica, marker) = (reference(launch.spec.id, launch.spec.fence), launch.marker.clone());
+    let (id, fence) = (launch.spec.id, launch.spec.fence);
+    let replica = wire::ReplicaRef {
+        job: id.job.0,
+        rank: id.rank.0,
+        attempt: fence.attempt.0,
+        generation: fence.generation.0,
+    };
+    let marker = launch.marker.clone();
     thread::Builder::new().name("lighthouse".into()).spawn(move || {
         runtime.block_on(async {
             tokio::join!(accept(listener, &groups, &marker), uplink::run(&data, replica, &groups))

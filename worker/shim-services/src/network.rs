@@ -1,35 +1,24 @@
-//! What `muster shim PATH` runs: a shim, or the monitor of one of its containers.
+//! The network clients and servers that a shim starts when its replica needs one.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::launch::Reports;
+use muster_engine::{Engine, Stand};
 use muster_model::{JobKey, LighthouseSettings};
 use muster_shim::record::Launch;
 use muster_shim::{Network, Pushed};
 use tokio::time::{sleep, timeout};
 
-use crate::engine::{Engine, Stand};
-use crate::{grpc_probe, lighthouse, monitor, progress, pushed_metrics};
+use crate::{grpc_probe, lighthouse, progress, pushed_metrics};
 
 /// How often an engine is asked whether a container runs.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// Runs the shim of the replica whose directory is `path`; its listening socket is standard input. If `path` is a file,
-/// runs the monitor whose task it holds instead.
-///
-/// To be called first thing in main, before any thread is started: the shim forks on its main thread, and
-/// its start is part of every rank's.
-#[must_use]
-pub fn run(path: &Path) -> ExitCode {
-    if path.is_file() { monitor::run(path) } else { muster_shim::run(path, &Clients) }
-}
-
 /// The clients and servers that shims do without until a replica needs one.
-struct Clients;
+pub(crate) struct Clients;
 
 impl Network for Clients {
     fn check_grpc(

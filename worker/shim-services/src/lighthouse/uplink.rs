@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::SOCKET;
+use super::LIGHTHOUSE_SOCKET;
 use super::groups::Groups;
 
 /// The longest time between two reports, and between attempts to connect: a quarter of the least heartbeat timeout.
@@ -56,7 +56,7 @@ impl Uplink<'_> {
     }
 
     async fn talk(&mut self, data: &Path) -> io::Result<Infallible> {
-        let stream = socket::connect(data, SOCKET)?;
+        let stream = socket::connect(data, LIGHTHOUSE_SOCKET)?;
         stream.set_nonblocking(true)?;
         let mut stream = UnixStream::from_std(stream)?;
         let mut recalled = self.latest.clone();

@@ -3,15 +3,11 @@
 use bollard::exec::{CreateExecOptions, StartExecResults};
 use tokio_stream::StreamExt as _;
 
-use super::{Engine, plain};
+use crate::engine::{Engine, plain};
 
 impl Engine {
     /// Runs a command in a container to its end: its exit code, and what it has written.
-    pub(crate) async fn run(
-        &self,
-        name: &str,
-        command: &[String],
-    ) -> Result<(i64, String), String> {
+    pub async fn run(&self, name: &str, command: &[String]) -> Result<(i64, String), String> {
         let options = CreateExecOptions {
             attach_stdout: Some(true),
             attach_stderr: Some(true),

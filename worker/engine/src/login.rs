@@ -12,8 +12,6 @@ use bollard::auth::DockerCredentials;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::runtime::ImageRequest;
-
 /// Where images come from that name no registry, as it is noted.
 const HUB: &str = "index.docker.io";
 
@@ -40,7 +38,7 @@ struct Kept {
 }
 
 /// The file, in whose place the agent's variables say it is.
-pub(crate) fn file(variables: &[(String, String)]) -> Option<PathBuf> {
+pub fn file(variables: &[(String, String)]) -> Option<PathBuf> {
     let variable = |name: &str| {
         let found = variables.iter().find(|(have, value)| have == name && !value.is_empty());
         found.map(|(_, value)| PathBuf::from(value))
@@ -50,16 +48,16 @@ pub(crate) fn file(variables: &[(String, String)]) -> Option<PathBuf> {
 }
 
 /// All texts with logins for an image: what its pod brings along, then what this machine has noted in `file`. Blocks.
-pub(crate) fn all(request: &ImageRequest<'_>, file: Option<&Path>) -> Vec<String> {
+pub fn all(image: &str, of_pod: &[String], file: Option<&Path>) -> Vec<String> {
     let own = file.and_then(|file| std::fs::read_to_string(file).ok());
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let kept = own.as_deref().and_then(|text| kept(text, request.image, &path));
-    request.logins.0.iter().cloned().chain(kept).chain(own).collect()
+    let kept = own.as_deref().and_then(|text| kept(text, image, &path));
+    of_pod.iter().cloned().chain(kept).chain(own).collect()
 }
 
 /// What the registry of an image wants to be told, if it was noted in this text. Of several notes for parts of a registry
 /// the one that says most counts.
-pub(crate) fn for_image(text: &str, image: &str) -> Option<DockerCredentials> {
+pub fn for_image(text: &str, image: &str) -> Option<DockerCredentials> {
     let noted: Map<String, Value> = serde_json::from_str(text).ok()?;
     // The old format has nothing around the registries.
     let all = noted.get("auths").map_or(Some(&noted), Value::as_object)?;
@@ -80,7 +78,7 @@ pub(crate) fn for_image(text: &str, image: &str) -> Option<DockerCredentials> {
 
 /// The login at an image's registry that a program of this machine keeps, if `credHelpers` or `credsStore` name one, noted
 /// as the others are. Only for the text of the agent's own user. `path` is where programs are. Blocks.
-pub(crate) fn kept(text: &str, image: &str, path: &OsStr) -> Option<String> {
+fn kept(text: &str, image: &str, path: &OsStr) -> Option<String> {
     let noted: Value = serde_json::from_str(text).ok()?;
     let image = full_name(image);
     let registry = image.split('/').next()?;

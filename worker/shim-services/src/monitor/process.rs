@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use muster_engine::{Engine, Stand};
 use muster_shim::Failure;
 use muster_shim::machine::cgroup;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -13,7 +14,6 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::Request;
-use crate::engine::{Engine, Stand};
 
 /// See the module's documentation.
 pub(super) struct Process<'a> {

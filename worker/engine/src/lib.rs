@@ -1,0 +1,19 @@
+//! L2: a client of a container engine, Podman or Docker, through the API that both serve on a Unix socket.
+//!
+//! The agent uses it to pull images and to remove what a replica has left. The monitors of `muster-shim-services` use it to
+//! start and watch containers. Every request may be repeated.
+
+mod command;
+mod container;
+mod engine;
+mod exec;
+mod gpu;
+mod image;
+mod libpod;
+pub mod login;
+
+pub use container::{Output, Stand};
+pub use engine::{Engine, listens, sockets};
+pub use exec::Program;
+pub use gpu::slice_number;
+pub use image::Image;
