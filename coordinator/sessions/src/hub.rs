@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_model::{JobId, JobKey, NodeId, ReplicaId, Uid};
 use muster_state::Effect;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 /// What has changed for one subscriber since it last looked.
@@ -96,11 +96,6 @@ pub struct Watcher {
     id: u64,
     hub: Arc<Hub>,
     inbox: Arc<Inbox<WatchChanges>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every critical section here leaves the data whole, so a panic elsewhere is no reason to stop.
-    mutex.lock()
 }
 
 // === impl Inbox ===
