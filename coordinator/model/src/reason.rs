@@ -189,6 +189,9 @@ pub enum Reason {
     MembersTooOld {
         /// The version that all members need.
         needed: String,
+        /// What needs that version, such as `checkpoints`.
+        #[serde(default)]
+        feature: String,
     },
     /// Another agent has registered this name.
     NodeNameTaken {
@@ -350,10 +353,10 @@ impl fmt::Display for Reason {
             Self::TooManyTokens { limit } => {
                 write!(f, "there are already {limit} tokens; remove some with `muster token remove`")
             }
-            Self::MembersTooOld { needed } => write!(
+            Self::MembersTooOld { needed, feature } => write!(
                 f,
-                "every member of the coordinator needs version {needed} or newer for this; `muster members` shows their \
-                 versions. Upgrade the older ones and try again"
+                "every member of the coordinator needs version {needed} or newer for {feature}; `muster members` shows \
+                 their versions. Upgrade the older ones and try again"
             ),
             Self::NodeNameTaken { node, address } => write!(
                 f,

@@ -9,7 +9,7 @@ use muster_model::{
     Timestamp, TrainingOrder,
 };
 
-use crate::level::Level;
+use crate::level::Feature;
 use crate::record::{Gang, Job, NodePhase, Replica, Survivor, TimerKey, TimerKind};
 use crate::state::State;
 use crate::training::Training;
@@ -79,7 +79,7 @@ impl State {
     /// Whether a job can have checkpoints: every member reads them, and its replicas run together.
     pub(crate) fn has_barriers(&self, job: JobId) -> bool {
         let runs_together = |job: &Job| job.gang.at_a_time.is_none() || job.gang.size() == 1;
-        self.meta().level >= Level::RESOURCES && self.job(job).is_some_and(runs_together)
+        self.meta().level.supports(Feature::Checkpoints) && self.job(job).is_some_and(runs_together)
     }
 
     pub(crate) fn training_order(&self, job: JobId) -> Option<TrainingOrder> {

@@ -14,7 +14,7 @@ use muster_model::{
 
 use crate::change::{Change, Changes};
 use crate::command::Notice;
-use crate::level::Level;
+use crate::level::{Feature, Level};
 use crate::policy::Policy;
 use crate::quorum::Quorum;
 use crate::quota::Usage;
@@ -261,7 +261,7 @@ impl<'a> Draft<'a> {
     /// Adds an event to a resource, or counts it when it repeats the last one. The oldest goes when there are many. Before
     /// every member can read them there are none.
     pub(crate) fn object_event(&mut self, key: &ObjectKey, uid: &Uid, notice: &Notice) {
-        if self.require_resources().is_err() {
+        if !self.supports(Feature::ResourceEvents) {
             return;
         }
         let Notice { severity, reason, message } = notice.clone();
@@ -292,17 +292,42 @@ impl<'a> Draft<'a> {
         self.object_events.set((key.clone(), id), Some(event));
     }
 
-    /// A gang as all members can read it. Before the first one has announced itself, there is only the one that decides.
-    pub(crate) fn readable(&self, gang: GangSpec) -> GangSpec {
-        match self.members.values().next() {
-            Some(_) => self.meta.level.readable(gang),
-            None => gang,
-        }
+    /// Removes from a gang what some member cannot read, and returns the features that were removed. Until the first
+    /// member has announced itself, the only member is the one that decides.
+    pub(crate) fn restrict(&self, gang: &mut GangSpec) -> Vec<Feature> {
+        if self.has_members() { self.meta.level.restrict(gang) } else { Vec::new() }
     }
 
-    /// Refuses what not every member can read: finalizers of jobs, status and events of resources.
-    pub(crate) fn require_resources(&self) -> Result<(), Reason> {
-        self.meta.level.require(Level::RESOURCES)
+    fn has_members(&self) -> bool {
+        self.members.values().next().is_some()
+    }
+
+    /// Whether every member can read what the feature writes.
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        self.meta.level.supports(feature)
+    }
+
+    /// Refuses the command unless every member can read what the feature writes.
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), Reason> {
+        if self.supports(feature) { Ok(()) } else { Err(feature.refusal()) }
+    }
+
+    /// Like [`Self::supports`], and warns the job's owner if the job has to run without the feature.
+    pub(crate) fn supports_or_warn(&mut self, job: JobId, feature: Feature) -> bool {
+        let is_supported = self.supports(feature);
+        if !is_supported && self.has_members() {
+            self.warn_unsupported(job, feature);
+        }
+        is_supported
+    }
+
+    /// Records an event that says that the job runs without the feature. Agents repeat their reports, so an event
+    /// that the job already has is neither added nor counted again.
+    pub(crate) fn warn_unsupported(&mut self, job: JobId, feature: Feature) {
+        let message = feature.warning();
+        if self.newest_events(job).iter().all(|event| event.message != message) {
+            self.event(job, Severity::Warning, "Manifest".into(), message);
+        }
     }
 
     /// Members or their versions have changed: what all can read may be more now.
@@ -313,7 +338,7 @@ impl<'a> Draft<'a> {
 
     /// Refuses a member that cannot read what is there.
     pub(crate) fn admits_version(&self, version: &str) -> Result<(), Reason> {
-        Level::of_version(version).require(self.meta.level)
+        self.meta.level.admit_member(version)
     }
 
     pub(crate) fn set_contents(&mut self, job: JobId, contents: Option<Contents>) {

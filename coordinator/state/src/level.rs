@@ -1,53 +1,177 @@
-//! What every member can read.
+//! Feature gates for rolling upgrades.
 //!
-//! A record that an older version cannot read, or reads without some of its fields, is written only once every member runs a
-//! version that reads it whole. Until then what needs it is refused.
+//! A member of an older version cannot read new tables and enum variants, and loses new fields. Each such addition
+//! therefore belongs to a [`Feature`], and is written only once every member has reached the feature's [`Level`].
+//!
+//! To store something new, add a feature with the level of the next release, and guard the write with
+//! `Draft::require` (refuses the command) or `Draft::supports_or_warn` (continues without it). Then list the new fields
+//! in `tests/machine/stored_schema.txt`, which the tests check every write against.
+
+use std::fmt;
 
 use muster_model::{GangSpec, Reason};
 use serde::{Deserialize, Serialize};
 
-/// The records that every member can read. Each level includes those before it.
+/// The newest format of records that every member can read. Each level includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(u32);
 
-impl Level {
-    /// Those of version 0.1.
-    pub(crate) const FIRST: Self = Self(0);
-    /// Finalizers of jobs; status and events of resources; checkpoints, timelines and preflights. Since 0.2.
-    pub(crate) const RESOURCES: Self = Self(1);
+/// The major and minor version that introduced each level, indexed by level.
+const VERSIONS: [(u32, u32); 3] = [(0, 1), (0, 2), (0, 3)];
 
-    /// What a member of a version reads. One that is newer than this one reads at least as much.
+impl Level {
+    /// The records of version 0.1.
+    pub const V0_1: Self = Self(0);
+    /// The records of version 0.2.
+    pub const V0_2: Self = Self(1);
+    /// The records of version 0.3.
+    pub const V0_3: Self = Self(2);
+
+    /// The level that a member of this version reads. An unknown newer version reads at least the newest known level.
     pub(crate) fn of_version(version: &str) -> Self {
         let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-        let (major, minor) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-        if (major, minor) >= (0, 2) { Self::RESOURCES } else { Self::FIRST }
+        let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+        Self(VERSIONS.iter().rposition(|since| *since <= version).unwrap_or(0) as u32)
     }
 
-    /// Whether it is that of records without this field.
     pub(crate) fn is_first(&self) -> bool {
-        *self == Self::FIRST
+        *self == Self::V0_1
     }
 
-    /// A gang as the oldest member would run it, which took the same manifests.
-    ///
-    /// `securityContext` stays, although 0.1 passes over it: without it the job would have more rights for good.
-    pub(crate) fn readable(self, mut gang: GangSpec) -> GangSpec {
-        if self < Self::RESOURCES {
-            for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
-                for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
-                    container.message_path = None;
-                }
-            }
-            gang.at_a_time = None;
-            gang.elastic = None;
+    /// Whether members at this level can read what the feature writes.
+    #[must_use]
+    pub fn supports(self, feature: Feature) -> bool {
+        self >= feature.level()
+    }
+
+    /// Refuses a member whose version cannot read the records of this level.
+    pub(crate) fn admit_member(self, version: &str) -> Result<(), Reason> {
+        if Self::of_version(version) >= self {
+            return Ok(());
         }
-        gang
+        let feature = "the data that this cluster has stored".to_owned();
+        Err(Reason::MembersTooOld { needed: self.to_string(), feature })
     }
 
-    /// Refuses what needs records of another level.
-    pub(crate) fn require(self, needed: Self) -> Result<(), Reason> {
-        if self >= needed { Ok(()) } else { Err(Reason::MembersTooOld { needed: "0.2".into() }) }
+    /// Removes from a gang what members at this level cannot read, and returns the features that were removed.
+    ///
+    /// `securityContext` stays although 0.1 ignores it: without it, the job would keep more privileges after the upgrade.
+    pub(crate) fn restrict(self, gang: &mut GangSpec) -> Vec<Feature> {
+        let mut removed = Vec::new();
+        self.clear(Feature::ElasticScaling, &mut gang.elastic, &mut removed);
+        self.clear(Feature::LimitedParallelism, &mut gang.at_a_time, &mut removed);
+        self.clear(Feature::Metrics, &mut gang.metrics, &mut removed);
+        for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
+            for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
+                self.clear(Feature::TerminationMessages, &mut container.message_path, &mut removed);
+            }
+        }
+        removed
+    }
+
+    fn clear<T>(self, feature: Feature, field: &mut Option<T>, removed: &mut Vec<Feature>) {
+        if !self.supports(feature) && field.take().is_some() && !removed.contains(&feature) {
+            removed.push(feature);
+        }
+    }
+}
+
+/// The oldest version that reads the level, such as `0.2`.
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match VERSIONS.get(self.0 as usize) {
+            Some((major, minor)) => write!(f, "{major}.{minor}"),
+            // A newer member has raised the level. So far every minor version has added one.
+            None => write!(f, "0.{}", self.0 + 1),
+        }
+    }
+}
+
+/// A capability that stores something that older members cannot read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Checkpoints, and the timeline of a job that reports its steps.
+    Checkpoints,
+    /// Gangs whose size changes.
+    ElasticScaling,
+    /// The list of a job's failed generations.
+    FailureHistory,
+    /// Finalizers that delay the deletion of a job.
+    JobFinalizers,
+    /// Quorums of torchft's lighthouses.
+    Lighthouses,
+    /// Jobs that run only some of their replicas at a time.
+    LimitedParallelism,
+    /// Metrics that are read from a job.
+    Metrics,
+    /// The topology and the measured bandwidth of nodes.
+    NodeHardware,
+    /// The check of a gang's nodes before it starts.
+    Preflight,
+    /// Events of resources other than jobs.
+    ResourceEvents,
+    /// The status of resources other than jobs.
+    ResourceStatus,
+    /// What a replica says about its own end.
+    TerminationMessages,
+}
+
+impl Feature {
+    /// The level that every member needs for this feature.
+    #[must_use]
+    pub fn level(self) -> Level {
+        match self {
+            Self::Checkpoints
+            | Self::ElasticScaling
+            | Self::FailureHistory
+            | Self::JobFinalizers
+            | Self::Lighthouses
+            | Self::LimitedParallelism
+            | Self::Metrics
+            | Self::NodeHardware
+            | Self::Preflight
+            | Self::ResourceEvents
+            | Self::ResourceStatus
+            | Self::TerminationMessages => Level::V0_2,
+        }
+    }
+
+    /// The reason to refuse a command that needs this feature too early.
+    pub(crate) fn refusal(self) -> Reason {
+        Reason::MembersTooOld { needed: self.level().to_string(), feature: self.to_string() }
+    }
+
+    /// The warning for a job that has to run without this feature.
+    pub(crate) fn warning(self) -> String {
+        let consequence = match self {
+            Self::ElasticScaling | Self::LimitedParallelism => {
+                "needs room for all its replicas at once. Submit it again after the upgrade to run it with fewer"
+                    .to_owned()
+            }
+            _ => format!("runs without {self}"),
+        };
+        let level = self.level();
+        format!("A member of the coordinator is older than {level}, so this job {consequence}.")
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Checkpoints => "checkpoints",
+            Self::ElasticScaling => "elastic scaling",
+            Self::FailureHistory => "a history of failures",
+            Self::JobFinalizers => "finalizers of jobs",
+            Self::Lighthouses => "lighthouses",
+            Self::LimitedParallelism => "jobs with more completions than parallelism",
+            Self::Metrics => "metrics",
+            Self::NodeHardware => "the topology and bandwidth of nodes",
+            Self::Preflight => "preflight checks",
+            Self::ResourceEvents => "events of resources",
+            Self::ResourceStatus => "the status of resources",
+            Self::TerminationMessages => "termination messages",
+        })
     }
 }
 
@@ -56,15 +180,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_says_what_its_program_reads() {
+    fn each_version_reads_the_level_of_its_release() {
         for (version, level) in [
-            ("0.1.0", Level::FIRST),
-            ("", Level::FIRST),
-            ("0.2.0", Level::RESOURCES),
-            ("0.2.0-rc1", Level::RESOURCES),
-            ("1.0.0", Level::RESOURCES),
+            ("0.1.0", Level::V0_1),
+            ("", Level::V0_1),
+            ("0.2.0", Level::V0_2),
+            ("0.2.0-rc1", Level::V0_2),
+            ("0.3.1", Level::V0_3),
+            ("1.0.0", Level::V0_3),
         ] {
             assert_eq!(Level::of_version(version), level, "{version}");
         }
+    }
+
+    #[test]
+    fn this_version_has_a_level_of_its_own() {
+        let version = env!("CARGO_PKG_VERSION");
+        let level = Level::of_version(version);
+        assert!(version.starts_with(&format!("{level}.")), "add {version} to VERSIONS");
     }
 }

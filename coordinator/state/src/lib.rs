@@ -51,7 +51,7 @@ pub use decide::decide;
 pub use desired::{HeldUp, Order, Ordered};
 pub use digest::Digest;
 pub use effect::{Effect, effects};
-pub use level::Level;
+pub use level::{Feature, Level};
 pub use owners::{Owned, Possessions};
 pub use policy::Policy;
 pub use quorum::{GroupHost, Quorum};

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Accepted, ChangeQuorum};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::state::State;
 
 /// The replica groups that train together. It goes with the last of their jobs.
@@ -51,7 +52,7 @@ impl State {
 }
 
 pub(crate) fn decide(draft: &mut Draft<'_>, change: &ChangeQuorum) -> Result<Accepted, Reason> {
-    draft.require_resources()?;
+    draft.require(Feature::Lighthouses)?;
     let ChangeQuorum { lighthouse, quorum } = change;
     let state = draft.base;
     let quorums = &state.tables().quorums;

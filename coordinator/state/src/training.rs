@@ -24,6 +24,7 @@ pub use timeline::{End, Ending, FirstFault, Goodput, Span, Timeline};
 pub(crate) use timeline::{ended, first_fault, has_advanced, repeats_fault};
 
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::TimerKind;
 
@@ -180,7 +181,7 @@ pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
 
 /// Somebody wants a checkpoint now.
 pub(crate) fn request_checkpoint(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
-    draft.require_resources()?;
+    draft.require(Feature::Checkpoints)?;
     let refusal = Reason::CannotCheckpoint { why: muster_model::NoCheckpoint::NoSteps };
     edit(draft, job, |edit| edit.request()).unwrap_or(Err(refusal))
 }

@@ -4,6 +4,7 @@ use muster_model::{Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, 
 
 use crate::command::CreateJob;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::narrate;
 use crate::quota::Usage;
@@ -25,10 +26,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     }
     draft.within_quotas(&create.key.namespace, &new)?;
     if create.held {
-        draft.require_resources()?;
+        draft.require(Feature::JobFinalizers)?;
     }
-    let gang = draft.readable(create.gang.clone());
-    let is_fixed = gang.elastic != create.gang.elastic || gang.at_a_time != create.gang.at_a_time;
+    let mut gang = create.gang.clone();
+    let unsupported = draft.restrict(&mut gang);
     let id = draft.new_job_id();
     let is_suspended = create.external || create.gang.run_policy.suspend;
     let (job_phase, gang_phase) = if is_suspended {
@@ -96,10 +97,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     for warning in &create.warnings {
         draft.event(id, Severity::Warning, "Manifest".into(), warning.clone());
     }
-    if is_fixed {
-        let warning = "A member of the coordinator is older than 0.2, so this job needs room for all its replicas at once. \
-                       Submit it again after the upgrade to run it with fewer.";
-        draft.event(id, Severity::Warning, "Manifest".into(), warning.into());
+    for feature in unsupported {
+        draft.warn_unsupported(id, feature);
     }
     Ok(id)
 }

@@ -1,30 +1,34 @@
-//! What is found out about the hardware of nodes. It is dropped as long as not every member can read it.
+//! The topology and the measured bandwidth of nodes.
+
+use muster_model::Reason;
 
 use crate::command::{Accepted, NodeTopology, NodesMeasured};
 use crate::draft::Draft;
+use crate::level::Feature;
 
 /// How many measurements a node keeps.
-const MEASUREMENTS: usize = 16;
+const MAX_MEASUREMENTS: usize = 16;
 
-pub(super) fn topology(draft: &mut Draft<'_>, told: &NodeTopology) -> Accepted {
-    if draft.require_resources().is_ok()
-        && let Some(mut node) = draft.node(told.node).cloned()
-    {
+pub(super) fn topology(draft: &mut Draft<'_>, told: &NodeTopology) -> Result<Accepted, Reason> {
+    draft.require(Feature::NodeHardware)?;
+    if let Some(mut node) = draft.node(told.node).cloned() {
         node.topology = Some(told.topology.clone());
         draft.set_node(told.node, Some(node));
     }
-    Accepted::Done
+    Ok(Accepted::Done)
 }
 
-pub(super) fn measured(draft: &mut Draft<'_>, measured: &NodesMeasured) -> Accepted {
+pub(super) fn measured(
+    draft: &mut Draft<'_>,
+    measured: &NodesMeasured,
+) -> Result<Accepted, Reason> {
+    draft.require(Feature::NodeHardware)?;
     for id in &measured.nodes {
-        if draft.require_resources().is_ok()
-            && let Some(mut node) = draft.node(*id).cloned()
-        {
+        if let Some(mut node) = draft.node(*id).cloned() {
             node.all_reduces.insert(0, measured.measurement);
-            node.all_reduces.truncate(MEASUREMENTS);
+            node.all_reduces.truncate(MAX_MEASUREMENTS);
             draft.set_node(*id, Some(node));
         }
     }
-    Accepted::Done
+    Ok(Accepted::Done)
 }

@@ -99,8 +99,8 @@ fn judge(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
                 .map(|()| Accepted::Done)
         }
         Body::Checked(checked) => Ok(checked::decide(draft, checked)),
-        Body::NodesMeasured(measured) => Ok(hardware::measured(draft, measured)),
-        Body::NodeTopology(told) => Ok(hardware::topology(draft, told)),
+        Body::NodesMeasured(measured) => hardware::measured(draft, measured),
+        Body::NodeTopology(told) => hardware::topology(draft, told),
         Body::ChangeQuorum(change) => quorum::decide(draft, change),
         Body::Tick => Ok(tick::decide(draft)),
     }

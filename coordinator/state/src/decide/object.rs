@@ -5,6 +5,7 @@ use muster_model::{ObjectKey, Reason};
 use super::delete_job::is_unchanged;
 use crate::command::{Accepted, DeleteObject, PutObject, PutStatus};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::record::Object;
 use crate::table::Index;
 
@@ -61,7 +62,7 @@ pub(super) fn put_status(draft: &mut Draft<'_>, put: &PutStatus) -> Result<Accep
     let not_found = || Reason::ObjectNotFound { object: key.clone() };
     let old = draft.object(key).cloned().ok_or_else(not_found)?;
     is_current(draft, key, *based_on)?;
-    draft.require_resources()?;
+    draft.require(Feature::ResourceStatus)?;
     draft.set_object(key.clone(), Some(Object { status: Some(status.clone()), ..old }));
     Ok(Accepted::Done)
 }

@@ -5,6 +5,7 @@ use muster_model::{ObjectKey, Reason, Uid, seeded_bug};
 use super::{create_job, object};
 use crate::command::{Accepted, Collect, DeleteObject, PutOwned, Reconcile, Step};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::owners::Owned;
 use crate::record::Object;
@@ -32,7 +33,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     } else if seeded_bug("half_steps") && !create.is_empty() {
         // What it says of itself is left for another time.
     } else if status.is_some() && *status != old.status {
-        draft.require_resources()?;
+        draft.require(Feature::ResourceStatus)?;
         let (status, phase) = (status.clone(), phase.clone());
         draft.set_object(key.clone(), Some(Object { status, phase, ..old }));
     }
@@ -43,7 +44,7 @@ fn put_owned(draft: &mut Draft<'_>, owned: &PutOwned) -> Result<(), Reason> {
     let PutOwned { object: put, status } = owned;
     object::put(draft, put)?;
     if let Some(object) = draft.object(&put.key).filter(|_| status.is_some()).cloned() {
-        draft.require_resources()?;
+        draft.require(Feature::ResourceStatus)?;
         draft.set_object(put.key.clone(), Some(Object { status: status.clone(), ..object }));
     }
     Ok(())

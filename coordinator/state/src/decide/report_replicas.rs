@@ -5,6 +5,7 @@ use muster_model::{JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity};
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::{JobStatus, Replica, Survivor};
 use crate::training;
@@ -39,7 +40,7 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Running => ReplicaPhase::Running { since: draft.now },
         Reported::Exited(exit) => {
             let mut exit = exit.clone();
-            exit.message.take_if(|_| draft.require_resources().is_err());
+            exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
             ReplicaPhase::Exited { exit, at: draft.now }
         }
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
@@ -75,7 +76,7 @@ fn set_serving(draft: &mut Draft<'_>, id: ReplicaId, serving: bool) {
 
 /// Agents repeat what they know, which is all that was measured since the start of the generation.
 fn set_metrics(draft: &mut Draft<'_>, job: JobId, metrics: &[Metric]) {
-    if draft.require_resources().is_ok() {
+    if draft.supports_or_warn(job, Feature::Metrics) {
         let of = draft.base.measured_for(draft.the_job(job));
         draft.set_metrics(of, Some(metrics.to_vec()));
     }

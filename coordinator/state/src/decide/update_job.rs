@@ -4,6 +4,7 @@ use muster_model::{GangPhase, GangSpec, JobId, Reason, RunPolicy};
 
 use crate::command::UpdateJob;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::quota::Usage;
 use crate::training;
@@ -17,7 +18,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         return Err(Reason::BeingDeleted { job: job.key });
     }
     if update.held && !job.held {
-        draft.require_resources()?;
+        draft.require(Feature::JobFinalizers)?;
     }
     let version = draft.base.tables().jobs.version(&id).unwrap_or_default();
     if version != update.based_on {
@@ -38,7 +39,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let scaled = GangSpec { elastic: update.gang.elastic.clone(), ..job.gang.clone() };
     let is_scaled = job.gang != scaled && scaled == update.gang;
     if job.gang.elastic != update.gang.elastic {
-        draft.require_resources()?;
+        draft.require(Feature::ElasticScaling)?;
     }
     if is_scaled {
         if !old.suspend && !new.suspend && !job.external {
@@ -80,8 +81,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
 
 /// The gang that takes the place of a suspended job's; `None` while replicas of the old one are there. Those that have
 /// succeeded for good count on.
-fn replaced(draft: &Draft<'_>, id: JobId, old: &GangSpec, new: &GangSpec) -> Option<GangSpec> {
-    let mut gang = draft.readable(new.clone());
+fn replaced(draft: &mut Draft<'_>, id: JobId, old: &GangSpec, new: &GangSpec) -> Option<GangSpec> {
+    let mut gang = new.clone();
+    for feature in draft.restrict(&mut gang) {
+        draft.warn_unsupported(id, feature);
+    }
     if !draft.replica_ids(id).is_empty() {
         old.at_a_time.filter(|_| old.size() == new.size())?;
         gang.at_a_time.get_or_insert(new.size());

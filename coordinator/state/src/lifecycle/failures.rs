@@ -3,6 +3,7 @@
 use muster_model::{Cause, Exit, GangPhase, JobId, Millis};
 
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::narrate;
 use crate::record::{FailedGeneration, JobStatus};
 
@@ -38,7 +39,8 @@ pub(super) fn headline(exit: &Exit) -> Option<String> {
 /// Notes the failure of the current generation.
 pub(super) fn note(draft: &mut Draft<'_>, job: JobId) {
     let gang = draft.the_gang(job);
-    let Some(failure) = gang.failure.as_ref().filter(|_| draft.require_resources().is_ok()) else {
+    let Some(failure) = gang.failure.as_ref().filter(|_| draft.supports(Feature::FailureHistory))
+    else {
         return;
     };
     // The time that the other ranks took to stop is no part of the run.

@@ -9,6 +9,7 @@ use muster_model::{
 use super::settle::settle;
 use super::{set_gang_phase, set_job_phase};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::narrate;
 use crate::record::{Job, Replica, RoleTally, replica_id};
 
@@ -48,7 +49,7 @@ pub(crate) fn next_attempt(draft: &mut Draft<'_>, job: JobId, spec: GangSpec) ->
     gang.attempt = gang.attempt.next();
     let asks =
         |role: &RoleSpec| role.pod.annotations.get(PREFLIGHT).is_some_and(|value| value == "true");
-    gang.unchecked = spec.roles.iter().any(asks) && draft.require_resources().is_ok();
+    gang.unchecked = spec.roles.iter().any(asks) && draft.supports_or_warn(job, Feature::Preflight);
     let fence = gang.fence();
     draft.set_gang(job, Some(gang));
     if spec.size() != draft.the_job(job).gang.size() {

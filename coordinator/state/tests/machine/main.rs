@@ -11,5 +11,7 @@ mod peers;
 mod quorums;
 mod random;
 mod scenarios;
+mod stored_schema;
 mod updates;
+mod upgrades;
 mod world;

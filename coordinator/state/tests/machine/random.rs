@@ -1,11 +1,13 @@
 //! Random histories: any order of submissions, failures, losses, suspensions, deletions and work on nodes keeps all
-//! invariants, and once the trouble ends every job comes to its end.
+//! invariants, and once the trouble ends every job comes to its end. Each history runs at the level of one version, which
+//! must be able to read everything that is written.
 
 use muster_model::{
-    CleanPodPolicy, ExitStatus, JobPhase, Millis, NodeId, Rank, ReplicaId, RestartPolicy,
-    RunPolicy, TaintEffect, Tolerated, Toleration,
+    Ack, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId, Progress,
+    Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy, Sample, Shards, TaintEffect,
+    Tolerated, Toleration, Topology, TrainingReport, TrainingStep,
 };
-use muster_state::State;
+use muster_state::{Body, NodeTopology, Reported, State};
 use proptest::prelude::*;
 
 use crate::world::{Shape, World, key};
@@ -27,6 +29,10 @@ enum Step {
     Taint { node: u8, effect: TaintEffect, remove: bool },
     Label { node: u8, value: Option<bool> },
     Evict { name: u8, node: u8, grace: Option<u64> },
+    Report { name: u8, step: u64 },
+    Raise { name: u8 },
+    RequestCheckpoint { name: u8 },
+    Topology { node: u8 },
 }
 
 fn status() -> impl Strategy<Value = ExitStatus> {
@@ -120,6 +126,10 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0u8..4, any::<Option<bool>>()).prop_map(|(node, value)| Step::Label { node, value }),
         2 => (0u8..4, 0u8..4, proptest::option::of(0u64..60))
             .prop_map(|(name, node, grace)| Step::Evict { name, node, grace }),
+        3 => (0u8..4, 1u64..5).prop_map(|(name, step)| Step::Report { name, step }),
+        1 => (0u8..4).prop_map(|name| Step::Raise { name }),
+        1 => (0u8..4).prop_map(|name| Step::RequestCheckpoint { name }),
+        1 => (0u8..4).prop_map(|node| Step::Topology { node }),
     ]
 }
 
@@ -190,6 +200,59 @@ fn take(world: &mut World, step: Step) {
                 let _ = world.evict(job, node, grace.map(Millis::from_secs));
             }
         }
+        Step::Report { name, step } => {
+            for id in running_replicas(world, name) {
+                report_step(world, id, TrainingStep(step));
+            }
+        }
+        Step::Raise { name } => {
+            if let Some(id) = running_replicas(world, name).pop() {
+                world.raise(id, "ValueError");
+            }
+        }
+        Step::RequestCheckpoint { name } => {
+            if let Some(job) = world.state.job_id(&key(&format!("job-{name}"))) {
+                world.command(Body::RequestCheckpoint(job));
+            }
+        }
+        Step::Topology { node } => {
+            if let Some(node) = pick(world, node) {
+                let topology = Topology::default();
+                world.command(Body::NodeTopology(NodeTopology { node, topology }));
+            }
+        }
+    }
+}
+
+fn running_replicas(world: &World, name: u8) -> Vec<ReplicaId> {
+    let job = world.state.job_id(&key(&format!("job-{name}")));
+    let replicas = world.state.tables().replicas.iter();
+    replicas
+        .filter(|(id, replica)| {
+            Some(id.job) == job
+                && matches!(replica.phase, ReplicaPhase::Running { .. })
+                && world.agents.contains_key(&replica.node)
+        })
+        .map(|(id, _)| *id)
+        .collect()
+}
+
+/// Reports what a program sends after a training step: progress, metrics and a saved checkpoint.
+fn report_step(world: &mut World, id: ReplicaId, step: TrainingStep) {
+    let Some(replica) = world.state.replica(id).cloned() else { return };
+    let latest = Sample { number: step.0, at: world.now, value: "0.5".into() };
+    let curve = vec![latest.clone()];
+    let loss =
+        Metric { name: "loss".into(), latest, least: None, greatest: None, curve, stride: 1 };
+    let checkpoint = CheckpointId { generation: replica.fence.generation, step };
+    let saved = Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) });
+    let training = TrainingReport { step: Some(step), saved, ..TrainingReport::default() };
+    for report in [
+        Reported::Progress(Progress { at: world.now, json: "{}".into() }),
+        Reported::Metrics(vec![loss]),
+        Reported::Training(Box::new(training)),
+    ] {
+        world.report(replica.node, id, replica.fence, report);
     }
 }
 
@@ -223,14 +286,15 @@ fn unfinished(state: &State) -> Vec<(u64, JobPhase)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 144, ..ProptestConfig::default() })]
 
     #[test]
     fn any_history_keeps_the_invariants_and_every_job_ends(
+        version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0"]),
         steps in proptest::collection::vec(step(), 1..80)
     ) {
         let mut world = World::with_nodes(&[2, 3]);
-        crate::owners::announce(&mut world, "0.2.0").expect("it may");
+        crate::owners::announce(&mut world, version).expect("it may");
         for step in steps {
             take(&mut world, step);
         }

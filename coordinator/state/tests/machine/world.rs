@@ -17,6 +17,8 @@ use muster_state::{
     decide, effects, invariants,
 };
 
+use crate::stored_schema::Schema;
+
 /// What every agent promises.
 pub(crate) const CUT_OFF: Millis = Millis(60_000);
 
@@ -59,6 +61,7 @@ pub(crate) struct Shape {
     pub(crate) at_a_time: Option<u32>,
     /// The fewest workers of an elastic gang.
     pub(crate) least: Option<u32>,
+    pub(crate) preflight: bool,
 }
 
 impl Shape {
@@ -73,15 +76,18 @@ impl Shape {
             tolerations: Vec::new(),
             at_a_time: None,
             least: None,
+            preflight: false,
         }
     }
 
     pub(crate) fn gang(&self) -> GangSpec {
+        let preflight = self.preflight.then(|| ("muster.dev/preflight".into(), "true".into()));
         let role = |name: &str, replicas| RoleSpec {
             name: RoleName(name.into()),
             replicas,
             restart: self.restart,
             pod: PodSpec {
+                annotations: preflight.clone().into_iter().collect(),
                 containers: vec![ContainerSpec {
                     name: "pytorch".into(),
                     requests: Resources::new().with("cpu", self.cpu),
@@ -176,6 +182,10 @@ impl World {
         if let Err(violation) = checks {
             panic!("{violation}\nafter {command:?}\nchanges {:#?}", decision.changes);
         }
+        let schema = Schema::of_oldest_member(&self.state);
+        let unreadable: Vec<String> =
+            decision.changes.writes().flat_map(|write| schema.unreadable(write)).collect();
+        assert!(unreadable.is_empty(), "{unreadable:?} (see stored_schema.txt)\nafter {command:?}");
         assert_eq!(self.state.digest(), self.follower.digest());
         assert_eq!(self.state, self.follower);
         decision.reply

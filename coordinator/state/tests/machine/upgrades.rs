@@ -1,0 +1,66 @@
+//! What users are told while members of different versions run side by side.
+
+use muster_model::{Rank, ReplicaId};
+use muster_state::{AddMember, Body, Level, NodeTopology, Reported};
+
+use crate::owners::announce;
+use crate::world::{Shape, World};
+
+fn upgrade_warnings(world: &World) -> Vec<(String, u32)> {
+    let events = world.state.tables().events.iter().map(|(_, event)| event);
+    let warnings = events.filter_map(|event| {
+        let rest = event.message.strip_prefix("A member of the coordinator is older than 0.2, so ");
+        Some((rest?.to_owned(), event.count))
+    });
+    warnings.collect()
+}
+
+#[test]
+fn a_job_is_warned_once_about_each_feature_that_it_runs_without() {
+    let mut world = World::with_nodes(&[4]);
+    announce(&mut world, "0.1.0").unwrap();
+    let job = world.submit("ddp", &Shape { preflight: true, ..Shape::ddp(0) });
+    world.settle();
+    let id = ReplicaId { job, rank: Rank(0) };
+    let replica = world.state.replica(id).unwrap().clone();
+    for _ in 0..2 {
+        world.report(replica.node, id, replica.fence, Reported::Metrics(Vec::new()));
+    }
+    world.raise(id, "ValueError");
+    let expected = ["preflight checks", "metrics", "termination messages"];
+    assert_eq!(
+        upgrade_warnings(&world),
+        expected.map(|feature| (format!("this job runs without {feature}."), 1))
+    );
+}
+
+#[test]
+fn a_refusal_names_the_feature_and_the_version() {
+    let mut world = World::with_nodes(&[4]);
+    announce(&mut world, "0.1.0").unwrap();
+    let job = world.submit("ddp", &Shape::ddp(0));
+    let node = *world.agents.keys().next().unwrap();
+    let topology = NodeTopology { node, topology: muster_model::Topology::default() };
+    for (body, feature) in [
+        (Body::RequestCheckpoint(job), "checkpoints"),
+        (Body::NodeTopology(topology), "the topology and bandwidth of nodes"),
+    ] {
+        let refusal = world.command(body).into_result().unwrap_err().to_string();
+        assert!(refusal.contains(&format!("version 0.2 or newer for {feature};")), "{refusal}");
+    }
+}
+
+#[test]
+fn the_level_follows_the_oldest_member_and_then_keeps_older_ones_out() {
+    let mut world = World::new();
+    let add = |version: &str| {
+        Body::AddMember(AddMember { address: version.into(), version: version.into() })
+    };
+    announce(&mut world, "0.2.0").unwrap();
+    world.command(add("0.3.0")).into_result().unwrap();
+    assert_eq!(world.state.meta().level, Level::V0_2);
+    announce(&mut world, "0.3.0").unwrap();
+    assert_eq!(world.state.meta().level, Level::V0_3);
+    let refusal = world.command(add("0.2.0")).into_result().unwrap_err().to_string();
+    assert!(refusal.contains("needs version 0.3 or newer"), "{refusal}");
+}
