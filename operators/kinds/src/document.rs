@@ -5,10 +5,12 @@
 //! file must mean the same here. Rules and edges:
 //! - at most [`MAX_BYTES`], the request limit of etcd and so of every Kubernetes API server;
 //! - anchors, aliases and merge keys work, as long as what they stand for keeps that limit, too;
+//! - all values that the text repeats, in all its documents, take at most 32 MiB of memory;
 //! - values nest at most [`MAX_DEPTH`] deep;
 //! - a key that stands twice in one mapping is an error, because one of the two would be lost;
 //! - empty documents are left out, and a `List` is replaced by its items.
 
+mod budget;
 mod json;
 mod scalar;
 #[cfg(test)]
@@ -18,8 +20,10 @@ mod yaml;
 use std::borrow::Cow;
 use std::fmt;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use thiserror::Error;
+
+use self::budget::{CopyBudget, MAX_COPIED_BYTES};
 
 /// The largest manifest that is read, and the most that the aliases of one document may add to it,
 /// in bytes (1.5 MiB, etcd's default `--max-request-bytes`).
@@ -124,12 +128,21 @@ pub enum Error {
         /// Where the limit was passed.
         place: Place,
     },
-    /// The aliases of a document, or its anchors, stand for too much.
+    /// The aliases of a document stand for too much.
     #[error(
         "{place}: the aliases of this document stand for more than {MAX_BYTES} bytes; write fewer aliases of aliases"
     )]
     Expands {
         /// Where the limit was passed.
+        place: Place,
+    },
+    /// The values that the text repeats take too much memory.
+    #[error(
+        "{place}: the values that this text repeats (anchors, aliases, the kind of a list) take more than {} MiB of memory; use fewer aliases, or split the file",
+        MAX_COPIED_BYTES >> 20
+    )]
+    TooManyCopies {
+        /// Where the limit was exceeded.
         place: Place,
     },
     /// A value or key has no counterpart in JSON.
@@ -176,19 +189,25 @@ pub(crate) fn read(bytes: &[u8], dialect: Dialect) -> Result<Vec<Document>, Erro
     }
     let text = decode(bytes)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let mut budget = CopyBudget::default();
     let raw = if text.trim_start().starts_with(['{', '[']) {
         // What starts like JSON may still be YAML in flow style. When it is neither, it was
         // probably meant as JSON.
-        json::parse(text).or_else(|error| {
-            reject_only_syntax(error, || yaml::parse(text, dialect).map_err(|_| ()))
-        })?
+        match json::parse(text) {
+            Err(json_error @ Error::Syntax { .. }) => yaml::parse(text, dialect, &mut budget)
+                .map_err(|error| match error {
+                    Error::Expands { .. } | Error::TooManyCopies { .. } => error,
+                    _ => json_error,
+                })?,
+            parsed => parsed?,
+        }
     } else {
-        yaml::parse(text, dialect)?
+        yaml::parse(text, dialect, &mut budget)?
     };
     let mut documents = Vec::new();
     for (value, place) in raw {
         if !value.is_null() {
-            flatten(value, place, &mut documents)?;
+            flatten(value, place, &mut budget, &mut documents)?;
         }
     }
     Ok(documents)
@@ -196,16 +215,6 @@ pub(crate) fn read(bytes: &[u8], dialect: Dialect) -> Result<Vec<Document>, Erro
 
 /// A document as its parser found it.
 type Raw = (Value, Place);
-
-fn reject_only_syntax(
-    error: Error,
-    other: impl FnOnce() -> Result<Vec<Raw>, ()>,
-) -> Result<Vec<Raw>, Error> {
-    match error {
-        Error::Syntax { .. } => other().map_err(|()| error),
-        certain => Err(certain),
-    }
-}
 
 /// The text, which is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
@@ -230,7 +239,12 @@ fn not_utf8(bytes: &[u8], valid: usize) -> Error {
 
 /// Adds a document, or in place of a list its items. The items of a typed list such as
 /// `PyTorchJobList` may leave out their kind, as API servers do.
-fn flatten(value: Value, place: Place, documents: &mut Vec<Document>) -> Result<(), Error> {
+fn flatten(
+    value: Value,
+    place: Place,
+    budget: &mut CopyBudget,
+    documents: &mut Vec<Document>,
+) -> Result<(), Error> {
     let Value::Object(mut object) = value else {
         let found = type_name(&value);
         return Err(Error::NotAnObject { place, found });
@@ -243,28 +257,27 @@ fn flatten(value: Value, place: Place, documents: &mut Vec<Document>) -> Result<
             return Ok(());
         }
     };
-    let api_version = object.get("apiVersion").cloned();
     let Some(Value::Array(items)) = object.remove("items") else {
         unreachable!("items was an array a moment ago")
     };
+    let mut defaults = Vec::new();
+    if !item_kind.is_empty() {
+        defaults.push(("kind", Value::from(item_kind)));
+        defaults.extend(object.remove("apiVersion").map(|version| ("apiVersion", version)));
+    }
     let first = documents.len();
     for mut item in items {
-        if let (false, Value::Object(fields)) = (item_kind.is_empty(), &mut item) {
-            complete(fields, "kind", Some(Value::from(item_kind.as_str())));
-            complete(fields, "apiVersion", api_version.clone());
+        for (key, default) in &defaults {
+            if item.is_object() && item.get(key).is_none() {
+                item[key] = budget.copy(default, place)?;
+            }
         }
-        flatten(item, place, documents)?;
+        flatten(item, place, budget, documents)?;
     }
     for (number, document) in documents[first..].iter_mut().enumerate() {
         document.item = Some(number + 1);
     }
     Ok(())
-}
-
-fn complete(fields: &mut Map<String, Value>, key: &str, value: Option<Value>) {
-    if let (false, Some(value)) = (fields.contains_key(key), value) {
-        fields.insert(key.to_owned(), value);
-    }
 }
 
 /// What a value is, as the end of the sentence `found ..`.

@@ -178,16 +178,36 @@ fn alias_bombs_end_at_the_limit() {
         let before = format!("*a{}, ", level - 1).repeat(10);
         laughs.push_str(&format!("a{level}: &a{level} [{before}]\n"));
     }
-    insta::assert_snapshot!(error(&laughs), @"document 1, line 6, column 15: the aliases of this document stand for more than 1572864 bytes; write fewer aliases of aliases");
+    assert!(matches!(parse_documents(laughs.as_bytes()), Err(Error::Expands { .. })));
     // A long line of anchors in anchors would remember the rest of the text again and again.
     let nested = format!("a: {}{}", "[&x ".repeat(90), "x, ".repeat(20_000) + &"]".repeat(90));
-    insta::assert_snapshot!(error(&nested), @"document 1, line 1, column 284: the aliases of this document stand for more than 1572864 bytes; write fewer aliases of aliases");
+    assert!(matches!(parse_documents(nested.as_bytes()), Err(Error::TooManyCopies { .. })));
     // Each alias one level deeper than the one before.
     let mut ladder = String::from("a0: &a0 []\n");
     for level in 1..200 {
         ladder.push_str(&format!("a{level}: &a{level} [*a{}]\n", level - 1));
     }
     insta::assert_snapshot!(error(&ladder), @"document 1, line 100, column 12: nested more than 100 levels deep; no manifest needs that");
+}
+
+#[test]
+fn all_documents_of_a_text_share_one_memory_budget() {
+    let mut document = String::from("---\na0: &a0 [0, 0, 0, 0, 0, 0, 0, 0, 0, 0]\n");
+    for level in 1..5 {
+        let aliases = format!("*a{}, ", level - 1).repeat(10);
+        document.push_str(&format!("a{level}: &a{level} [{aliases}]\n"));
+    }
+    assert_eq!(values(&document).len(), 1);
+    insta::assert_snapshot!(error(&document.repeat(500)), @"document 2, line 12, column 9: the values that this text repeats (anchors, aliases, the kind of a list) take more than 32 MiB of memory; use fewer aliases, or split the file");
+    let ordinary = "---\nmaster: &pod {image: i, command: [python, train.py]}\nworker: *pod\n";
+    assert_eq!(values(&ordinary.repeat(5_000)).len(), 5_000);
+}
+
+#[test]
+fn a_list_cannot_copy_a_huge_kind_into_every_item() {
+    let items = vec![json!({}); 100_000];
+    let list = json!({"kind": "X".repeat(500_000) + "List", "items": items}).to_string();
+    assert!(matches!(parse_documents(list.as_bytes()), Err(Error::TooManyCopies { .. })));
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! YAML documents: composes the events of the parser into JSON values.
 //!
-//! Three limits keep hostile input harmless: the depth of nesting, the size of what the aliases of a
-//! document add to it, and the size of what its anchors remember. An alias costs as much as what it
-//! stands for, so a few lines of aliases of aliases end at the limit and not in the swap.
+//! Three limits keep hostile input harmless: the depth of nesting, the size that aliases add to one
+//! document, and the memory that the anchors and aliases of all documents take together.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,11 +11,16 @@ use serde_saphyr::granit_parser::{
     self, Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag,
 };
 
+use super::budget::CopyBudget;
 use super::scalar::{self, Unfit};
 use super::{Dialect, Error, MAX_BYTES, MAX_DEPTH, Place, Raw};
 
 /// Reads every document of a text; an empty one is null.
-pub(super) fn parse(text: &str, dialect: Dialect) -> Result<Vec<Raw>, Error> {
+pub(super) fn parse(
+    text: &str,
+    dialect: Dialect,
+    budget: &mut CopyBudget,
+) -> Result<Vec<Raw>, Error> {
     let options = granit_parser::options! {
         emit_comments: false,
         // As libyaml, which the upstream tools use.
@@ -31,7 +35,7 @@ pub(super) fn parse(text: &str, dialect: Dialect) -> Result<Vec<Raw>, Error> {
         number: 1,
         anchors: BTreeMap::new(),
         added: 0,
-        remembered: 0,
+        budget,
     };
     composer.stream().map_err(|error| with_cause(text, error))
 }
@@ -58,7 +62,6 @@ fn with_cause(text: &str, error: Error) -> Error {
 }
 
 /// A composed node.
-#[derive(Clone)]
 struct Node {
     value: Value,
     /// About how many bytes it has as JSON.
@@ -76,8 +79,7 @@ struct Composer<'t> {
     anchors: BTreeMap<usize, Option<Node>>,
     /// The size of what its aliases have added so far.
     added: usize,
-    /// The size of what its anchors remember.
-    remembered: usize,
+    budget: &'t mut CopyBudget,
 }
 
 impl<'t> Composer<'t> {
@@ -90,7 +92,7 @@ impl<'t> Composer<'t> {
                 Event::DocumentEnd => {
                     self.number += 1;
                     self.anchors.clear();
-                    (self.added, self.remembered) = (0, 0);
+                    self.added = 0;
                 }
                 Event::StreamStart | Event::DocumentStart(..) => {}
                 event => {
@@ -128,11 +130,9 @@ impl<'t> Composer<'t> {
             }
         };
         if let Some(id) = anchor {
-            self.remembered += node.size;
-            if self.remembered > MAX_BYTES {
-                return Err(self.expands(span));
-            }
-            self.anchors.insert(id, Some(node.clone()));
+            let place = self.place(span);
+            let value = self.budget.copy(&node.value, place)?;
+            self.anchors.insert(id, Some(Node { value, ..node }));
         }
         Ok(node)
     }
@@ -219,17 +219,13 @@ impl<'t> Composer<'t> {
                 message: "the alias stands inside of what it stands for".into(),
             });
         };
-        let node = node.clone();
+        let place = self.place(span);
         self.check_depth(depth + node.height, span)?;
         self.added += node.size;
         if self.added > MAX_BYTES {
-            return Err(self.expands(span));
+            return Err(Error::Expands { place });
         }
-        Ok(node)
-    }
-
-    fn expands(&self, span: &Span) -> Error {
-        Error::Expands { place: self.place(span) }
+        Ok(Node { value: self.budget.copy(&node.value, place)?, ..*node })
     }
 
     fn check_depth(&self, depth: usize, span: &Span) -> Result<(), Error> {

@@ -158,7 +158,11 @@ async fn uploaded(request: &Request<'_>) -> Result<Package> {
     let mut parts = Multipart::new(stream::once(async { Ok::<_, Infallible>(body) }), boundary);
     while let Some(part) = parts.next_field().await.map_err(bad)? {
         if part.name() == Some("uploadfile") {
-            let package = package::read(&part.bytes().await.map_err(bad)?)?;
+            let bytes = part.bytes().await.map_err(bad)?;
+            let package =
+                tokio::task::spawn_blocking(move || package::read(&bytes)).await.map_err(
+                    |error| ApiStatus::new(StatusReason::InternalError, error.to_string()),
+                )??;
             Pipeline::read(&package.pipeline)
                 .map_err(|problems| ApiStatus::bad_request(problems.to_string()))?;
             return Ok(package);
