@@ -52,6 +52,7 @@ const ASSEMBLED: &[&str] = &[
     "muster-driver",
     "muster-sessions",
     "muster-apiserver",
+    "muster-katib",
     "muster-coordinator",
 ];
 

@@ -4,10 +4,7 @@ mod drawing;
 mod front;
 mod metrics;
 mod page;
-mod protocol;
 mod results;
-mod serve;
-mod stopping;
 mod summary;
 
 use std::fs;
@@ -15,8 +12,10 @@ use std::io;
 use std::process::ExitCode;
 
 use muster_client::api;
+use muster_katib::TrialMetrics;
+use tokio::net::TcpListener;
 
-use crate::args::{Global, Plot};
+use crate::args::{Global, Plot, ServeExperiments};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::say;
@@ -24,7 +23,6 @@ use crate::output::say;
 pub(super) use front::show_front;
 pub(super) use metrics::show as show_metrics;
 pub(super) use results::Results;
-pub(super) use serve::serve;
 pub(super) use summary::show;
 
 /// Writes the page with all plots.
@@ -51,5 +49,27 @@ pub(super) async fn plot(global: &Global, args: &Plot) -> Result<ExitCode, Failu
         io::Error::other(format!("{} cannot be written: {error}", file.display()))
     })?;
     say(format!("{} written", file.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Serves Katib's gRPC services until Ctrl-C.
+pub(super) async fn serve(global: &Global, args: &ServeExperiments) -> Result<ExitCode, Failure> {
+    let failed = |error: io::Error| {
+        io::Error::new(error.kind(), format!("cannot listen on {}: {error}", args.listen))
+    };
+    let listener = TcpListener::bind(args.listen).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    let metrics = if address.ip().is_loopback() {
+        let client = connect(global)?;
+        say(format!("suggestions, early stopping and metrics of trials are served at {address}"));
+        Some(TrialMetrics { client, namespace: global.namespace.clone() })
+    } else {
+        say(format!(
+            "suggestions are served at {address}, to everybody who reaches it; early stopping and metrics of trials only on loopback"
+        ));
+        None
+    };
+    let shutdown = async { drop(tokio::signal::ctrl_c().await) };
+    muster_katib::serve(listener, metrics, shutdown).await.map_err(io::Error::other)?;
     Ok(ExitCode::SUCCESS)
 }

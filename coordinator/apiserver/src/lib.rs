@@ -4,7 +4,6 @@
 //! daemon puts together with it: callers and their roles, and objects made from the state.
 
 mod access;
-mod experiment_results;
 mod grpc_status;
 mod node_changes;
 mod objects;
@@ -17,7 +16,6 @@ pub use access::{
     AccessLayer, Activity, AuthSnapshot, Authorities, BrowserGuard, Caller, Guard, OPERATOR,
     StreamCaller, Wish, caller,
 };
-pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{checked_labels, checked_taints};
 pub use objects::{

@@ -14,6 +14,7 @@
 
 mod conditions;
 mod controller;
+mod experiment_results;
 mod experiments;
 mod foreground;
 mod jobs;
@@ -27,6 +28,7 @@ mod trials;
 mod versions;
 
 pub use controller::{Answer, Controller, Outcome, Question, View};
+pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use experiments::{Experiments, Proposal, Reply};
 pub use jobs::{creation, is_held, known_runtimes, shown_job};
 pub use manager::{Concern, Manager, Task};

@@ -10,6 +10,7 @@ use muster_controllers::{
     Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
+use muster_katib::{stopping_rules, suggest};
 use muster_model::{ObjectKey, Reason, Timestamp};
 use muster_sessions::Questions;
 use muster_state::State;
@@ -18,7 +19,6 @@ use tracing::{debug, warn};
 
 use crate::artifacts::are_there;
 use crate::checks::preflights;
-use crate::suggestions::{rules, suggest};
 
 /// A look that takes longer than this and finds nothing to do, as at a run with thousands of steps, is followed by a pause of so
 /// many times its length, up to a limit. Otherwise it would be repeated at every commit, and take a whole core.
@@ -125,12 +125,17 @@ async fn ask(
 ) -> Answered {
     let (namespace, text) = (&object.namespace, &question.text);
     let answer = match question.service {
-        Experiments::SERVICE => suggest(state, object.clone()).await,
-        Trials::RULES => rules(state, namespace.clone(), text.clone()).await,
+        Experiments::SERVICE => encode(suggest(state, object.clone()).await),
+        Trials::RULES => encode(stopping_rules(state, namespace.clone(), text.clone()).await),
         Runs::FILES => are_there(&agents, &state, namespace, text).await,
         other => Err(format!("no service {other:?} is configured")),
     };
     Answered { object, question, answer }
+}
+
+fn encode(reply: Result<impl serde::Serialize, muster_katib::Error>) -> Answer {
+    let reply = reply.map_err(|error| error.to_string())?;
+    serde_json::to_string(&reply).map_err(|error| error.to_string())
 }
 
 struct Looked {

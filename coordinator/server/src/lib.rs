@@ -19,7 +19,6 @@ mod lighthouses;
 mod metrics;
 mod peers;
 mod sessions;
-mod suggestions;
 mod token;
 mod trust;
 

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::ops::Range;
 
-use muster_apiserver::Measured;
+use muster_controllers::Measured;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 

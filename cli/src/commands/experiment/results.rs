@@ -2,8 +2,8 @@
 
 use std::ops::Deref;
 
-use muster_apiserver::ExperimentResults;
 use muster_client::{Client, api};
+use muster_controllers::ExperimentResults;
 use serde_json::Value;
 
 use crate::exit::Failure;

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use muster_controllers::{ExperimentResults, Trial};
 use muster_kinds::experiment::TRIALS;
 use muster_model::ObjectKey;
 use muster_state::{Object, Owned, Possessions};
@@ -10,7 +11,6 @@ use serde_json::{Value, json};
 use super::Result;
 use super::subject::{Subject, may};
 use super::view::{View, is_visible, shortened};
-use crate::experiment_results::{ExperimentResults, Trial};
 
 /// Of more trials, the charts show an even sample and each that was the best so far.
 const MOST_POINTS: usize = 500;

@@ -1,8 +1,4 @@
-//! `muster experiment serve`: Katib's gRPC services, for its clients and for experiments that run elsewhere.
-//!
-//! The protocol has neither passwords nor TLS. What the cluster has measured is answered on loopback alone.
-
-use std::process::ExitCode;
+//! Katib's gRPC services, for its clients and for experiments that run elsewhere.
 
 use jiff::Timestamp;
 use muster_client::{Client, Error};
@@ -20,42 +16,33 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::protocol;
-use super::stopping::Rules;
-use crate::args::{Global, ServeExperiments};
-use crate::connect::connect;
-use crate::exit::Failure;
-use crate::output::say;
+use crate::protocol;
+use crate::stopping::Rules;
 
-/// The name under which Katib asks whether a suggestion service is well.
-const HEALTH: &str = "manager.v1beta1.Suggestion";
+/// The service name in Katib's health checks.
+const HEALTH_SERVICE_NAME: &str = "manager.v1beta1.Suggestion";
 
-pub(crate) async fn serve(global: &Global, args: &ServeExperiments) -> Result<ExitCode, Failure> {
-    let failed = |error: std::io::Error| {
-        std::io::Error::new(error.kind(), format!("cannot listen on {}: {error}", args.listen))
-    };
-    let listener = TcpListener::bind(args.listen).await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
+/// Serves suggestions until `shutdown` completes. With `metrics`, it also serves early stopping and the metrics of trials.
+///
+/// The protocol has neither authentication nor TLS, and early stopping connects to the address that a request names. Pass
+/// `metrics` only for a listener on loopback.
+///
+/// # Errors
+/// When the listener fails.
+pub async fn serve(
+    listener: TcpListener,
+    metrics: Option<TrialMetrics>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), tonic::transport::Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_service_status(HEALTH, tonic_health::ServingStatus::Serving).await;
-    let mut server = Server::builder()
+    health.set_service_status(HEALTH_SERVICE_NAME, tonic_health::ServingStatus::Serving).await;
+    Server::builder()
         .add_service(health_service)
-        .add_service(SuggestionServer::new(Algorithms));
-    if address.ip().is_loopback() {
-        let measured = Measured { client: connect(global)?, namespace: global.namespace.clone() };
-        server = server.add_service(DbManagerServer::new(measured));
-        // It connects to the address that a request names, which is not for strangers to choose.
-        server = server.add_service(EarlyStoppingServer::new(Rules));
-        say(format!("suggestions, early stopping and metrics of trials are served at {address}"));
-    } else {
-        say(format!(
-            "suggestions are served at {address}, to everybody who reaches it; early stopping and metrics of trials only on loopback"
-        ));
-    }
-    let end = async { drop(tokio::signal::ctrl_c().await) };
-    let incoming = TcpListenerStream::new(listener);
-    server.serve_with_incoming_shutdown(incoming, end).await.map_err(std::io::Error::other)?;
-    Ok(ExitCode::SUCCESS)
+        .add_service(SuggestionServer::new(Algorithms))
+        .add_optional_service(metrics.is_some().then(|| EarlyStoppingServer::new(Rules)))
+        .add_optional_service(metrics.map(DbManagerServer::new))
+        .serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown)
+        .await
 }
 
 /// Muster's search algorithms. They follow from what each request says; nothing is kept.
@@ -83,14 +70,14 @@ impl Suggestion for Algorithms {
     }
 }
 
-/// What trials of the cluster have measured.
-struct Measured {
-    client: Client,
-    namespace: String,
+/// Katib's `DBManager` service, which reads the metrics of the trials in one namespace of a cluster.
+pub struct TrialMetrics {
+    pub client: Client,
+    pub namespace: String,
 }
 
 #[tonic::async_trait]
-impl DbManager for Measured {
+impl DbManager for TrialMetrics {
     async fn get_observation_log(
         &self,
         request: Request<GetObservationLogRequest>,

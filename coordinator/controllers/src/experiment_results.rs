@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_kinds::experiment::counted;
 use serde_json::Value;
 
-/// See the module.
+/// The trials of an experiment, with their parameters and results.
 pub struct ExperimentResults {
     /// Its name.
     pub experiment: String,

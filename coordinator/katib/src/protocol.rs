@@ -12,17 +12,17 @@ use muster_tuning::{
 use tonic::Status;
 
 /// The search of an experiment, or all that is wrong with it.
-pub(super) fn search(experiment: &wire::Experiment) -> Result<Search, Status> {
+pub(crate) fn search(experiment: &wire::Experiment) -> Result<Search, Status> {
     let spec = experiment.spec.clone().unwrap_or_default();
     Search::new(&description(spec)).map_err(|problems| refusal(&problems))
 }
 
-pub(super) fn refusal(problems: &[muster_tuning::Problem]) -> Status {
+pub(crate) fn refusal(problems: &[muster_tuning::Problem]) -> Status {
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     Status::invalid_argument(problems.join("; "))
 }
 
-pub(super) fn suggest(
+pub(crate) fn suggest(
     request: wire::GetSuggestionsRequest,
 ) -> Result<wire::GetSuggestionsReply, Status> {
     let experiment = request.experiment.unwrap_or_default();

@@ -1,81 +1,11 @@
-//! Asks suggestion services, as Katib's controller does.
+//! Converts a stored experiment and its trials to Katib's messages.
 
-mod stopping;
-
-use std::sync::Arc;
-use std::time::Duration;
-
-use muster_controllers::{Answer, Experiments, Proposal, Reply, suggestion_services};
-use muster_kinds::experiment::{Setting, TRIALS, counted};
+use muster_controllers::Experiments;
+use muster_kinds::experiment::{TRIALS, counted};
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
-use muster_proto::katib::suggestion_client::SuggestionClient;
 use muster_state::State;
 use serde_json::Value;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
-
-pub(crate) use stopping::rules;
-
-/// How long a service may take to accept a connection, and to answer.
-const CONNECTS_WITHIN: Duration = Duration::from_secs(5);
-const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
-
-/// What the service of an experiment suggests next.
-pub(crate) async fn suggest(state: Arc<State>, experiment: ObjectKey) -> Answer {
-    let described = tokio::task::spawn_blocking(move || {
-        let request = describe(&state, &experiment)?;
-        let algorithm = request.experiment.as_ref()?.spec.as_ref()?.algorithm.as_ref()?;
-        Some((suggestion_services(&state).remove(&algorithm.algorithm_name)?, request))
-    });
-    let Some((address, request)) = described.await.ok().flatten() else {
-        return Err("its algorithm is no service's any more".into());
-    };
-    let failed = |error: String| format!("the suggestion service {address}: {error}");
-    let mut client = SuggestionClient::new(connect(&address).await.map_err(failed)?);
-    let reply = match ask(&mut client, request).await {
-        Ok(reply) => reply,
-        Err(status) => return Err(failed(format!("{:?}: {}", status.code(), status.message()))),
-    };
-    serde_json::to_string(&reply).map_err(|error| error.to_string())
-}
-
-async fn connect(address: &str) -> Result<Channel, String> {
-    let endpoint =
-        Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
-    let channel = endpoint.connect_timeout(CONNECTS_WITHIN).timeout(ANSWERS_WITHIN).connect().await;
-    channel.map_err(|error| format!("{error}; is it running?"))
-}
-
-async fn ask(
-    client: &mut SuggestionClient<Channel>,
-    request: wire::GetSuggestionsRequest,
-) -> Result<Reply, Status> {
-    if request.trials.is_empty() {
-        let experiment = request.experiment.clone();
-        let validation = wire::ValidateAlgorithmSettingsRequest { experiment };
-        match client.validate_algorithm_settings(validation).await {
-            Err(status) if matches!(status.code(), Code::InvalidArgument | Code::Unknown) => {
-                return Ok(Reply::Refused(status.message().into()));
-            }
-            Err(status) if status.code() == Code::Unavailable => return Err(status),
-            // Not every service has it.
-            _ => {}
-        }
-    }
-    let reply = client.get_suggestions(request).await?.into_inner();
-    let trial = |one: wire::get_suggestions_reply::ParameterAssignments| Proposal {
-        name: one.trial_name,
-        assignments: one.assignments.into_iter().map(|one| (one.name, one.value)).collect(),
-        labels: one.labels.into_iter().collect(),
-    };
-    let settings = reply.algorithm.unwrap_or_default().algorithm_settings.into_iter();
-    let settings = settings.map(|one| Setting { name: one.name, value: one.value });
-    Ok(Reply::Suggested {
-        trials: reply.parameter_assignments.into_iter().map(trial).collect(),
-        settings: settings.collect(),
-    })
-}
 
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
@@ -90,7 +20,7 @@ fn count(value: &Value) -> i32 {
 }
 
 /// An experiment and its trials, as services are told of them.
-fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSuggestionsRequest> {
+pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSuggestionsRequest> {
     let objects = &state.tables().objects;
     let experiment = objects.get(key)?;
     let spec: Value = serde_json::from_str(&experiment.json).ok()?;

@@ -11,7 +11,7 @@ use muster_tuning::{Goal, Setting};
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 
-use super::protocol::refusal;
+use crate::protocol::refusal;
 
 /// The bound follows from so many trials, the last ones.
 const MOST: usize = 100;
@@ -19,7 +19,7 @@ const MOST: usize = 100;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// It keeps nothing: it reads the metrics of trials where each request says.
-pub(super) struct Rules;
+pub(crate) struct Rules;
 
 fn read(spec: Option<wire::EarlyStoppingSpec>) -> Result<Stopping, Status> {
     let spec = spec.unwrap_or_default();

@@ -1,0 +1,56 @@
+//! Calls suggestion services.
+
+use std::sync::Arc;
+
+use muster_controllers::{Proposal, Reply, suggestion_services};
+use muster_kinds::experiment::Setting;
+use muster_model::ObjectKey;
+use muster_proto::katib as wire;
+use muster_proto::katib::suggestion_client::SuggestionClient;
+use muster_state::State;
+use tonic::Code;
+
+use super::connection::{Error, ServiceError, connect};
+use super::describe::describe;
+
+/// Asks the suggestion service of an experiment for its next trials.
+///
+/// # Errors
+/// When no service is configured for the algorithm, or the call fails.
+pub async fn suggest(state: Arc<State>, experiment: ObjectKey) -> Result<Reply, Error> {
+    let described = tokio::task::spawn_blocking(move || {
+        let request = describe(&state, &experiment)?;
+        let algorithm = request.experiment.as_ref()?.spec.as_ref()?.algorithm.as_ref()?;
+        Some((suggestion_services(&state).remove(&algorithm.algorithm_name)?, request))
+    });
+    let (address, request) = described.await.ok().flatten().ok_or(Error::NoSuggestionService)?;
+    call(&address, request).await.map_err(|source| Error::Suggestion { address, source })
+}
+
+async fn call(address: &str, request: wire::GetSuggestionsRequest) -> Result<Reply, ServiceError> {
+    let mut client = SuggestionClient::new(connect(address).await?);
+    if request.trials.is_empty() {
+        let experiment = request.experiment.clone();
+        let validation = wire::ValidateAlgorithmSettingsRequest { experiment };
+        match client.validate_algorithm_settings(validation).await {
+            Err(status) if matches!(status.code(), Code::InvalidArgument | Code::Unknown) => {
+                return Ok(Reply::Refused(status.message().into()));
+            }
+            Err(status) if status.code() == Code::Unavailable => return Err(status.into()),
+            // Not every service has it.
+            _ => {}
+        }
+    }
+    let reply = client.get_suggestions(request).await?.into_inner();
+    let trial = |one: wire::get_suggestions_reply::ParameterAssignments| Proposal {
+        name: one.trial_name,
+        assignments: one.assignments.into_iter().map(|one| (one.name, one.value)).collect(),
+        labels: one.labels.into_iter().collect(),
+    };
+    let settings = reply.algorithm.unwrap_or_default().algorithm_settings.into_iter();
+    let settings = settings.map(|one| Setting { name: one.name, value: one.value });
+    Ok(Reply::Suggested {
+        trials: reply.parameter_assignments.into_iter().map(trial).collect(),
+        settings: settings.collect(),
+    })
+}
