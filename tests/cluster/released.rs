@@ -3,20 +3,28 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Job, Members, Place, Role, until};
+use muster_tests::{Job, Members, Outcome, Place, Role, muster, skip, until};
 use serde_json::Value;
 
-/// What an earlier version wrote. `make.sh` beside it says how.
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/0.1");
+/// Fields that may differ: a version only signals change, and messages are for people.
+const IGNORED_FIELDS: [&str; 2] = ["resourceVersion", "message"];
 
-/// What may differ: a version only says whether an object has changed, and messages are for people.
-const FREE: [&str; 2] = ["resourceVersion", "message"];
+/// Returns the path of a file that `version` left behind; see `tests/released/README.md`.
+fn released_file(version: &str, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(version).join(name)
+}
 
-/// Where something of an old object is missing in a new one, or is another. New fields are none of its business.
+fn read_json(path: &Path) -> Value {
+    let text = std::fs::read_to_string(path).expect("the file exists");
+    serde_json::from_str(&text).expect("the file holds JSON")
+}
+
+/// Collects the fields of `old` that are missing or different in `new`. Added fields are allowed.
 fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     match (old, new) {
         (Value::Object(old), Value::Object(_)) => {
-            for (name, value) in old.iter().filter(|(name, _)| !FREE.contains(&&***name)) {
+            for (name, value) in old.iter().filter(|(name, _)| !IGNORED_FIELDS.contains(&&***name))
+            {
                 differences(&format!("{at}.{name}"), value, &new[name], found);
             }
         }
@@ -30,48 +38,121 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     }
 }
 
-#[test]
-fn what_an_earlier_version_wrote_is_there_whole_and_can_be_used() {
+/// Starts the current binary on a copy of the data directory that `version` wrote.
+fn open_data_of(version: &str, flags: &[&str]) -> Place {
     let mut place = Place::new();
-    let archive = Path::new(RELEASED).join("data.tar.gz");
     let unpack = Command::new("tar")
         .arg("-xzf")
-        .arg(archive)
+        .arg(released_file(version, "data.tar.gz"))
         .args(["--strip-components", "1", "-C"])
         .arg(place.data())
         .status();
     assert!(unpack.expect("tar runs").success());
+    place.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     place.start(Role::Up);
     place.wait_until_ready();
+    place
+}
+
+/// Compares every object that `version` showed with what is shown now.
+fn changed_objects(place: &Place, version: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for kind in ["jobs", "pods", "events"] {
-        let text = std::fs::read_to_string(Path::new(RELEASED).join(format!("{kind}.json")));
-        let old: Value = serde_json::from_str(&text.expect("it is there")).expect("it is JSON");
-        let new = place.muster(&["get", kind, "-A", "-o", "json"]).ok().json();
-        for old in old["items"].as_array().expect("a list") {
+    for entry in std::fs::read_dir(released_file(version, "objects")).expect("it exists") {
+        let path = entry.expect("it is readable").path();
+        let resource = path.file_stem().expect("a name").to_string_lossy();
+        let new = place.muster(&["get", &resource, "-A", "-o", "json"]).ok().json();
+        let items = new["items"].as_array().expect("a list");
+        for old in read_json(&path)["items"].as_array().expect("a list") {
             let uid = &old["metadata"]["uid"];
-            let items = new["items"].as_array().expect("a list");
-            let same = items.iter().find(|new| new["metadata"]["uid"] == *uid);
-            let name = format!("{kind} {}", old["metadata"]["name"]);
-            match same {
-                Some(new) => differences(&name, old, new, &mut found),
-                None => found.push(format!("{name} is gone")),
+            let name = &old["metadata"]["name"];
+            let is_same =
+                |new: &&Value| new["metadata"]["uid"] == *uid && new["metadata"]["name"] == *name;
+            match items.iter().find(is_same) {
+                Some(new) => differences(&format!("{resource} {name}"), old, new, &mut found),
+                None => found.push(format!("{resource} {name} is gone")),
             }
         }
     }
+    found
+}
+
+#[test]
+fn data_of_0_1_opens_whole_and_can_be_used() {
+    let place = open_data_of("0.1", &[]);
+    let mut found = changed_objects(&place, "0.1");
     // Replicas showed `Never` before, whatever their role said.
-    found.retain(|one| !one.contains(".spec.restartPolicy: \"Never\" is now"));
+    found.retain(|difference| !difference.contains(".spec.restartPolicy: \"Never\" is now"));
     assert_eq!(found, [""; 0], "{found:#?}");
     place.muster(&["resume", "held"]).ok();
     place.wait_for_phase("held", "Succeeded");
     assert!(place.muster(&["logs", "held"]).ok().stdout.contains("rate 0.1"));
 }
 
+#[test]
+fn data_of_0_2_opens_whole_and_its_work_continues() {
+    let place = open_data_of("0.2", &["--node-name", "vm"]);
+    let muster = |arguments: &[&str]| place.muster(&[&["-n", "team-a"], arguments].concat()).ok();
+    let mut found = changed_objects(&place, "0.2");
+    // The node is another machine now, and the job that was running starts again.
+    let may_differ = [
+        "nodes \"vm\".",
+        "jobs \"running\".status",
+        "pytorchjobs \"running\".status",
+        "pods \"running-",
+    ];
+    found.retain(|difference| !may_differ.iter().any(|prefix| difference.starts_with(prefix)));
+    for (file, command) in [
+        ("tokens.json", &["token", "list"][..]),
+        ("checkpoints.json", &["checkpoints", "ls", "saved"]),
+    ] {
+        let shown = muster(&[command, &["-o", "json"]].concat()).json();
+        differences(file, &read_json(&released_file("0.2", file)), &shown, &mut found);
+    }
+    muster(&["delete", "running"]);
+    assert_eq!(found, [""; 0], "{found:#?}");
+
+    muster(&["apply", "-f", &released_file("0.2", "gates.yaml").to_string_lossy()]);
+    muster(&["wait", "experiment/half", "--for=condition=Succeeded", "--timeout", "120s"]);
+    let trials =
+        muster(&["get", "trials", "-l", "katib.kubeflow.org/experiment=half", "-o", "json"]).json();
+    let trials = trials["items"].as_array().expect("a list").iter();
+    let mut values: Vec<_> = trials
+        .filter_map(|trial| trial["spec"]["parameterAssignments"][0]["value"].as_str())
+        .collect();
+    values.sort_unstable();
+    assert_eq!(values, ["1", "2", "3", "4", "5", "6"]);
+
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "mounting the claim with the checkpoints needs root");
+    }
+    muster(&["resume", "saved"]);
+    muster(&["wait", "saved", "--for=condition=Succeeded", "--timeout", "120s"]);
+    assert_eq!(muster(&["logs", "saved"]).stdout.matches("resumed at 3: 3").count(), 2);
+}
+
+#[test]
+fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
+    let mut missing = Vec::new();
+    let commands = read_json(&released_file("0.2", "commands.json"));
+    for (command, fragments) in commands.as_object().expect("an object") {
+        let output = muster().args(command.split_whitespace()).arg("--help").output();
+        let help = Outcome::of(output.expect("muster runs")).ok().stdout;
+        let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
+        let fragments = fragments.as_array().expect("a list").iter().filter_map(Value::as_str);
+        let absent = fragments.filter(|fragment| !help.contains(fragment));
+        missing.extend(absent.map(|fragment| format!("muster {command}: {fragment}")));
+    }
+    let metrics = Place::up().get_http("/metrics").expect("metrics are served");
+    let released = std::fs::read_to_string(released_file("0.2", "metrics.txt")).expect("it exists");
+    missing.extend(released.lines().filter(|line| !metrics.contains(line)).map(str::to_owned));
+    assert_eq!(missing, [""; 0], "{missing:#?}");
+}
+
 /// The binary of an earlier version: `cargo xtask verify --all` builds one and names it.
 fn earlier() -> Option<PathBuf> {
     let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
     if binary.is_none() {
-        eprintln!("skipped: MUSTER_RELEASED names no binary of an earlier version");
+        skip!(LongRun, "MUSTER_RELEASED names no binary of an earlier version");
     }
     binary
 }

@@ -12,8 +12,9 @@ run up -d
 run apply -f manifests.yaml
 run wait pytorchjob/done --for=condition=Succeeded --timeout 60s
 run wait pytorchjob/failed --for=condition=Failed --timeout 60s
+mkdir -p objects
 for kind in jobs pods events; do
-    run get "$kind" -A -o json >"$kind.json"
+    run get "$kind" -A -o json >"objects/$kind.json"
 done
 run down
 rm -f "$data"/data/coordinator/log/wal/spare-*
