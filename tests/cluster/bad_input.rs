@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use muster_tests::{Job, Outcome, Place, Role, until};
+use muster_tests::{Job, Outcome, Place, Role, skip, until};
 use serde_json::json;
 
 fn write(place: &Place, text: &str) -> String {
@@ -290,7 +290,7 @@ fn a_full_disk_refuses_changes_and_loses_nothing() {
         .arg(disk.path())
         .status();
     if !mounted.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: a small file system cannot be mounted here (root is needed)");
+        skip!(Machine, "a small file system cannot be mounted here (root is needed)");
         return;
     }
     let unmount = Unmount(disk.path().to_path_buf());
@@ -332,7 +332,7 @@ fn a_node_with_a_full_disk_takes_no_job_until_there_is_room() {
         .arg(&disk)
         .status();
     if !mounted.is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: a small file system cannot be mounted here (root is needed)");
+        return skip!(Machine, "a small file system cannot be mounted here (root is needed)");
     }
     let _unmount = Unmount(disk.clone());
     fs::write(disk.join("ballast"), vec![1; 31 << 20]).expect("room");

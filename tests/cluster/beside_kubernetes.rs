@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use muster_tests::{KubeApiserver, Outcome, Place, Role};
+use muster_tests::{KubeApiserver, Outcome, Place, Role, skip};
 
 use crate::kubernetes::{programs, script};
 
@@ -10,7 +10,7 @@ use crate::kubernetes::{programs, script};
 fn kubectl_and_the_python_client_are_answered_as_by_a_kube_apiserver() {
     let mut kubernetes = match KubeApiserver::start() {
         Ok(started) => started,
-        Err(why) => return eprintln!("skipped: {why}"),
+        Err(why) => return skip!(LongRun, "{why}"),
     };
     let Some(programs) = programs() else { return };
     // Nothing runs jobs or pods there, so nothing does here.

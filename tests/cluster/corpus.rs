@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_tests::{Place, Role};
+use muster_tests::{Place, Role, skip};
 
 /// The files of a folder, by name.
 fn files(folder: &Path) -> Vec<PathBuf> {
@@ -17,7 +17,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 #[test]
 fn upstream_manifests_are_accepted() {
     let Some(corpus) = std::env::var_os("MUSTER_CORPUS").map(PathBuf::from) else {
-        eprintln!("skipped: MUSTER_CORPUS names no folder with upstream manifests");
+        skip!(LongRun, "MUSTER_CORPUS names no folder with upstream manifests");
         return;
     };
     let mut place = Place::new();

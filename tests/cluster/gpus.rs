@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Job, Place, Role, until};
+use muster_tests::{Job, Place, Role, skip, until};
 use serde_json::{Value, json};
 
 /// Submits a job that tells its GPUs, and gives back the manifest's path.
@@ -41,7 +41,7 @@ fn with_gpus(folder: &tempfile::TempDir) -> Place {
 #[test]
 fn the_gpus_of_other_jobs_cannot_be_opened() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: it takes root to make device files");
+        return skip!(Machine, "it takes root to make device files");
     }
     let folder = tempfile::tempdir().expect("a directory");
     let mut place = with_gpus(&folder);

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use muster_tests::{Job, Place, free_port, image_archive, until};
+use muster_tests::{Job, Place, free_port, image_archive, skip, until};
 use serde_json::json;
 
 #[test]
 fn a_job_runs_what_its_image_says_without_an_engine() {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: images cannot be tested here: it takes root");
+        skip!(Machine, "images cannot be tested here: it takes root");
         return;
     }
     let folder = tempfile::tempdir().expect("a directory");
@@ -17,7 +17,7 @@ fn a_job_runs_what_its_image_says_without_an_engine() {
         json!({"Env": ["PATH=/bin"], "Entrypoint": ["/bin/echo"], "Cmd": ["from the image"]});
     let archive = match image_archive(folder.path(), config) {
         Ok(archive) => archive.display().to_string(),
-        Err(why) => return eprintln!("skipped: there is no image: {why}"),
+        Err(why) => return skip!(Package, "there is no image: {why}"),
     };
     let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
     let run = |name: &str, command: serde_json::Value| {
@@ -72,7 +72,7 @@ impl Registry {
                 Some(Self { process, port, _config: folder })
             }
             Err(why) => {
-                eprintln!("skipped: there is no registry: {why}");
+                skip!(Package, "there is no registry: {why}");
                 None
             }
         }

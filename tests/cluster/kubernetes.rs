@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use muster_tests::{Job, Members, Outcome, Place, Role, free_port, until};
+use muster_tests::{Job, Members, Outcome, Place, Role, free_port, skip, until};
 use serde_json::Value;
 
 use crate::experiments::serve_experiments;
@@ -35,12 +35,12 @@ pub(crate) fn clients(which: &str) -> Option<PathBuf> {
     let built = match built {
         Ok(built) => built,
         Err(error) => {
-            eprintln!("skipped: {which}: python3: {error}");
+            skip!(Package, "{which}: python3: {error}");
             return None;
         }
     };
     if built.status.code() == Some(CANNOT) {
-        eprintln!("skipped: {}", String::from_utf8_lossy(&built.stderr).trim());
+        skip!(Package, "{}", String::from_utf8_lossy(&built.stderr).trim());
         return None;
     }
     let text = Outcome::of(built).ok().stdout;

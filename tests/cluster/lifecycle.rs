@@ -1,6 +1,6 @@
 //! The policies of a job, with programs of the machine.
 
-use muster_tests::{Job, Place, Role, replica_processes, until};
+use muster_tests::{Job, Place, Role, replica_processes, skip, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
@@ -232,7 +232,7 @@ fn init_containers_run_first_and_volumes_are_shared_with_them() {
     });
     let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]);
     if outcome.stderr.contains("mount namespace") {
-        eprintln!("skipped: mount namespaces are not permitted here");
+        skip!(Machine, "mount namespaces are not permitted here");
         return;
     }
     assert_eq!(outcome.code, 0, "{outcome:#?}");
@@ -416,7 +416,7 @@ fn a_missing_module_is_named_last_and_tried_twice_unless_the_job_allows_more() {
 #[test]
 fn a_pod_shows_its_termination_message_and_knows_its_host_name() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: only root gives replicas their own /tmp and names");
+        return skip!(Machine, "only root gives replicas their own /tmp and names");
     }
     let place = Place::up();
     let tolerations = json!([{"key": "a", "operator": "Exists", "effect": "NoSchedule"}]);

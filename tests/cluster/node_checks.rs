@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use muster_tests::{Job, Machines, Place, Role, is_long_run, until};
+use muster_tests::{Job, Machines, Place, Role, is_long_run, skip, until};
 use serde_json::json;
 
 /// Three replicas on three nodes.
@@ -77,7 +77,7 @@ fn a_node_that_is_slower_than_it_used_to_be_fails_the_preflight() {
     };
     // Low enough that busy processors do not decide.
     if !machines.agents().all(|machine| limit(machine, "60mbit")) {
-        return eprintln!("skipped: tc cannot limit a rate here");
+        return skip!(Machine, "tc cannot limit a rate here");
     }
     for _ in 0..3 {
         machines.muster(&["nodes", "check"]).ok();

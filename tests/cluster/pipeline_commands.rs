@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Outcome, Place, Role, free_port, image_archive, is_long_run, until};
+use muster_tests::{Outcome, Place, Role, free_port, image_archive, is_long_run, skip, until};
 use serde_json::{Value, json};
 
 pub(crate) fn example(name: &str) -> String {
@@ -139,7 +139,7 @@ fn the_user_of_an_image_can_write_what_its_step_gives() {
     let folder = tempfile::tempdir().expect("room");
     let image = image_archive(folder.path(), json!({"Env": ["PATH=/bin"], "User": "1001"}));
     let (Ok(image), true) = (image, rustix::process::geteuid().is_root()) else {
-        return eprintln!("skipped: images need root and busybox");
+        return skip!(Machine, "images need root and busybox");
     };
     let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
     // With that word in it, the command runs behind `muster step`.

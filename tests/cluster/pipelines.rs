@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Job, Outcome, Place, free_port, is_long_run, until};
+use muster_tests::{Job, Outcome, Place, free_port, is_long_run, skip, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::{cache, clients, script};
@@ -73,7 +73,7 @@ fn every_construct_of_the_sdk_gives_what_it_should() {
 #[test]
 fn pipelines_of_upstream_succeed() {
     let Some(corpus) = std::env::var_os("MUSTER_CORPUS").map(PathBuf::from) else {
-        eprintln!("skipped: MUSTER_CORPUS names no folder with pipelines");
+        skip!(LongRun, "MUSTER_CORPUS names no folder with pipelines");
         return;
     };
     let files = std::fs::read_dir(corpus.join("pipelines")).expect("the folder is there");
@@ -137,7 +137,7 @@ impl Minio {
         });
         match started {
             Some(_) => drop(until("MinIO listens", || std::net::TcpStream::connect(address).ok())),
-            None => eprintln!("skipped: buckets: neither minio nor micromamba is installed"),
+            None => skip!(Package, "buckets: neither minio nor micromamba is installed"),
         }
         started
     }

@@ -1,12 +1,12 @@
 //! What replicas have of pods: names by which they find each other, and probes.
 
-use muster_tests::{Job, Place, free_port, replica_processes, until};
+use muster_tests::{Job, Place, free_port, replica_processes, skip, until};
 use serde_json::{Value, json};
 
 #[test]
 fn ranks_reach_each_other_by_name() {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: names of ranks (need root, or user namespaces)");
+        skip!(Machine, "names of ranks (need root, or user namespaces)");
         return;
     }
     let place = Place::up();

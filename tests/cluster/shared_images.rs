@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Job, Machines, Net, image_archive, until};
+use muster_tests::{Job, Machines, Net, image_archive, skip, until};
 use serde_json::json;
 
 /// Writes a blob to where Debian's docker-registry looks for it, and answers its digest.
@@ -66,7 +66,7 @@ fn a_gang_asks_its_registry_for_one_copy() {
     let log = machines.shared().join("registry.log");
     let mut registry = match registry(&machines, &address, &log) {
         Ok(registry) => registry,
-        Err(why) => return eprintln!("skipped: there is no registry: {why}"),
+        Err(why) => return skip!(Package, "there is no registry: {why}"),
     };
     let said = || fs::read_to_string(&log).unwrap_or_default();
     until("the registry listens", || said().contains("listening on").then_some(()));

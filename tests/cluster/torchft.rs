@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_proto::torchft::lighthouse_service_client::LighthouseServiceClient;
 use muster_proto::torchft::{HeartbeatRequest, Member, Quorum, QuorumRequest};
-use muster_tests::{Job, Machines, Members, Net, Outcome, Place, Role, is_long_run, until};
+use muster_tests::{Job, Machines, Members, Net, Outcome, Place, Role, is_long_run, skip, until};
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -268,7 +268,7 @@ fn bad_annotations_bad_calls_and_other_users_are_refused() {
     assert!(caller.quorum(large.clone()).members == [large]);
 
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: it takes root to be another user");
+        return skip!(Machine, "it takes root to be another user");
     }
     let url = printed(&place, &["idle"], "url=");
     let address = url.trim_start_matches("http://").replace(':', "/");

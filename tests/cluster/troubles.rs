@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Job, Machines, is_long_run, until};
+use muster_tests::{Job, Machines, is_long_run, skip, until};
 
 /// Applies a job that does nothing, through any coordinator, until it is accepted.
 fn accepted(machines: &Machines, job: &Job) {
@@ -37,7 +37,7 @@ impl SmallDisk {
         assert!(succeeds("cp", &["-a", "--sparse=never", &all, &here]), "there is room for it");
         machines.launch(machine);
         if !is_mounted {
-            eprintln!("skipped: a small file system cannot be mounted here");
+            skip!(Machine, "a small file system cannot be mounted here");
         }
         is_mounted.then_some(Self(place))
     }
@@ -141,8 +141,9 @@ fn in_almost_an_hour() -> String {
 /// The leader's clock is an hour ahead, and then it is put right. Timers must not wait for that hour.
 fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
     let Some(library) = faketime() else {
-        eprintln!(
-            "skipped: no clock can be set for one process without libfaketime (apt install faketime)"
+        skip!(
+            Package,
+            "no clock can be set for one process without libfaketime (apt install faketime)"
         );
         return;
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use muster_tests::{Job, Outcome, Place, muster, until};
+use muster_tests::{Job, Outcome, Place, muster, skip, until};
 
 /// A coordinator with an agent in one process that speaks TLS.
 struct Secure {
@@ -276,7 +276,7 @@ fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster
 #[test]
 fn ranks_run_as_the_user_that_root_names_and_not_as_root() {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: only root can start an agent as somebody else");
+        skip!(Machine, "only root can start an agent as somebody else");
         return;
     }
     let secure = Secure::up();

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Outcome, Place, Role, is_long_run};
+use muster_tests::{Outcome, Place, Role, is_long_run, skip};
 use serde_json::{Value, json};
 
 use crate::images::Registry;
@@ -27,7 +27,7 @@ impl Upstream {
         fs::create_dir_all(&images).expect("room");
         let registry = Registry::of(&images)?;
         if let Err(why) = publish(&images, &registry) {
-            eprintln!("skipped: upstream's images cannot be made: {why}");
+            skip!(Package, "upstream's images cannot be made: {why}");
             return None;
         }
         let mut place = Place::new();

@@ -1,6 +1,6 @@
 //! What jobs take from objects beside them: ConfigMaps, Secrets, claims.
 
-use muster_tests::{Job, Place};
+use muster_tests::{Job, Place, skip};
 use serde_json::json;
 
 /// Writes objects into one file.
@@ -73,7 +73,7 @@ fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
     });
     let events = place.muster(&["describe", "reads"]).ok().stdout;
     if events.contains("mount namespace") {
-        eprintln!("skipped: mount namespaces are not permitted here");
+        skip!(Machine, "mount namespaces are not permitted here");
         return;
     }
     assert!(ended.0, "{events}");
@@ -150,7 +150,7 @@ fn the_example_with_settings_a_key_and_data_runs_as_it_stands() {
     for run in ["run 2 with", "run 4 with"] {
         let outcome = place.muster(&["run", example]);
         if outcome.stderr.contains("mount namespace") {
-            eprintln!("skipped: mount namespaces are not permitted here");
+            skip!(Machine, "mount namespaces are not permitted here");
             return;
         }
         assert_eq!(outcome.code, 0, "{outcome:#?}");

@@ -55,9 +55,7 @@ impl Browser {
     /// Starts `chromium`; `None`, with a word on why, where there is none.
     #[must_use]
     pub fn start() -> Option<Self> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        if !std::env::split_paths(&path).any(|folder| folder.join("chromium").is_file()) {
-            eprintln!("skipped: chromium is not installed");
+        if !crate::has_programs(&["chromium"]) {
             return None;
         }
         let profile = tempfile::tempdir().expect("a directory");

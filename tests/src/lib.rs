@@ -15,17 +15,8 @@ mod net;
 mod orphans;
 mod podman;
 mod port;
+mod skip;
 mod wait;
-
-/// Whether tests that take minutes run, too: only `cargo xtask verify --all` says so. Otherwise it says what is skipped.
-#[must_use]
-pub fn is_long_run(what: &str) -> bool {
-    let is_long = std::env::var_os("MUSTER_TEST_LONG").is_some();
-    if !is_long {
-        eprintln!("skipped: {what}; MUSTER_TEST_LONG is not set");
-    }
-    is_long
-}
 
 pub use binary::{Outcome, muster, muster_binary};
 pub use browser::{Browser, Tab};
@@ -39,4 +30,5 @@ pub use net::{Net, Slowness};
 pub use orphans::{MARK, replica_processes};
 pub use podman::{PODMAN_IMAGE, Podman};
 pub use port::free_port;
+pub use skip::{SkipCause, has_programs, is_long_run, record_skip};
 pub use wait::{until, until_within};

@@ -7,6 +7,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::skip;
+
 /// A router and some machines.
 #[derive(Debug)]
 pub struct Net {
@@ -37,12 +39,15 @@ impl Net {
     /// A router and so many machines; `None`, with a word on why, where that is not permitted.
     #[must_use]
     pub fn new(count: usize) -> Option<Self> {
+        if !crate::has_programs(&["ip", "nsenter"]) {
+            return None;
+        }
         let made = MADE.fetch_add(1, Ordering::Relaxed);
         let net = Self { prefix: format!("mt{}-{made}", std::process::id()), count };
         match net.build() {
             Ok(()) => Some(net),
             Err(why) => {
-                eprintln!("skipped: no network namespaces can be made here ({why})");
+                skip!(Machine, "no network namespaces can be made here ({why})");
                 None
             }
         }
@@ -145,6 +150,9 @@ impl Net {
     /// possible.
     #[must_use]
     pub fn lose(&self, percent: u32) -> bool {
+        if !crate::has_programs(&["nft"]) {
+            return false;
+        }
         let router = self.router();
         let rule = format!(
             "add table inet lossy\n\
@@ -154,7 +162,7 @@ impl Net {
         match self.inside(&router, &["nft", &rule]) {
             Ok(()) => true,
             Err(why) => {
-                eprintln!("skipped: no packets can be lost here ({why})");
+                skip!(Machine, "no packets can be lost here ({why})");
                 false
             }
         }
@@ -184,8 +192,9 @@ impl Net {
         let out = slowness.0.stdout.take().expect("a pipe");
         BufReader::new(out).read_line(&mut said).expect("it is text");
         if said != "ready\n" {
-            eprintln!(
-                "skipped: no packets can be held back here (python3 and /dev/net/tun are needed)"
+            skip!(
+                Machine,
+                "no packets can be held back here (python3 and /dev/net/tun are needed)"
             );
             return None;
         }

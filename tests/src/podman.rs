@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::busybox::{self, BUSYBOX, text};
 use crate::port::free_port;
+use crate::skip;
 use crate::wait::until_within;
 
 /// The image.
@@ -32,9 +33,12 @@ impl Podman {
     /// A new one. Where there can be none it says why.
     #[must_use]
     pub fn begin() -> Option<Self> {
+        if !crate::has_programs(&["podman", "runc", BUSYBOX]) {
+            return None;
+        }
         let started = Self::start();
         if let Err(why) = &started {
-            eprintln!("skipped: containers cannot be tested here: {why}");
+            skip!(Machine, "containers cannot be tested here: {why}");
         }
         started.ok()
     }
@@ -42,10 +46,6 @@ impl Podman {
     fn start() -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("it takes root".into());
-        }
-        for program in ["podman", "runc", BUSYBOX] {
-            let found = Command::new(program).arg("--help").output();
-            found.map_err(|error| format!("{program}: {error}"))?;
         }
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let registry = free_port();

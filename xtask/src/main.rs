@@ -3,6 +3,7 @@
 mod dist;
 mod layers;
 mod sim;
+mod skips;
 mod tree;
 mod verify;
 

@@ -12,6 +12,8 @@ const LONGEST: usize = 800;
 const EMPTY_NAMES: [&str; 5] = ["common", "util", "utils", "helpers", "misc"];
 /// What must not stay behind in code.
 const LEFT_OVERS: [&str; 4] = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore"];
+/// The start of a skip that is printed instead of recorded.
+const PRINTED_SKIP: &str = "println!(\"skipped";
 
 pub(crate) fn check(root: &Path) -> Findings {
     let mut findings = Vec::new();
@@ -49,7 +51,11 @@ fn check_file(root: &Path, path: &Path) -> Findings {
     if path.starts_with("xtask") {
         return findings;
     }
+    let may_print_skips = path.starts_with("benches") || path == Path::new("tests/src/skip.rs");
     for (number, line) in text.lines().enumerate() {
+        if line.contains(PRINTED_SKIP) && !may_print_skips {
+            findings.push(format!("{}:{}: use muster_tests::skip!", path.display(), number + 1));
+        }
         if let Some(found) = LEFT_OVERS.iter().find(|left_over| line.contains(**left_over)) {
             findings.push(format!("{}:{}: left-over {found}", path.display(), number + 1));
         }

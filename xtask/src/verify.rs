@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use crate::skips::Skips;
 use crate::{Findings, sim};
 
 /// The newest commit whose data, commands and members must go on working.
-const RELEASED: &str = "1d0106c";
+const RELEASED: &str = "9398f92";
 /// Jobs of a hundred replicas each that wait while leaders must stay leaders; without `--all` there are fewer.
 const WAITING_JOBS: &str = "1150";
 /// The versions of torch whose clients must find their way in our store: the last with the old protocol, the first with
@@ -96,7 +97,8 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
         _ => return vec!["verify takes nothing but --all".into()],
     };
     let mut findings = super::lint();
-    let mut environment = Vec::new();
+    let skips_file = std::env::temp_dir().join(format!("muster-skips-{}", std::process::id()));
+    let mut environment = vec![("MUSTER_TEST_SKIPS", skips_file.clone().into_os_string())];
     // Most tests wait for processes most of the time.
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
         let threads = std::thread::available_parallelism().map_or(4, |cores| cores.get() * 2);
@@ -139,7 +141,19 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
     if all && findings.is_empty() {
         findings = timed("burn-in", || burn_in(root));
     }
+    findings.extend(report_skips(&skips_file));
     findings
+}
+
+/// Lists the skipped tests. In CI, a skip for want of a package is a finding.
+fn report_skips(file: &Path) -> Findings {
+    // The file does not exist if no test was skipped.
+    let records = std::fs::read_to_string(file).unwrap_or_default();
+    let _ = std::fs::remove_file(file);
+    let skips = Skips::parse(&records);
+    print!("xtask verify: {}", skips.report());
+    let is_ci = std::env::var("CI").is_ok_and(|value| !matches!(&*value, "" | "0" | "false"));
+    if is_ci { skips.preventable() } else { Vec::new() }
 }
 
 /// The crate that needs libtorch.

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Job, Place, until};
+use muster_tests::{Job, Place, skip, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
@@ -20,7 +20,7 @@ impl Disk {
         let disk = Self(tempfile::tempdir().expect("room"));
         let is_mounted = disk.run("mount", &["-t", "tmpfs", "-o", "size=1m", "tmpfs"]);
         if !is_mounted {
-            eprintln!("skipped: a small file system cannot be mounted here");
+            skip!(Machine, "a small file system cannot be mounted here");
         }
         is_mounted.then_some(disk)
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Job, Outcome, Place, ddp_script, image_archive, until};
+use muster_tests::{Job, Outcome, Place, ddp_script, image_archive, skip, until};
 use serde_json::json;
 
 use super::{JOB, Training, contains, saving};
@@ -96,7 +96,7 @@ fn the_user_of_an_image_reaches_module_socket_and_copier() {
     let (true, Ok(image)) =
         (rustix::process::geteuid().is_root(), image_archive(folder.path(), config))
     else {
-        return eprintln!("skipped: images take root and busybox-static");
+        return skip!(Machine, "images take root and busybox-static");
     };
     let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
     let script = "$MUSTER_BINARY --version && test -w $MUSTER_SOCKET && cat ${PYTHONPATH#/app:}/muster/__init__.py";

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use muster_tests::{Browser, Place};
+use muster_tests::{Browser, Place, skip};
 
 use super::{FAILED_REQUEST, four_gpus, link, log_in, request, send, session};
 
@@ -94,7 +94,7 @@ fn other_pages_and_old_links_get_nothing() {
 #[test]
 fn another_user_of_the_machine_can_use_neither_link_nor_session() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: only root can be another user");
+        return skip!(Machine, "only root can be another user");
     }
     let place = Place::up();
     let refused_to_nobody = |head: &str| {

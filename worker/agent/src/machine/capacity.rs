@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(machine.boot_id.len(), 36);
         assert_eq!(machine.labels["kubernetes.io/os"], "linux");
         if machine.gpus.is_empty() {
-            eprintln!("skipped: what a GPU says of itself (this machine has none)");
+            muster_tests::skip!(Machine, "what a GPU says of itself (this machine has none)");
             assert_eq!(machine.capacity.get(&"nvidia.com/gpu".into()), 0);
             assert!(!machine.labels.contains_key("nvidia.com/gpu.product"));
         } else {

@@ -11,7 +11,7 @@ use muster_model::{
     Content, Datum, EnvSource, EnvVar, ExitStatus, HostPathKind, LaunchSpec, Millis, Projection,
     PullPolicy, Resources, SourceKind, SourceRef, Volume, VolumeMount, VolumeSource,
 };
-use muster_tests::{PODMAN_IMAGE, Podman};
+use muster_tests::{PODMAN_IMAGE, Podman, skip};
 use rustix::process::Signal;
 
 use crate::lab::{Lab, is_alive, key, kill, until};
@@ -141,7 +141,7 @@ impl Registry {
         match command.stdout(Stdio::null()).spawn() {
             Ok(child) => Some(Self(child)),
             Err(error) => {
-                eprintln!("skipped: Debian's docker-registry: {error}");
+                skip!(Package, "Debian's docker-registry: {error}");
                 None
             }
         }
@@ -237,7 +237,7 @@ impl FakeGpus {
             folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
         let texts = known.filter_map(|entry| fs::read_to_string(entry.path()).ok());
         if texts.into_iter().any(|text| text.contains("nvidia.com/gpu")) {
-            eprintln!("skipped: this machine has GPUs of its own for containers");
+            skip!(Machine, "this machine has GPUs of its own for containers");
             return None;
         }
         let device = |index: &u32| {

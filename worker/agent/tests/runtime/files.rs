@@ -4,6 +4,7 @@ use muster_model::{
     EnvTemplate, ExitStatus, FileTemplate, HostPathKind, LaunchSpec, Part, Peer, PeerPart, PeerSet,
     Peers, RoleIndex, Template, Variable, Volume, VolumeMount, VolumeSource,
 };
+use muster_tests::skip;
 
 use crate::lab::{Lab, Node};
 use crate::replica::{env, opening, replica, script};
@@ -75,7 +76,7 @@ async fn a_replica_finds_its_files_where_its_variables_say() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_finds_its_files_in_their_place_without_a_trace_on_the_machine() {
     if !traces::is_root() {
-        eprintln!("skipped: files in their place (needs root)");
+        skip!(Machine, "files in their place (needs root)");
         return;
     }
     let lab = Lab::new();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_model::ExitStatus;
+use muster_tests::skip;
 
 use crate::lab::Lab;
 use crate::replica::{replica, script};
@@ -33,7 +34,7 @@ async fn a_replica_that_ends_on_a_full_disk_ended_as_it_did() {
     let mut lab = Lab::new();
     let folder = tempfile::tempdir().expect("a directory");
     let Some(disk) = SmallDisk::mount(folder.path()) else {
-        eprintln!("skipped: a small file system cannot be mounted here (root is needed)");
+        skip!(Machine, "a small file system cannot be mounted here (root is needed)");
         return;
     };
     lab.options.data = folder.path().join("data");

@@ -10,7 +10,7 @@ use muster_agent::runtime::{
 };
 use muster_model::{Exit, ExitStatus, Fence, LaunchSpec, Millis, ReplicaId, Uid};
 use muster_service::Supervisor;
-use muster_tests::{PODMAN_IMAGE, Podman, image_archive};
+use muster_tests::{PODMAN_IMAGE, Podman, image_archive, skip};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -77,11 +77,11 @@ impl Lab {
     pub(crate) fn with_images(config: Value) -> Option<Self> {
         let mut lab = Self::new();
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: images cannot be tested here: it takes root");
+            skip!(Machine, "images cannot be tested here: it takes root");
             return None;
         }
         let archive = image_archive(&lab.path("made"), config);
-        let archive = archive.inspect_err(|why| eprintln!("skipped: there is no image: {why}"));
+        let archive = archive.inspect_err(|why| skip!(Package, "there is no image: {why}"));
         lab.image = Some(archive.ok()?.display().to_string());
         lab.options.environments = Some(lab.path("environments"));
         lab.options.images = true;

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use muster_model::ExitStatus;
+use muster_tests::skip;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -101,7 +102,7 @@ async fn shim_is_killed(cgroups: bool) {
     for (rank, (what, shape)) in (0..).zip(SHAPES) {
         // Without control groups what hides its environment cannot be told from anybody else's process.
         if !cgroups && what.contains("overwritten") {
-            eprintln!("skipped: a leftover {what}, which needs control groups to be found");
+            skip!(Machine, "a leftover {what}, which needs control groups to be found");
             continue;
         }
         let file = format!("left{rank}");
@@ -228,7 +229,7 @@ async fn control_groups_that_a_program_made_below_its_own_go_with_it() {
     let spec = replica(&lab.job, script("main", NESTED));
     match node.run(&spec).await {
         ExitStatus::Code(77) => {
-            eprintln!("skipped: groups below a container's own (none can be made here)");
+            skip!(Machine, "groups below a container's own (none can be made here)");
         }
         ended => {
             assert_eq!(ended, ExitStatus::Code(0));

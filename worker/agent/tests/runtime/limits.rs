@@ -1,6 +1,7 @@
 //! What the control groups enforce and tell.
 
 use muster_model::{ExitStatus, Resources};
+use muster_tests::skip;
 
 use crate::lab::Lab;
 use crate::replica::{at_rank, container, replica, script};
@@ -13,7 +14,7 @@ fn enforced(what: &str) -> bool {
             && std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers")
                 .is_ok_and(|text| text.contains("memory"));
     if !found {
-        eprintln!("skipped: {what} (no memory controller can be written here)");
+        skip!(Machine, "{what} (no memory controller can be written here)");
     }
     found
 }

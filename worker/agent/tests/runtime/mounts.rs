@@ -7,6 +7,7 @@ use muster_model::{
     ContainerSpec, Content, Datum, EnvSource, EnvVar, HostPathKind, KeyPath, LaunchSpec,
     Projection, SourceKind, SourceRef, Volume, VolumeMount, VolumeSource,
 };
+use muster_tests::skip;
 
 use crate::lab::{Lab, until};
 use crate::replica::{at_rank, replica, script};
@@ -50,7 +51,7 @@ fn with_volumes(lab: &Lab, main: ContainerSpec, volumes: Vec<Volume>) -> LaunchS
 /// Whether mounts can be made here; says on stderr when a test is skipped because they cannot.
 fn possible(what: &str) -> bool {
     if !traces::is_root() {
-        eprintln!("skipped: {what} (needs root)");
+        skip!(Machine, "{what} (needs root)");
     }
     traces::is_root()
 }

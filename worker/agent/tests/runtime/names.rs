@@ -3,6 +3,7 @@
 use std::fs;
 
 use muster_model::{LaunchSpec, Naming, Peer, RoleNaming, Volume, VolumeMount, VolumeSource};
+use muster_tests::skip;
 
 use crate::lab::Lab;
 use crate::replica::{opening, replica, script};
@@ -18,7 +19,7 @@ pub(crate) fn named(mut spec: LaunchSpec) -> LaunchSpec {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_found_by_name_in_all_containers() {
     if !traces::is_root() {
-        eprintln!("skipped: names of replicas (needs root)");
+        skip!(Machine, "names of replicas (needs root)");
         return;
     }
     let lab = Lab::new();

@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 
 use muster_model::{ExitStatus, HostPathKind, LaunchSpec, Volume, VolumeMount, VolumeSource};
-use muster_tests::image_archive;
+use muster_tests::{image_archive, skip};
 use serde_json::json;
 
 use crate::lab::Lab;
@@ -20,7 +20,7 @@ const NOBODY: u32 = 65_534;
 /// A lab that an ordinary user can use; `None` with a word on stderr when this process cannot become one.
 fn lab() -> Option<Lab> {
     if !traces::is_root() {
-        eprintln!("skipped: an agent of another user (needs root to become one)");
+        skip!(Machine, "an agent of another user (needs root to become one)");
         return None;
     }
     let mut lab = Lab::new();
@@ -108,7 +108,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
     ];
     match run(&mut agent, &spec) {
         ExitStatus::StartFailed { why, .. } if why.contains("user.max_user_namespaces") => {
-            eprintln!("skipped: volumes of an ordinary user (this kernel does not let it): {why}");
+            skip!(Machine, "volumes of an ordinary user (this kernel does not let it): {why}");
         }
         status => {
             let output = output(&lab, &spec);
@@ -137,7 +137,7 @@ fn an_ordinary_user_enters_a_user_namespace_only_for_names_in_the_manifest() {
     let status = run(&mut agent, &spec);
     let output = output(&lab, &spec);
     if output.contains(own.to_str().unwrap()) {
-        eprintln!("skipped: names for an ordinary user (this kernel does not let it)");
+        skip!(Machine, "names for an ordinary user (this kernel does not let it)");
         return;
     }
     assert_eq!(status, ExitStatus::Code(0), "{output}");
@@ -149,7 +149,7 @@ fn an_ordinary_user_runs_images() {
     let Some(mut lab) = lab() else { return };
     let archive = match image_archive(&lab.path("made"), json!({"Env": ["PATH=/bin"]})) {
         Ok(archive) => archive,
-        Err(why) => return eprintln!("skipped: there is no image: {why}"),
+        Err(why) => return skip!(Package, "there is no image: {why}"),
     };
     for name in ["images", "environments"] {
         fs::create_dir(lab.path(name)).unwrap();
@@ -166,7 +166,7 @@ fn an_ordinary_user_runs_images() {
         let status = run(&mut agent, &spec);
         if matches!(&status, ExitStatus::StartFailed { why, .. } if why.contains("user namespaces"))
         {
-            return eprintln!("skipped: images of an ordinary user (this kernel does not let it)");
+            return skip!(Machine, "images of an ordinary user (this kernel does not let it)");
         }
         assert_eq!(status, ExitStatus::Code(3), "{}", output(&lab, &spec));
         assert!(output(&lab, &spec).contains("65534"));

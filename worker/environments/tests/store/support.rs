@@ -11,6 +11,7 @@ use muster_environments::{
     BuildContext, Environment, EnvironmentSpec, EnvironmentStore, Error, Machine, Progress,
     Requirement,
 };
+use muster_tests::skip;
 
 /// Tells a copy of this program what to build: `ROOT PACKAGES`.
 const ORDER: &str = "MUSTER_TEST_ORDER";
@@ -167,7 +168,7 @@ pub(crate) fn this_machine() -> BTreeMap<OsString, OsString> {
 /// `None` without a package index.
 pub(crate) fn uv() -> Option<PathBuf> {
     static UV: OnceLock<Option<PathBuf>> = OnceLock::new();
-    UV.get_or_init(|| {
+    let uv = UV.get_or_init(|| {
         let machine = Machine::from_variables(this_machine());
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("store-with-uv");
         let store = EnvironmentStore::open_on(&root, machine).expect("a store");
@@ -175,14 +176,14 @@ pub(crate) fn uv() -> Option<PathBuf> {
         let built = store.ensure(&spec("iniconfig"), &BuildContext::default(), &mut |_| {});
         match built {
             Ok(_) => Some(which_uv(&root)),
-            Err(Error::NoNetwork { .. }) => {
-                eprintln!("skipped: the package index cannot be reached from here");
-                None
-            }
+            Err(Error::NoNetwork { .. }) => None,
             Err(error) => panic!("{error}"),
         }
-    })
-    .clone()
+    });
+    if uv.is_none() {
+        skip!(Package, "the package index cannot be reached from here");
+    }
+    uv.clone()
 }
 
 fn which_uv(root: &Path) -> PathBuf {

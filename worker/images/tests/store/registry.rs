@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use muster_images::{Error, Login, Mirror, Progress, Registries, Source};
+use muster_tests::skip;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -36,7 +37,7 @@ impl Registry {
         let mut child = match command.spawn() {
             Ok(child) => child,
             Err(error) => {
-                eprintln!("skipped: Debian's docker-registry: {error}");
+                skip!(Package, "Debian's docker-registry: {error}");
                 return None;
             }
         };

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_images::{Error, Image};
+use muster_tests::skip;
 use serde_json::json;
 use tar::EntryType;
 
@@ -68,7 +69,7 @@ const LOOK: &str = "find * -type f | sort; stat -c %a tmp";
 #[tokio::test]
 async fn overlayfs_shows_what_the_image_means() {
     if !is_root() {
-        eprintln!("skipped: only root can mount");
+        skip!(Machine, "only root can mount");
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
@@ -80,7 +81,7 @@ async fn overlayfs_shows_what_the_image_means() {
 #[tokio::test]
 async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
     if !is_root() {
-        eprintln!("skipped: only root can become another user");
+        skip!(Machine, "only root can become another user");
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");

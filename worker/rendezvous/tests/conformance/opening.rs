@@ -3,6 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 
 use muster_rendezvous::{Event, Options, Reservation, Server};
+use muster_tests::skip;
 
 use crate::client::{Client, PING, Site, VALIDATE, localhost};
 
@@ -122,7 +123,7 @@ fn one_socket_serves_both_families() {
     if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
         addresses.push(SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port));
     } else {
-        eprintln!("skipped in part: this machine has no IPv6");
+        skip!(Machine, "this machine has no IPv6");
     }
     for address in addresses {
         let mut client = Client::connect(address);

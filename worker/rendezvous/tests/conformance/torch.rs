@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use muster_rendezvous::Options;
+use muster_tests::skip;
 
 use crate::client::Site;
 
@@ -32,12 +33,12 @@ fn python(version: &str) -> Option<PathBuf> {
     let built = match built {
         Ok(built) => built,
         Err(error) => {
-            eprintln!("skipped: torch {version}: python3: {error}");
+            skip!(Package, "torch {version}: python3: {error}");
             return None;
         }
     };
     if built.status.code() == Some(CANNOT) {
-        eprintln!("skipped: {}", String::from_utf8_lossy(&built.stderr).trim());
+        skip!(Package, "{}", String::from_utf8_lossy(&built.stderr).trim());
         return None;
     }
     assert!(built.status.success(), "{built:?}");

@@ -1,6 +1,8 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use muster_tests::skip;
+
 use super::groups::effective;
 use super::*;
 
@@ -9,7 +11,7 @@ fn cgroups(agent: &str) -> Option<Cgroups> {
     let name = format!("test-{agent}-{}", std::process::id());
     let cgroups = Cgroups::open(&Options::default(), &name);
     if let Some(why) = cgroups.missing_limits() {
-        eprintln!("skipped: {why}");
+        skip!(Machine, "{why}");
         return None;
     }
     Some(cgroups)
