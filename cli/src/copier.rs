@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -35,7 +36,8 @@ use peers::{Member, receive, send};
 use store::{Error, Result, Store};
 
 /// The pauses between attempts double from the first to the last.
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+const PAUSES: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(10);
+const RETRY_BACKOFF: Backoff = Backoff::new(PAUSES.start, PAUSES.end);
 
 /// The argument, as JSON.
 #[derive(Debug, Deserialize)]
