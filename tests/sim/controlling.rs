@@ -106,7 +106,7 @@ impl Controlling {
         let controllers: [Box<dyn Controller>; 5] = [
             Box::new(Namespaces),
             Box::new(Series),
-            Box::new(Experiments::default()),
+            Box::new(Experiments),
             Box::new(Trials),
             Box::new(Runs::new("/artifacts".into())),
         ];

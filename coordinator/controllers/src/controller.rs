@@ -1,9 +1,15 @@
 //! What a controller is.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use muster_model::{ObjectKey, Reason, Timestamp};
+use muster_model::{ObjectKey, Reason, Timestamp, Uid};
 use muster_state::{Object, Possessions, State, Step};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::cache::Cache;
+use crate::question::{Answer, Question};
 
 /// Looks after the objects of one resource. It remembers nothing: what it needs to know next time stands in the status of the
 /// object.
@@ -33,6 +39,58 @@ pub struct View<'v> {
     pub refused: Option<&'v Reason>,
     /// The time.
     pub now: Timestamp,
+    /// Data derived from the object. The manager clears it when the manifest changes.
+    pub(crate) cache: &'v Cache,
+}
+
+impl View<'_> {
+    /// Returns the object's `spec`, parsed once for each version of its manifest.
+    ///
+    /// Returns `None` if it is not a `T`, which admission rules out for the resource's own spec type.
+    #[must_use]
+    pub fn spec<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.parse_once(|| self.object.spec())
+    }
+
+    /// Returns the object's whole manifest, parsed once for each version.
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        self.parse_once(|| serde_json::from_str(&self.object.json).ok().map(Manifest))
+    }
+
+    fn parse_once<T: Send + Sync + 'static>(
+        &self,
+        parse: impl FnOnce() -> Option<T>,
+    ) -> Option<Arc<T>> {
+        self.cache.with(|parsed: &mut Option<Arc<T>>| {
+            if parsed.is_none() {
+                *parsed = parse().map(Arc::new);
+            }
+            parsed.clone()
+        })
+    }
+
+    /// Returns `metadata.ownerReferences` for a dependent of this object, which is of the given kind.
+    #[must_use]
+    pub fn owner_references(&self, api_version: &str, kind: &str) -> Value {
+        json!([owner_reference(api_version, kind, &self.key.name, &self.object.uid)])
+    }
+}
+
+/// The manifest of an object. It has a type of its own because the cache is keyed by type.
+#[derive(Debug)]
+pub(crate) struct Manifest(pub(crate) Value);
+
+/// Returns the entry of `metadata.ownerReferences` that names an object's controlling owner.
+#[must_use]
+pub fn owner_reference(api_version: &str, kind: &str, name: &str, uid: &Uid) -> Value {
+    json!({
+        "apiVersion": api_version,
+        "kind": kind,
+        "name": name,
+        "uid": uid,
+        "controller": true,
+        "blockOwnerDeletion": true,
+    })
 }
 
 /// What follows from an object.
@@ -44,16 +102,14 @@ pub struct Outcome {
     pub questions: Vec<Question>,
     /// When to look again, if nothing happens before.
     pub wake: Option<Timestamp>,
+    /// The object needs no more work unless a user changes it, so the manager drops its cache.
+    pub finished: bool,
 }
 
-/// Something that only a service outside of the state knows: the next suggestion, whether a result is cached.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Question {
-    /// Whom to ask.
-    pub service: &'static str,
-    /// What, in the service's own form. Equal questions are asked once.
-    pub text: String,
+impl Outcome {
+    /// Returns the outcome for an object that needs no more work.
+    #[must_use]
+    pub fn finished() -> Self {
+        Self { finished: true, ..Self::default() }
+    }
 }
-
-/// What a service has answered, or why it did not.
-pub type Answer = Result<String, String>;

@@ -5,7 +5,7 @@
 mod asked;
 mod earlier;
 mod front;
-mod known;
+mod history;
 mod status;
 mod suggestion;
 mod trial;
@@ -18,8 +18,6 @@ use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
 use crate::trials::{TRIALS, phase};
-pub use asked::{Proposal, Reply};
-use known::Known;
 use status::{ExperimentStatus, Tally};
 
 /// The phase of those that have ended.
@@ -33,18 +31,13 @@ const TOGETHER: usize = 500;
 const STOP: &str = "muster.dev/stop-at-goal";
 
 /// See the module.
-#[derive(Debug, Default)]
-pub struct Experiments {
-    known: Known,
-}
+#[derive(Debug)]
+pub struct Experiments;
 
 impl Experiments {
     /// The folders that experiments start their trials in, unless they have ended.
     pub fn folders(state: &State) -> impl Iterator<Item = String> {
-        let none = String::new;
-        let first = ObjectKey { resource: EXPERIMENTS.into(), namespace: none(), name: none() };
-        let all = state.tables().objects.range(first..);
-        let all = all.take_while(|(key, _)| key.resource == EXPERIMENTS);
+        let all = state.objects_of(EXPERIMENTS);
         let open = all.filter(|(_, one)| one.phase != COMPLETED && one.json.contains(FOLDER));
         open.filter_map(|(_, experiment)| {
             let object: Value = serde_json::from_str(&experiment.json).ok()?;
@@ -55,11 +48,10 @@ impl Experiments {
 
 /// An experiment with what it means.
 struct Experiment<'v> {
-    known: &'v Known,
     view: &'v View<'v>,
     /// As it is stored.
-    object: Value,
-    spec: ExperimentSpec,
+    object: &'v Value,
+    spec: &'v ExperimentSpec,
 }
 
 impl Controller for Experiments {
@@ -68,18 +60,11 @@ impl Controller for Experiments {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let read = || {
-            let object: Value = serde_json::from_str(&view.object.json).ok()?;
-            let spec = serde_json::from_value(object["spec"].clone()).ok()?;
-            Some(Experiment { known: &self.known, view, object, spec })
-        };
-        // What does not read so was refused when it came.
-        match read().filter(|_| view.object.deleting.is_none()) {
-            Some(experiment) => experiment.reconcile(),
-            None => {
-                self.known.forget(&view.object.uid);
-                Outcome::default()
+        match (view.manifest(), view.spec()) {
+            (Some(manifest), Some(spec)) if view.object.deleting.is_none() => {
+                Experiment { view, object: &manifest.0, spec: &spec }.reconcile()
             }
+            _ => Outcome::finished(),
         }
     }
 }
@@ -123,9 +108,7 @@ impl Experiment<'_> {
         if !status.is_completed() {
             self.keep_going(&mut status, &tally, &mut outcome);
         }
-        if status.is_completed() {
-            self.known.forget(&self.view.object.uid);
-        }
+        outcome.finished = status.is_completed();
         outcome.step.put.extend(self.suggestion(&status));
         let acts = outcome.step != Step::default();
         match status.due(&old) {
@@ -173,7 +156,7 @@ impl Experiment<'_> {
     /// Starts trials, or stops some.
     fn keep_going(&self, status: &mut ExperimentStatus, tally: &Tally, outcome: &mut Outcome) {
         let now = self.view.now;
-        let count = match need(&self.spec, tally) {
+        let count = match need(self.spec, tally) {
             Need::Less(count) => {
                 outcome.step.delete = self.newest(count);
                 return status.run(None, now);

@@ -1,7 +1,7 @@
 //! Jobs as whoever creates and shows them needs them: the API server for people, controllers for what they look after.
 
 use muster_kinds::{Admitted, JobView, RoleCounts, Runtimes, show};
-use muster_model::{GangPhase, JobId, ObjectKey, RoleSpec, Uid};
+use muster_model::{GangPhase, JobId, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
 use serde_json::Value;
 
@@ -12,12 +12,7 @@ const RUNTIMES: [&str; 2] =
 /// What a TrainJob may refer to: the runtimes that come with Muster, and those that were made.
 #[must_use]
 pub fn known_runtimes(state: &State) -> Runtimes {
-    let made = RUNTIMES.into_iter().flat_map(|resource| {
-        let first =
-            ObjectKey { resource: resource.into(), namespace: String::new(), name: String::new() };
-        let objects = state.tables().objects.range(first..);
-        objects.take_while(move |(key, _)| key.resource == resource)
-    });
+    let made = RUNTIMES.into_iter().flat_map(|resource| state.objects_of(resource));
     // Only objects that parsed are stored.
     Runtimes::with(made.filter_map(|(_, object)| serde_json::from_str(&object.json).ok()))
 }

@@ -12,6 +12,7 @@
 //!
 //! The leader's loop and the simulator drive the same [`Manager`].
 
+mod cache;
 mod conditions;
 mod controller;
 mod experiment_results;
@@ -21,18 +22,21 @@ mod jobs;
 mod manager;
 mod namespaces;
 mod orphans;
+mod question;
 mod recurring;
 mod runs;
 mod services;
 mod trials;
 mod versions;
+mod wakes;
 
-pub use controller::{Answer, Controller, Outcome, Question, View};
+pub use controller::{Controller, Outcome, View, owner_reference};
 pub use experiment_results::{ExperimentResults, Measured, Trial};
-pub use experiments::{Experiments, Proposal, Reply};
+pub use experiments::Experiments;
 pub use jobs::{creation, is_held, known_runtimes, shown_job};
 pub use manager::{Concern, Manager, Task};
 pub use namespaces::Namespaces;
+pub use question::{Answer, Proposal, Question, Reply};
 pub use recurring::Recurring;
 pub use runs::{RunProgress, Runs, run_progress, run_spec};
 pub use services::{db_manager, served_algorithms, stopping_services, suggestion_services};

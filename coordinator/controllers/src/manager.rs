@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_model::{JobId, Millis, ObjectKey, Reason, Timestamp, Uid};
 use muster_state::{Body, Collect, Owned, Reconcile, State, Step};
 
-use crate::controller::{Answer, Controller, Question, View};
+use crate::cache::Cache;
+use crate::controller::{Controller, View};
 use crate::foreground::{self, Next};
 use crate::orphans::is_orphan;
+use crate::question::{Answer, Question};
+use crate::wakes::Wakes;
 
 /// So many things that have lost their owners are deleted at a time, so that the change fits into an entry.
 const TOGETHER: usize = 500;
@@ -55,16 +58,53 @@ pub struct Manager {
     due: BTreeSet<Concern>,
     /// A command is on its way.
     busy: BTreeSet<Concern>,
-    wakes: BTreeSet<(Timestamp, Concern)>,
+    wakes: Wakes,
     /// What may have lost its owners.
     suspects: BTreeSet<Owned>,
     /// Those of the last command, which are looked at again unless it is committed.
     collecting: BTreeSet<Owned>,
-    asked: BTreeSet<(ObjectKey, Question)>,
-    answers: BTreeMap<ObjectKey, BTreeMap<Question, Answer>>,
-    /// The answers that were there when an object's last command was made.
-    used: BTreeMap<ObjectKey, Vec<Question>>,
-    refused: BTreeMap<ObjectKey, Reason>,
+    /// Has entries only for objects with something to remember.
+    objects: BTreeMap<ObjectKey, Tracked>,
+}
+
+/// Everything that the manager remembers about one object.
+#[derive(Default)]
+struct Tracked {
+    /// The questions that were asked, whether answered or not.
+    asked: BTreeSet<Question>,
+    answers: BTreeMap<Question, Answer>,
+    /// The questions that had been answered when the last step was computed.
+    used: Vec<Question>,
+    /// Why the last step was refused.
+    refused: Option<Reason>,
+    cache: Cache,
+}
+
+impl Tracked {
+    /// Drops the answers that a committed step was based on. Pending questions remain, and so do answers that arrived
+    /// while the step was in flight.
+    fn step_committed(&mut self) {
+        self.refused = None;
+        for question in std::mem::take(&mut self.used) {
+            self.answers.remove(&question);
+            self.asked.remove(&question);
+        }
+    }
+
+    /// Forgets the questions that failed, so that they are asked again.
+    fn clear_failed_questions(&mut self) {
+        self.answers.retain(|question, answer| {
+            let has_failed = matches!(answer, Answer::Unavailable(_));
+            if has_failed {
+                self.asked.remove(question);
+            }
+            !has_failed
+        });
+    }
+
+    fn is_empty(&self) -> bool {
+        self.asked.is_empty() && self.refused.is_none() && self.cache.is_empty()
+    }
 }
 
 // === impl Manager: what happens ===
@@ -91,7 +131,11 @@ impl Manager {
         match outcome {
             // What has changed by it is observed like any other change.
             Ok(()) => match &concern {
-                Concern::Object(key) => self.went_on(key),
+                Concern::Object(key) => {
+                    if let Some(tracked) = self.objects.get_mut(key) {
+                        tracked.step_committed();
+                    }
+                }
                 Concern::Orphans => self.collecting.clear(),
                 Concern::Foreground(_) => {}
             },
@@ -100,45 +144,34 @@ impl Manager {
             }
             Err(Some(reason)) => {
                 if let Concern::Object(key) = &concern
-                    && self.refused.insert(key.clone(), reason.clone()) != Some(reason)
+                    && self.objects.entry(key.clone()).or_default().refused.replace(reason.clone())
+                        != Some(reason)
                 {
                     // It may have something to say about that.
                     self.due.insert(concern);
                     return;
                 }
-                self.wakes.insert((now.plus(AFTER_REFUSAL), concern));
+                self.wakes.schedule(concern, now.plus(AFTER_REFUSAL));
             }
             Err(None) => {
-                self.wakes.insert((now.plus(AFTER_FAILURE), concern));
+                self.wakes.schedule(concern, now.plus(AFTER_FAILURE));
             }
         }
     }
 
-    /// An object has gone on: what was found out for it is of no use any more. What is still being found out may be, and what
-    /// came while the command was on its way.
-    fn went_on(&mut self, key: &ObjectKey) {
-        self.refused.remove(key);
-        for question in self.used.remove(key).unwrap_or_default() {
-            if let Some(answers) = self.answers.get_mut(key) {
-                answers.remove(&question);
-            }
-            self.asked.remove(&(key.clone(), question));
-        }
-    }
-
-    /// An object is gone.
+    /// Drops everything that is remembered about a deleted object.
     fn forget(&mut self, key: &ObjectKey) {
-        self.refused.remove(key);
-        self.answers.remove(key);
-        self.used.remove(key);
-        self.asked.retain(|(object, _)| object != key);
+        self.objects.remove(key);
+        self.wakes.cancel(&Concern::Object(key.clone()));
     }
 
     /// A service has answered.
     pub fn answered(&mut self, object: ObjectKey, question: Question, answer: Answer) {
         // Of an object that has gone on since, nobody waits for it.
-        if self.asked.contains(&(object.clone(), question.clone())) {
-            self.answers.entry(object.clone()).or_default().insert(question, answer);
+        if let Some(tracked) = self.objects.get_mut(&object)
+            && tracked.asked.contains(&question)
+        {
+            tracked.answers.insert(question, answer);
             self.due.insert(Concern::Object(object));
         }
     }
@@ -146,7 +179,13 @@ impl Manager {
     /// When to look again, if nothing happens before.
     #[must_use]
     pub fn wakes_at(&self) -> Option<Timestamp> {
-        self.wakes.first().map(|(at, _)| *at)
+        self.wakes.earliest()
+    }
+
+    /// Returns the number of objects for which the manager holds cached data, questions or a refusal.
+    #[must_use]
+    pub fn tracked_objects(&self) -> usize {
+        self.objects.len()
     }
 }
 
@@ -171,6 +210,17 @@ impl Manager {
     fn look_at_changes(&mut self, old: &State, new: &State) {
         let (before, after) = (old.tables(), new.tables());
         for key in after.objects.changed_since(&before.objects) {
+            match (before.objects.get(key), after.objects.get(key)) {
+                (Some(old), Some(new)) if old.uid == new.uid => {
+                    if let Some(tracked) = self.objects.get_mut(key)
+                        && old.json != new.json
+                    {
+                        tracked.cache.clear();
+                    }
+                }
+                // The object is new, deleted, or replaced by another one of the same name.
+                _ => self.forget(key),
+            }
             if self.controllers.contains_key(&*key.resource) {
                 self.due.insert(Concern::Object(key.clone()));
             }
@@ -259,12 +309,11 @@ impl Manager {
 impl Manager {
     /// What is to be done now. `state` is the one that was observed last.
     pub fn work(&mut self, state: &State, now: Timestamp) -> Vec<Task> {
-        while let Some((at, _)) = self.wakes.first()
-            && *at <= now
-            && let Some((_, concern)) = self.wakes.pop_first()
-        {
-            if let Concern::Object(key) = &concern {
-                self.ask_again(key);
+        while let Some(concern) = self.wakes.pop_due(now) {
+            if let Concern::Object(key) = &concern
+                && let Some(tracked) = self.objects.get_mut(key)
+            {
+                tracked.clear_failed_questions();
             }
             self.due.insert(concern);
         }
@@ -288,17 +337,6 @@ impl Manager {
         tasks
     }
 
-    /// Questions that were not answered are asked again.
-    fn ask_again(&mut self, key: &ObjectKey) {
-        let Some(answers) = self.answers.get_mut(key) else { return };
-        let failed = answers.iter().filter(|(_, answer)| answer.is_err());
-        let failed: Vec<Question> = failed.map(|(question, _)| question.clone()).collect();
-        for question in failed {
-            answers.remove(&question);
-            self.asked.remove(&(key.clone(), question));
-        }
-    }
-
     fn reconcile(
         &mut self,
         state: &State,
@@ -313,32 +351,42 @@ impl Manager {
             self.forget(key);
             return None;
         };
-        let none = BTreeMap::new();
+        let tracked = self.objects.entry(key.clone()).or_default();
         let outcome = controller.reconcile(&View {
             state,
             key,
             object,
             owned: state.possessions(&object.uid),
-            answers: self.answers.get(key).unwrap_or(&none),
-            refused: self.refused.get(key),
+            answers: &tracked.answers,
+            refused: tracked.refused.as_ref(),
             now,
+            cache: &tracked.cache,
         });
+        if outcome.finished {
+            tracked.cache.clear();
+        }
         let concern = Concern::Object(key.clone());
-        self.wakes.retain(|(_, of)| *of != concern);
-        self.wakes.extend(outcome.wake.map(|at| (at, concern)));
+        self.wakes.cancel(&concern);
+        if let Some(at) = outcome.wake {
+            self.wakes.schedule(concern, at);
+        }
         let step = outcome.step;
-        if step != Step::default() && (step.status != object.status || acts(&step)) {
-            let used = self.answers.get(key).into_iter().flat_map(BTreeMap::keys).cloned();
-            self.used.insert(key.clone(), used.collect());
+        let body = if step != Step::default() && (step.status != object.status || acts(&step)) {
+            tracked.used = tracked.answers.keys().cloned().collect();
             let (object, uid) = (key.clone(), object.uid.clone());
-            return Some(Body::Reconcile(Box::new(Reconcile { object, uid, based_on, step })));
-        }
-        for question in outcome.questions {
-            if self.asked.insert((key.clone(), question.clone())) {
-                tasks.push(Task::Ask { object: key.clone(), question });
+            Some(Body::Reconcile(Box::new(Reconcile { object, uid, based_on, step })))
+        } else {
+            for question in outcome.questions {
+                if tracked.asked.insert(question.clone()) {
+                    tasks.push(Task::Ask { object: key.clone(), question });
+                }
             }
+            None
+        };
+        if tracked.is_empty() {
+            self.objects.remove(key);
         }
-        None
+        body
     }
 
     fn orphans(&mut self, state: &State) -> Option<Body> {

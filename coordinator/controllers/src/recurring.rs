@@ -9,10 +9,10 @@ use muster_kinds::{rfc3339, timestamp};
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Attempt, Macros, Pipeline, Schedule, StepId};
 use muster_state::{Owned, PutObject, PutOwned, Step};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, Outcome, View};
+use crate::runs::API_VERSION;
 use crate::versions::pipeline_version;
 
 /// At most so many runs of one are on their way.
@@ -22,23 +22,16 @@ const MOST: i64 = 10;
 #[derive(Debug, Clone, Copy)]
 pub struct Recurring;
 
-#[derive(Deserialize)]
-struct Stored {
-    spec: RecurringSpec,
-}
-
 impl Controller for Recurring {
     fn resource(&self) -> &'static str {
         RECURRING
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Ok(Stored { spec }) = serde_json::from_str(&view.object.json) else {
-            return Outcome::default();
-        };
+        let Some(spec) = view.spec::<RecurringSpec>() else { return Outcome::finished() };
         let schedule = spec.schedule();
         let (Ok(schedule), false, None) = (schedule, spec.disabled, view.object.deleting) else {
-            return Outcome::default();
+            return Outcome::finished();
         };
         let times = Times::of(&spec, &schedule, view.object.created);
         let mut status = RecurringStatus::read(view.object.status.as_deref());
@@ -178,19 +171,12 @@ fn run(
         name: format!("{}-{}", name.trim_end_matches(['-', '.']), &uid[..8]),
     };
     let manifest = json!({
-        "apiVersion": "muster.dev/v1",
+        "apiVersion": API_VERSION,
         "kind": "PipelineRun",
         "metadata": {
             "name": key.name,
             "namespace": key.namespace,
-            "ownerReferences": [{
-                "apiVersion": "muster.dev/v1",
-                "kind": "RecurringRun",
-                "name": view.key.name,
-                "uid": view.object.uid.0,
-                "controller": true,
-                "blockOwnerDeletion": true,
-            }],
+            "ownerReferences": view.owner_references(API_VERSION, "RecurringRun"),
         },
         "spec": spec,
     });

@@ -6,7 +6,7 @@
 mod claims;
 mod existing;
 mod job;
-mod known;
+mod parsed;
 mod progress;
 mod python;
 mod ranks;
@@ -23,10 +23,13 @@ use muster_pipelines::{Pipeline, Progress, Run, Step as PipelineStep, TaskState}
 use muster_state::{CreateJob, Object, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, Outcome, Question, View};
-use known::{Known, Read};
+use crate::controller::{Controller, Outcome, View};
+use crate::question::Question;
+use parsed::ParsedRun;
 pub use progress::{RunProgress, run_progress, run_spec};
 
+/// The API version of runs, recurring runs and step results.
+pub(crate) const API_VERSION: &str = "muster.dev/v1";
 /// So many steps begin with one command, so that it fits into an entry.
 const TOGETHER: usize = 200;
 
@@ -35,19 +38,16 @@ const TOGETHER: usize = 200;
 pub struct Runs {
     /// Where artifacts go unless a run says otherwise.
     root: String,
-    known: Known,
 }
 
 impl Runs {
-    /// Whom it asks whether files are there: their URIs as a JSON list.
-    pub const FILES: &str = existing::SERVICE;
     /// The Secret of a namespace that says where buckets are, and with which keys.
     pub const STORAGE: &str = storage::SECRET;
 
     /// `root` is where artifacts go unless a run says otherwise: a bucket, or a folder that all nodes see.
     #[must_use]
     pub fn new(root: String) -> Self {
-        Self { root, known: Known::default() }
+        Self { root }
     }
 }
 
@@ -58,14 +58,11 @@ impl Controller for Runs {
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         let mut status = RunStatus::read(view.object.status.as_deref());
-        let Some(read) = self.known.read(&view.object.uid, &view.object.json) else {
-            return Outcome::default();
-        };
-        let Read { spec, pipeline, .. } = &*read;
+        let Some(parsed) = view.spec::<ParsedRun>() else { return Outcome::finished() };
+        let ParsedRun { spec, pipeline, .. } = &*parsed;
         let is_over = state::is_final(&status.state) && status.retries == spec.retries;
         if is_over || view.object.deleting.is_some() {
-            self.known.forget(&view.object.uid);
-            return Outcome::default();
+            return Outcome::finished();
         }
         if status.retries != spec.retries {
             status.retries = spec.retries;
@@ -79,7 +76,7 @@ impl Controller for Runs {
             let root = roots.into_iter().find(|root| !root.is_empty());
             status.pipeline_root = root.cloned().unwrap_or_default();
         }
-        let run = facts(view.key, view.object, &read, &status);
+        let run = facts(view.key, view.object, &parsed, &status);
         // A run that is tried again has all of its time again.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
         let since = running.and_then(|last| timestamp(&last.since)).unwrap_or(view.now);
@@ -221,8 +218,8 @@ fn active(view: &View<'_>) -> Vec<Owned> {
 }
 
 /// What is known of a run from its beginning.
-fn facts(key: &ObjectKey, object: &Object, read: &Read, status: &RunStatus) -> Run {
-    let Read { spec, pipeline, platform } = read;
+fn facts(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &RunStatus) -> Run {
+    let ParsedRun { spec, pipeline, platform } = parsed;
     let created = rfc3339(object.created);
     Run {
         id: object.uid.0.clone(),
@@ -249,12 +246,12 @@ fn facts(key: &ObjectKey, object: &Object, read: &Read, status: &RunStatus) -> R
 fn result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
     let key = records::result_key(view.key, step.fingerprint.as_deref()?);
     let manifest = json!({
-        "apiVersion": "muster.dev/v1",
+        "apiVersion": API_VERSION,
         "kind": "StepResult",
         "metadata": {
             "name": key.name,
             "namespace": key.namespace,
-            "ownerReferences": owner(&view.key.name, &view.object.uid),
+            "ownerReferences": owned_by_run(view),
         },
         "spec": {"step": step.id.0, "folder": step.folder, "path": step.path},
     });
@@ -269,14 +266,7 @@ fn result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
     Some(PutOwned { object: put, status: None })
 }
 
-/// `metadata.ownerReferences` of what belongs to a run.
-fn owner(name: &str, uid: &Uid) -> Value {
-    json!([{
-        "apiVersion": "muster.dev/v1",
-        "kind": "PipelineRun",
-        "name": name,
-        "uid": uid.0,
-        "controller": true,
-        "blockOwnerDeletion": true,
-    }])
+/// Returns `metadata.ownerReferences` for a dependent of the run.
+fn owned_by_run(view: &View<'_>) -> Value {
+    view.owner_references(API_VERSION, "PipelineRun")
 }

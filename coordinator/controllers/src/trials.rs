@@ -11,7 +11,6 @@ use muster_kinds::experiment::{Match, TrialSpec, find_match};
 use muster_kinds::{Admission, AdmitContext, Rejection, Resource};
 use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Namespace, Uid};
 use muster_state::{CreateJob, Owned, Step};
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
@@ -20,6 +19,8 @@ pub(crate) use muster_kinds::experiment::TRIALS;
 pub(crate) use status::{Observed, TrialStatus};
 use stopping::Rules;
 
+/// The API version of experiments, trials and suggestions.
+pub(crate) const API_VERSION: &str = "kubeflow.org/v1beta1";
 /// The label of pods with the name of their trial.
 const LABEL: &str = "katib.kubeflow.org/trial";
 /// The variable with the same.
@@ -50,33 +51,18 @@ pub(crate) mod phase {
 #[derive(Debug)]
 pub struct Trials;
 
-impl Trials {
-    /// Whom a trial asks for its early stopping rules, with the name of its experiment. Answers a list of
-    /// [`muster_kinds::experiment::StoppingRule`].
-    pub const RULES: &'static str = "early-stopping";
-}
-
-/// A trial as it is stored.
-#[derive(Deserialize)]
-struct Trial {
-    spec: TrialSpec,
-}
-
 impl Controller for Trials {
     fn resource(&self) -> &'static str {
         TRIALS
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        // What does not read so was refused when it came.
-        let Ok(Trial { spec }) = serde_json::from_str(&view.object.json) else {
-            return Outcome::default();
-        };
-        let status = TrialStatus::read(view.object.status.as_deref());
         let is_over = ![phase::NEW, phase::RUNNING, phase::REFUSED].contains(&&*view.object.phase);
         if is_over || view.object.deleting.is_some() {
-            return Outcome::default();
+            return Outcome::finished();
         }
+        let Some(spec) = view.spec::<TrialSpec>() else { return Outcome::finished() };
+        let status = TrialStatus::read(view.object.status.as_deref());
         let step = match (job_of(view), &*view.object.phase) {
             (Some(job), _) => look(view, &spec, status, job),
             (None, phase::RUNNING) => Some(status.killed(view.now)),
@@ -127,7 +113,7 @@ fn job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, String> {
     let mut manifest = spec.run_spec.clone();
     manifest["metadata"]["name"] = trial.name.as_str().into();
     manifest["metadata"]["namespace"] = trial.namespace.as_str().into();
-    manifest["metadata"]["ownerReferences"] = owner("Trial", &trial.name, &view.object.uid);
+    manifest["metadata"]["ownerReferences"] = view.owner_references(API_VERSION, "Trial");
     let mut admitted = match admit(&manifest, &trial.namespace, view)? {
         Admission::Job(job) => *job,
         Admission::Object(_) => return Err("a trial has to be a job".into()),
@@ -170,18 +156,6 @@ pub(crate) fn admit(
         }
         other => other.to_string(),
     })
-}
-
-/// `metadata.ownerReferences` of what belongs to an experiment or to a trial.
-pub(crate) fn owner(kind: &str, name: &str, uid: &Uid) -> Value {
-    serde_json::json!([{
-        "apiVersion": "kubeflow.org/v1beta1",
-        "kind": kind,
-        "name": name,
-        "uid": uid.0,
-        "controller": true,
-        "blockOwnerDeletion": true,
-    }])
 }
 
 /// What follows from the job as it is.

@@ -14,11 +14,6 @@ pub struct PipelineVersion {
     pub spec: VersionSpec,
 }
 
-#[derive(Deserialize)]
-struct Stored<S> {
-    spec: S,
-}
-
 /// What of a version says whose it is.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -35,22 +30,12 @@ pub fn pipeline_version(state: &State, reference: &VersionReference) -> Option<P
         id => state.object_by_uid(&Uid(id.to_owned()))?,
     };
     let object = state.tables().objects.get(key).filter(|_| key.resource == VERSIONS)?;
-    let Stored { spec } = serde_json::from_str(&object.json).ok()?;
-    Some(PipelineVersion { id: object.uid.clone(), spec })
+    Some(PipelineVersion { id: object.uid.clone(), spec: object.spec()? })
 }
 
 fn newest<'s>(state: &'s State, pipeline: &ObjectKey) -> Option<&'s ObjectKey> {
-    let first = ObjectKey {
-        resource: VERSIONS.into(),
-        namespace: pipeline.namespace.clone(),
-        name: String::new(),
-    };
-    let all = state.tables().objects.range(first..);
-    let all =
-        all.take_while(|(key, _)| key.resource == VERSIONS && key.namespace == pipeline.namespace);
-    let its = all.filter(|(_, object)| {
-        let of = serde_json::from_str::<Stored<Of>>(&object.json);
-        of.is_ok_and(|of| of.spec.pipeline_name == pipeline.name)
+    let its = state.objects_in(VERSIONS, &pipeline.namespace).filter(|(_, object)| {
+        object.spec::<Of>().is_some_and(|spec| spec.pipeline_name == pipeline.name)
     });
     its.max_by_key(|(_, object)| object.created).map(|(key, _)| key)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use muster_driver::{Driver, DriverError};
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_kinds::timestamp;
-use muster_model::{ObjectKey, Timestamp, Uid};
+use muster_model::{Timestamp, Uid};
 use muster_pipelines::local_path;
 use muster_state::State;
 use tracing::{info, warn};
@@ -156,11 +156,8 @@ fn clean(state: &State, made: Vec<Made>, limit: Option<u64>) {
 
 /// When the results of each run, and each folder that one has taken from another, were used last.
 fn uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, Uses) {
-    let none = String::new;
-    let first = ObjectKey { resource: RUNS.into(), namespace: none(), name: none() };
-    let all = state.tables().objects.range(first..);
     let (mut runs, mut taken) = (BTreeMap::new(), Uses::new());
-    for (_, run) in all.take_while(|(key, _)| key.resource == RUNS) {
+    for (_, run) in state.objects_of(RUNS) {
         let status = RunStatus::read(run.status.as_deref());
         let ended = timestamp(&status.completion_time).filter(|_| state::is_final(&status.state));
         runs.insert(run.uid.clone(), ended);

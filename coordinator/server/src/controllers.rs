@@ -31,7 +31,7 @@ fn controllers(pipeline_root: String) -> Vec<Box<dyn Controller>> {
     let runs = Runs::new(pipeline_root);
     vec![
         Box::new(Namespaces),
-        Box::new(Experiments::default()),
+        Box::new(Experiments),
         Box::new(Trials),
         Box::new(runs),
         Box::new(Recurring),
@@ -123,19 +123,25 @@ async fn ask(
     object: ObjectKey,
     question: Question,
 ) -> Answered {
-    let (namespace, text) = (&object.namespace, &question.text);
-    let answer = match question.service {
-        Experiments::SERVICE => encode(suggest(state, object.clone()).await),
-        Trials::RULES => encode(stopping_rules(state, namespace.clone(), text.clone()).await),
-        Runs::FILES => are_there(&agents, &state, namespace, text).await,
-        other => Err(format!("no service {other:?} is configured")),
+    let namespace = &object.namespace;
+    let answer = match &question {
+        Question::Suggestions { .. } => {
+            suggest(state, object.clone()).await.map_or_else(unavailable, Answer::Suggestions)
+        }
+        Question::StoppingRules { experiment } => {
+            stopping_rules(state, namespace.clone(), experiment.clone())
+                .await
+                .map_or_else(unavailable, Answer::StoppingRules)
+        }
+        Question::FilesExist { uris } => {
+            Answer::FilesExist(are_there(&agents, &state, namespace, uris).await)
+        }
     };
     Answered { object, question, answer }
 }
 
-fn encode(reply: Result<impl serde::Serialize, muster_katib::Error>) -> Answer {
-    let reply = reply.map_err(|error| error.to_string())?;
-    serde_json::to_string(&reply).map_err(|error| error.to_string())
+fn unavailable(error: muster_katib::Error) -> Answer {
+    Answer::Unavailable(error.to_string())
 }
 
 struct Looked {

@@ -355,6 +355,18 @@ pub struct Object {
     pub phase: String,
 }
 
+impl Object {
+    /// Parses the object's `spec` field. Returns `None` if it is missing or is not a `T`.
+    #[must_use]
+    pub fn spec<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
+        #[derive(Deserialize)]
+        struct Manifest<T> {
+            spec: T,
+        }
+        serde_json::from_str::<Manifest<T>>(&self.json).ok().map(|manifest| manifest.spec)
+    }
+}
+
 /// What the replicas of a gang take from ConfigMaps and Secrets. Only while they prepare.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {

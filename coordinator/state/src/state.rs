@@ -13,7 +13,7 @@ use crate::digest::{self, Digest};
 use crate::index::Indexes;
 use crate::owners::{Owned, Possessions};
 use crate::quota::{Quota, Usage};
-use crate::record::{Gang, Job, JobStatus, Member, Meta, Node, Replica, TimerKey};
+use crate::record::{Gang, Job, JobStatus, Member, Meta, Node, Object, Replica, TimerKey};
 use crate::table::{Index, Row};
 
 pub use crate::change::Tables;
@@ -207,15 +207,27 @@ impl State {
 
     /// The quotas of a namespace.
     pub fn quotas(&self, namespace: &str) -> impl Iterator<Item = (&ObjectKey, &Quota)> {
-        let first = ObjectKey {
-            resource: "resourcequotas".into(),
-            namespace: namespace.into(),
-            name: String::new(),
-        };
-        let (resource, namespace) = (first.resource.clone(), first.namespace.clone());
-        let here = move |key: &ObjectKey| key.resource == resource && key.namespace == namespace;
-        let found = self.tables().objects.range(first..).take_while(move |(key, _)| here(key));
-        found.filter_map(|(key, object)| Some((key, object.quota.as_ref()?)))
+        let quotas = self.objects_in("resourcequotas", namespace);
+        quotas.filter_map(|(key, object)| Some((key, object.quota.as_ref()?)))
+    }
+
+    /// Returns the objects of a resource in all namespaces, ordered by namespace and name.
+    pub fn objects_of<'s>(
+        &'s self,
+        resource: &str,
+    ) -> impl DoubleEndedIterator<Item = (&'s ObjectKey, &'s Object)> + use<'s> {
+        // Appending a NUL gives the next string in sort order.
+        self.tables.objects.range(first_key(resource, "")..first_key(&format!("{resource}\0"), ""))
+    }
+
+    /// Returns the objects of a resource in one namespace, ordered by name.
+    pub fn objects_in<'s>(
+        &'s self,
+        resource: &str,
+        namespace: &str,
+    ) -> impl DoubleEndedIterator<Item = (&'s ObjectKey, &'s Object)> + use<'s> {
+        let end = first_key(resource, &format!("{namespace}\0"));
+        self.tables.objects.range(first_key(resource, namespace)..end)
     }
 
     /// A job by its uid.
@@ -269,16 +281,9 @@ impl State {
         let jobs = self.indexes.job_by_key.range::<_, JobKey>(first..);
         let jobs = jobs.take_while(move |(key, _)| key.namespace == of_jobs);
         let jobs = jobs.map(|(_, id)| Owned::Job(*id));
-        let resources = self.resources();
-        let objects = resources.into_iter().flat_map(move |resource| {
-            let namespace = of_objects.to_string();
-            let key = ObjectKey { resource, namespace, name: String::new() };
-            let first = key.clone();
-            let objects = self.tables.objects.range(first..);
-            objects.take_while(move |(one, _)| {
-                (&one.resource, &one.namespace) == (&key.resource, &key.namespace)
-            })
-        });
+        let resources = self.resources().into_iter();
+        let objects =
+            resources.flat_map(move |resource| self.objects_in(&resource, of_objects.as_str()));
         jobs.chain(objects.map(|(key, _)| Owned::Object(key.clone())))
     }
 
@@ -288,8 +293,7 @@ impl State {
         loop {
             // Behind everything of the last one: no name has a character that sorts after this.
             let resource = found.last().map_or_else(String::new, |last| format!("{last}\0"));
-            let next = ObjectKey { resource, namespace: String::new(), name: String::new() };
-            match self.tables.objects.range(next..).next() {
+            match self.tables.objects.range(first_key(&resource, "")..).next() {
                 Some((key, _)) => found.push(key.resource.clone()),
                 None => return found,
             }
@@ -393,4 +397,9 @@ impl State {
         state.applied = applied;
         Ok(state)
     }
+}
+
+/// Returns the key that sorts before all objects of a resource in a namespace.
+fn first_key(resource: &str, namespace: &str) -> ObjectKey {
+    ObjectKey { resource: resource.into(), namespace: namespace.into(), name: String::new() }
 }

@@ -39,14 +39,13 @@ fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
 }
 
 fn owner(job: &Job) -> Value {
-    json!([{
-        "apiVersion": muster_kinds::api_version_of(&job.key.kind),
-        "kind": job.key.kind,
-        "name": job.key.name,
-        "uid": job.uid,
-        "controller": true,
-        "blockOwnerDeletion": true,
-    }])
+    let (api_version, key) = (muster_kinds::api_version_of(&job.key.kind), &job.key);
+    json!([muster_controllers::owner_reference(
+        api_version,
+        &key.kind.0,
+        key.name.as_str(),
+        &job.uid
+    )])
 }
 
 /// Whether a job's replicas are shown beside it: one that is a pod is its own replica.

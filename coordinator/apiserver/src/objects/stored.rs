@@ -116,13 +116,11 @@ pub fn objects_of(
     resource: Resource,
     namespace: Option<&str>,
 ) -> Vec<Value> {
-    let is_namespaced = resource.info().namespaced;
-    let first = object_key(resource, namespace.unwrap_or_default(), "");
-    let stored = state.tables().objects.range(first.clone()..);
-    let stored = stored.take_while(|(key, _)| {
-        key.resource == first.resource
-            && (!is_namespaced || namespace.is_none_or(|namespace| key.namespace == namespace))
-    });
+    let qualified = resource.info().qualified();
+    let stored: Vec<_> = match namespace.filter(|_| resource.info().namespaced) {
+        Some(namespace) => state.objects_in(&qualified, namespace).collect(),
+        None => state.objects_of(&qualified).collect(),
+    };
     let mut found: BTreeMap<(String, String), Value> = BTreeMap::new();
     for object in shipped_objects(resource) {
         let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();

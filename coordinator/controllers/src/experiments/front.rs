@@ -29,7 +29,7 @@ fn signed(objective: &Objective, value: f64) -> f64 {
 impl Experiment<'_> {
     /// All objectives, if there are several.
     fn objectives(&self) -> Option<Vec<Objective>> {
-        let further = further_objectives(&self.object);
+        let further = further_objectives(self.object);
         (!further.is_empty()).then(|| [vec![self.spec.objective.clone()], further].concat())
     }
 

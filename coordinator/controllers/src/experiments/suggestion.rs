@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Experiment, ExperimentStatus};
 use crate::conditions::Conditions;
-use crate::trials::owner;
+use crate::trials::API_VERSION;
 
 /// It is written anew when it has grown by one in so many: what it shows grows with the trials.
 const SHARE: u64 = 10;
@@ -72,12 +72,12 @@ impl Experiment<'_> {
         }
         let spec = &self.object["spec"];
         let mut manifest = json!({
-            "apiVersion": "kubeflow.org/v1beta1",
+            "apiVersion": API_VERSION,
             "kind": "Suggestion",
             "metadata": {
                 "name": key.name,
                 "namespace": key.namespace,
-                "ownerReferences": owner("Experiment", &key.name, &view.object.uid),
+                "ownerReferences": view.owner_references(API_VERSION, "Experiment"),
             },
             "spec": {
                 "algorithm": spec["algorithm"],

@@ -13,10 +13,12 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::asked::Answered;
+use super::history::History;
 use super::{Experiment, ExperimentStatus};
-use crate::controller::{Question, View};
+use crate::controller::View;
+use crate::question::Question;
 use crate::services::suggestion_services;
-use crate::trials::{TRIALS, TrialStatus, admit, owner, phase};
+use crate::trials::{API_VERSION, TRIALS, TrialStatus, admit, phase};
 
 /// The label of trials with the name of their experiment.
 const LABEL: &str = "katib.kubeflow.org/experiment";
@@ -144,7 +146,7 @@ impl Experiment<'_> {
             }
         };
         let keys = trials.into_iter().filter_map(|(_, key)| Some((key, objects.version(key)?)));
-        self.known.with_trials(&self.view.object.uid, of, keys, read, look)
+        self.view.cache.with(|history: &mut History| look(history.refresh(of, keys, read)))
     }
 
     fn outcome(&self, trial: &ObjectKey) -> Outcome {
@@ -238,13 +240,13 @@ impl Experiment<'_> {
         }
         labels[LABEL] = view.key.name.as_str().into();
         let manifest = json!({
-            "apiVersion": "kubeflow.org/v1beta1",
+            "apiVersion": API_VERSION,
             "kind": "Trial",
             "metadata": {
                 "name": name,
                 "namespace": namespace,
                 "labels": labels,
-                "ownerReferences": owner("Experiment", &view.key.name, &view.object.uid),
+                "ownerReferences": view.owner_references(API_VERSION, "Experiment"),
             },
             "spec": serde_json::to_value(run).unwrap_or_default(),
         });

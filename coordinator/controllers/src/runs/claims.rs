@@ -7,7 +7,7 @@ use muster_pipelines::{CREATE_CLAIM, Step};
 use muster_state::{Owned, PutObject, PutOwned};
 use serde_json::{Value, json};
 
-use super::{owner, storage};
+use super::{owned_by_run, storage};
 use crate::controller::View;
 use crate::trials::admit;
 
@@ -63,7 +63,7 @@ pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, 
     });
     if !step.parameters.contains_key("pvc_name") {
         // No other run knows its name.
-        manifest["metadata"]["ownerReferences"] = owner(&view.key.name, &view.object.uid);
+        manifest["metadata"]["ownerReferences"] = owned_by_run(view);
     }
     admit(&manifest, &key.namespace, view)?;
     let (uid, json) = (Uid(format!("{}-claim", step.id.0)), manifest.to_string());

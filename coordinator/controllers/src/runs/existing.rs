@@ -4,12 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::pipeline::Taken;
 use muster_pipelines::{Progress, TaskProgress, in_bucket, written};
-use serde_json::json;
 
-use crate::controller::{Question, View};
-
-/// Whom to ask. Answers `true` if each of the files is on some node or in its bucket.
-pub(super) const SERVICE: &str = "files";
+use crate::controller::View;
+use crate::question::{Answer, Question};
 
 /// What is known of the files of results.
 #[derive(Debug, Default)]
@@ -35,9 +32,9 @@ pub(super) fn check(
         if files.is_empty() {
             continue;
         }
-        let question = Question { service: SERVICE, text: json!(files).to_string() };
+        let question = Question::FilesExist { uris: files };
         match view.answers.get(&question) {
-            Some(Ok(answer)) if answer == "true" => {}
+            Some(Answer::FilesExist(true)) => {}
             Some(_) => drop(found.gone.insert(task.path.clone())),
             None => found.questions.push(question),
         }

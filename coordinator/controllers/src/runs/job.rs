@@ -8,7 +8,7 @@ use muster_pipelines::{Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
 
-use super::{claims, owner, python, ranks, storage};
+use super::{claims, owned_by_run, python, ranks, storage};
 use crate::controller::View;
 use crate::jobs::creation;
 use crate::trials::admit;
@@ -41,7 +41,7 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
             "namespace": view.key.namespace,
             "labels": labels,
             "annotations": {PATH: step.path},
-            "ownerReferences": owner(&view.key.name, &view.object.uid),
+            "ownerReferences": owned_by_run(view),
         },
         "spec": {"backoffLimit": 0, "template": template(view, run, step)?},
     });

@@ -5,7 +5,7 @@ use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Progress, TaskState};
 use muster_state::State;
 
-use super::known::{Read, Stored};
+use super::parsed::ParsedRun;
 use super::{facts, records};
 
 /// See the module.
@@ -21,10 +21,10 @@ pub struct RunProgress {
 #[must_use]
 pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
     let object = state.tables().objects.get(key)?;
-    let read = Read::of(&object.json)?;
+    let parsed: ParsedRun = object.spec()?;
     let status = RunStatus::read(object.status.as_deref());
-    let run = facts(key, object, &read, &status);
-    let Read { spec, pipeline, .. } = read;
+    let run = facts(key, object, &parsed, &status);
+    let ParsedRun { spec, pipeline, .. } = parsed;
     let look = |path: &str| records::of(state, &run, &status, path);
     let mut progress = pipeline.progress(&run, &look);
     if state::is_final(status.state_after(spec.retries)) {
@@ -40,6 +40,5 @@ pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
 #[must_use]
 pub fn run_spec(state: &State, id: &str) -> Option<RunSpec> {
     let key = state.object_by_uid(&Uid(id.to_owned()))?;
-    let Stored { spec } = serde_json::from_str(&state.tables().objects.get(key)?.json).ok()?;
-    Some(spec)
+    state.tables().objects.get(key)?.spec()
 }

@@ -92,11 +92,6 @@ pub(super) fn result_key(run: &ObjectKey, fingerprint: &str) -> ObjectKey {
 }
 
 #[derive(Deserialize)]
-struct StepResult {
-    spec: ResultSpec,
-}
-
-#[derive(Deserialize)]
 struct ResultSpec {
     step: String,
     folder: String,
@@ -106,8 +101,7 @@ struct ResultSpec {
 pub(super) fn earlier(view: &View<'_>, step: &Step) -> Option<Taken> {
     let key = result_key(view.key, step.fingerprint.as_deref()?);
     let object = view.state.tables().objects.get(&key)?;
-    let StepResult { spec: ResultSpec { step, folder } } =
-        serde_json::from_str(&object.json).ok()?;
+    let ResultSpec { step, folder } = object.spec()?;
     let job = view.state.job_by_uid(&Uid(step.clone()))?;
     match record(view.state, job) {
         Record::Succeeded { files } => Some(Taken { step, folder, files }),

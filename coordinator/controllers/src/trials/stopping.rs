@@ -9,8 +9,9 @@ use muster_tuning::Goal;
 use muster_tuning::stopping::{Curve, Report, Stopping};
 use serde_json::Value;
 
-use super::{TRIALS, Trials, phase};
-use crate::controller::{Question, View};
+use super::{TRIALS, phase};
+use crate::controller::View;
+use crate::question::{Answer, Question};
 use crate::services::stopping_services;
 
 /// A trial is compared with so many others of each phase, the newest.
@@ -29,17 +30,16 @@ pub(super) enum Rules {
 pub(super) fn rules(view: &View<'_>) -> Rules {
     let question = || {
         let experiment = experiment(view).filter(|one| one.json.contains("earlyStopping"))?;
-        let json: Value = serde_json::from_str(&experiment.json).ok()?;
-        stopping_services(view.state)
-            .get(json["spec"]["earlyStopping"]["algorithmName"].as_str()?)?;
+        let spec: Value = experiment.spec()?;
+        stopping_services(view.state).get(spec["earlyStopping"]["algorithmName"].as_str()?)?;
         let name = &view.state.object_by_uid(&experiment.uid)?.name;
-        Some(Question { service: Trials::RULES, text: name.clone() })
+        Some(Question::StoppingRules { experiment: name.clone() })
     };
     let Some(question) = question() else { return Rules::Known(None) };
     match view.answers.get(&question) {
-        None => Rules::Unknown(question),
-        Some(Ok(rules)) => Rules::Known(serde_json::from_str(rules).ok()),
-        Some(Err(why)) => Rules::Unavailable(why.clone()),
+        Some(Answer::StoppingRules(rules)) => Rules::Known(Some(rules.clone())),
+        Some(Answer::Unavailable(why)) => Rules::Unavailable(why.clone()),
+        _ => Rules::Unknown(question),
     }
 }
 
@@ -78,8 +78,8 @@ pub(super) fn reason(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
     let metric = &spec.objective.objective_metric_name;
     let own = reports(view, &view.object.uid, metric)?;
     let experiment = experiment(view)?;
-    let json: Value = serde_json::from_str(&experiment.json).ok()?;
-    let wanted = &json["spec"]["earlyStopping"];
+    let experiment_spec: Value = experiment.spec()?;
+    let wanted = &experiment_spec["earlyStopping"];
     let stopping = Stopping::new(wanted["algorithmName"].as_str()?, &settings(wanted)).ok()?;
     let owned = view.state.possessions(&experiment.uid)?;
     let mut others = Vec::new();

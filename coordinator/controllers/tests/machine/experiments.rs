@@ -2,30 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use muster_controllers::{Experiments, Manager, Trials};
+use muster_controllers::{Answer, Experiments, Manager, Trials};
 use muster_kinds::{AdmitContext, Resource, Runtimes};
-use muster_model::{
-    Exit, ExitStatus, JobPhase, Metric, Namespace, NodeId, NodeName, ObjectKey, Placement,
-    Resources, Uid,
-};
-use muster_state::{
-    Accepted, BindGang, Body, DeleteObject, Order, PutObject, RegisterNode, ReplicaReport,
-    ReportReplicas, Reported,
-};
+use muster_model::{JobPhase, Namespace, ObjectKey, Uid};
+use muster_state::{Body, DeleteObject, Job, PutObject};
 use serde_json::{Value, json};
 
 use crate::member::{Member, key};
+use crate::node::{Node, Played};
 
 /// A cluster with one node.
 struct World {
     member: Member,
-    node: NodeId,
-    /// Every job that ever ran, in order.
-    ran: Vec<String>,
+    node: Node,
 }
 
 fn controllers() -> Vec<Box<dyn muster_controllers::Controller>> {
-    vec![Box::new(Experiments::default()), Box::new(Trials)]
+    vec![Box::new(Experiments), Box::new(Trials)]
 }
 
 fn experiment() -> Value {
@@ -70,20 +63,8 @@ fn at() -> ObjectKey {
 impl World {
     fn new(experiment: &Value) -> Self {
         let mut member = Member::new(controllers());
-        let register = RegisterNode {
-            name: NodeName::new("n").expect("a name"),
-            address: "10.0.0.1".into(),
-            capacity: Resources::new().with("cpu", 1_000_000),
-            labels: [].into(),
-            version: "0.2.0".into(),
-            agent: "a".into(),
-            cut_off: None,
-            witness: String::new(),
-            members: Vec::new(),
-        };
-        let registered = member.command(Body::RegisterNode(register)).into_result();
-        let Ok(Accepted::Registered(node)) = registered else { panic!("{registered:?}") };
-        let mut world = Self { member, node, ran: Vec::new() };
+        let node = Node::register(&mut member);
+        let mut world = Self { member, node };
         world.put(experiment);
         world
     }
@@ -131,65 +112,19 @@ impl World {
 
     /// Places what waits, and lets programs go on by a step each.
     fn run(&mut self, program: Program) -> bool {
-        let state = &self.member.state;
-        let waiting = state.view().waiting;
-        let mut bodies: Vec<Body> = Vec::new();
-        for gang in waiting {
-            let placement =
-                Placement { job: gang.job, attempt: gang.attempt, nodes: vec![self.node] };
-            bodies.push(Body::BindGang(BindGang { placement }));
-        }
-        let mut reports = Vec::new();
-        for ordered in state.orders_for(self.node) {
-            let (id, fence) = (ordered.id, ordered.fence);
-            let phase = &state.replica(id).expect("it is ordered").phase;
-            let mut report = |what| reports.push(ReplicaReport { id, fence, what });
-            match ordered.order {
-                Order::Prepare(_) if *phase == muster_model::ReplicaPhase::Assigned => {
-                    report(Reported::Ready { store_port: None, free_port: None });
-                }
-                Order::Run(_) => {
-                    let job = state.job(id.job).expect("it runs");
-                    let rate = job.gang.roles[0].pod.containers[0].command[1].parse().unwrap();
-                    let (loss, code) = program(rate);
-                    let at = self.member.now();
-                    report(Reported::Running);
-                    report(Reported::Metrics(
-                        loss.map(|loss| Metric::new("loss".into(), at, loss)).into_iter().collect(),
-                    ));
-                    if code != GOES_ON {
-                        let status = ExitStatus::Code(code);
-                        report(Reported::Exited(Exit { status, after_stop: false, message: None }));
-                        self.ran.push(job.key.name.to_string());
-                    }
-                }
-                Order::Stop { .. } => {
-                    let status = ExitStatus::Signal(15);
-                    report(Reported::Exited(Exit { status, after_stop: true, message: None }));
-                }
-                _ => {}
-            }
-        }
-        if !reports.is_empty() {
-            bodies.push(Body::ReportReplicas(ReportReplicas { node: self.node, reports }));
-        }
-        let moved = !bodies.is_empty();
-        for body in bodies {
-            self.member.command(body).into_result().expect("it fits");
-        }
-        moved
+        self.node.advance(&mut self.member, |job| play(program, job))
     }
 
     /// Until nothing happens any more.
     fn finish(&mut self, program: Program) {
-        for _ in 0..1_000 {
-            self.member.settle();
-            if !self.run(program) {
-                return;
-            }
-        }
-        panic!("it does not come to an end");
+        self.node.finish(&mut self.member, |job| play(program, job));
     }
+}
+
+fn play(program: Program, job: &Job) -> Played {
+    let (loss, code) = program(job.gang.roles[0].pod.containers[0].command[1].parse().unwrap());
+    let values = loss.map(|loss| ("loss".into(), loss)).into_iter().collect();
+    Played { values, exit_code: (code != GOES_ON).then_some(code) }
 }
 
 #[test]
@@ -201,7 +136,7 @@ fn an_experiment_ends_with_its_best_trial() {
     let status = world.status();
     assert_eq!(world.stands().0, "ExperimentMaxTrialsReached");
     assert_eq!((&status["trials"], &status["trialsSucceeded"]), (&json!(12), &json!(12)));
-    assert_eq!(world.ran.len(), 12);
+    assert_eq!(world.node.ran.len(), 12);
     let best = &status["currentOptimalTrial"];
     let metric = &best["observation"]["metrics"][0];
     let rate: f64 = best["parameterAssignments"][0]["value"].as_str().unwrap().parse().unwrap();
@@ -222,6 +157,23 @@ fn an_experiment_ends_with_its_best_trial() {
     let suggestion = key("suggestions.kubeflow.org", "default", "lr");
     let suggestion = world.member.state.tables().objects.get(&suggestion).expect("it is there");
     assert!(suggestion.status.as_deref().unwrap().contains("\"suggestionCount\":12"));
+}
+
+#[test]
+fn the_manager_keeps_nothing_of_a_finished_or_deleted_experiment() {
+    let mut world = World::new(&experiment());
+    world.finish(distance);
+    assert_eq!(world.member.manager.tracked_objects(), 0);
+
+    let mut world = World::new(&experiment());
+    world.member.settle();
+    assert_eq!(world.member.manager.tracked_objects(), 4, "the experiment and three trials");
+    world.member.delete(&at());
+    world.member.settle();
+    assert_eq!(
+        (world.member.manager.tracked_objects(), world.member.manager.wakes_at()),
+        (0, None)
+    );
 }
 
 #[test]
@@ -304,7 +256,7 @@ fn a_budget_can_grow_and_shrink() {
     let status = world.status();
     assert_eq!(status["trialsSucceeded"], 15);
     assert!(status["conditions"].to_string().contains("ExperimentRestarting"));
-    assert_eq!(world.ran.iter().collect::<BTreeSet<_>>().len(), 15, "no trial ran twice");
+    assert_eq!(world.node.ran.iter().collect::<BTreeSet<_>>().len(), 15, "no trial ran twice");
 
     let mut manifest = experiment();
     let mut world = World::new(&manifest);
@@ -364,7 +316,7 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
         quota: None,
     };
     world.member.command(Body::PutObject(put)).into_result().unwrap();
-    world.member.reply = Some(Err("nobody listens".into()));
+    world.member.reply = Answer::Unavailable("nobody listens".into());
     world.member.settle();
     assert!(world.stands().1.ends_with("and waits: nobody listens"), "{:?}", world.stands());
     let proposal = |rate: &str| muster_controllers::Proposal {
@@ -374,7 +326,7 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
     };
     let trials = ["0.01", "0.02", "0.03"].map(proposal).to_vec();
     let reply = muster_controllers::Reply::Suggested { trials, settings: Vec::new() };
-    world.member.reply = Some(Ok(serde_json::to_string(&reply).unwrap()));
+    world.member.reply = Answer::Suggestions(reply);
     world.member.ahead += 10_000;
     world.finish(distance);
     let status = world.status();
@@ -410,9 +362,9 @@ fn a_leader_that_is_followed_by_another_loses_no_trial_and_runs_none_twice() {
         assert!(step < 2_000, "it does not come to an end");
     }
     assert_eq!(world.status()["trialsSucceeded"], 12);
-    assert_eq!(world.ran.len(), 12);
-    assert_eq!(world.ran.iter().collect::<BTreeSet<_>>().len(), 12);
-    let names = |world: &World| world.ran.iter().cloned().collect::<BTreeSet<_>>();
+    assert_eq!(world.node.ran.len(), 12);
+    assert_eq!(world.node.ran.iter().collect::<BTreeSet<_>>().len(), 12);
+    let names = |world: &World| world.node.ran.iter().cloned().collect::<BTreeSet<_>>();
     assert_eq!(names(&world), names(&calm), "names do not depend on who leads");
 }
 

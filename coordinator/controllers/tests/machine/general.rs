@@ -1,6 +1,8 @@
 //! Namespaces, owners and what they own, and questions.
 
-use muster_controllers::{Controller, Manager, Namespaces, Outcome, Question, Task, View};
+use muster_controllers::{
+    Answer, Controller, Manager, Namespaces, Outcome, Question, Reply, Task, View,
+};
 use muster_model::Uid;
 use muster_state::{Body, DeleteObject, PutObject, Step};
 
@@ -90,6 +92,16 @@ fn an_owner_that_goes_in_the_foreground_waits_for_what_it_owns() {
     assert_eq!(member.left(), [""; 0]);
 }
 
+/// Returns an answer that carries a text.
+fn answer(text: &str) -> Answer {
+    Answer::Suggestions(Reply::Refused(text.into()))
+}
+
+fn text_of(answer: &Answer) -> Option<String> {
+    let Answer::Suggestions(Reply::Refused(text)) = answer else { return None };
+    Some(text.clone())
+}
+
 /// Asks a service for each next value and writes it into its status.
 struct Asks;
 
@@ -103,10 +115,9 @@ impl Controller for Asks {
         if status.len() >= 3 {
             return Outcome::default();
         }
-        let question = Question { service: "letters", text: "x".into() };
-        match view.answers.get(&question) {
-            Some(answer) => {
-                let letter = answer.clone().unwrap_or_else(|why| why);
+        let question = Question::Suggestions { started: 0 };
+        match view.answers.get(&question).and_then(text_of) {
+            Some(letter) => {
                 let step = Step { status: Some(status + &letter), ..Step::default() };
                 Outcome { step, ..Outcome::default() }
             }
@@ -118,6 +129,7 @@ impl Controller for Asks {
 #[test]
 fn questions_are_asked_once_for_each_step() {
     let mut member = Member::new(vec![Box::new(Asks)]);
+    member.reply = answer("X");
     let object = key("asks", "team", "a");
     member.put(&object, &[], &[]);
     member.settle();
@@ -137,8 +149,8 @@ impl Controller for Sizes {
         if view.object.status.as_ref().is_some_and(|status| status.parse::<usize>().is_err()) {
             return Outcome::default();
         }
-        let question = Question { service: "letters", text: "x".into() };
-        let said = view.answers.get(&question).and_then(|answer| answer.clone().ok());
+        let question = Question::Suggestions { started: 0 };
+        let said = view.answers.get(&question).and_then(text_of);
         let status = said.unwrap_or_else(|| view.object.json.len().to_string());
         let step = Step { status: Some(status), ..Step::default() };
         Outcome { step, questions: vec![question], ..Outcome::default() }
@@ -170,10 +182,10 @@ fn an_answer_that_comes_while_a_command_is_on_its_way_is_not_lost() {
     };
     member.command(Body::PutObject(put)).into_result().expect("it is there");
     let Some(Task::Submit { concern, body }) = next(&mut member) else { panic!("no new size") };
-    member.manager.answered(object, question, Ok("first".into()));
+    member.manager.answered(object, question, answer("first"));
     member.command(*body).into_result().expect("it fits");
     member.manager.done(concern, Ok(()), now);
-    member.reply = Some(Ok("second".into()));
+    member.reply = answer("second");
     member.settle();
     let status = member.state.tables().objects.get(&at).and_then(|one| one.status.clone());
     assert_eq!(status.as_deref(), Some("first"));

@@ -3,3 +3,6 @@
 mod experiments;
 mod general;
 mod member;
+mod node;
+mod recurring;
+mod runs;

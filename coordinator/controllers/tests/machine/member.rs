@@ -3,6 +3,7 @@
 use muster_controllers::{Answer, Controller, Manager, Task};
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_state::{Body, Command, DeleteObject, Index, Policy, PutObject, Reply, State, decide};
+use serde_json::Value;
 
 /// A lone member without a disk.
 pub(crate) struct Member {
@@ -11,8 +12,8 @@ pub(crate) struct Member {
     pub(crate) commands: usize,
     /// Beyond the index of the state, by which the clock goes otherwise.
     pub(crate) ahead: u64,
-    /// What services answer; none: the question in capitals.
-    pub(crate) reply: Option<Answer>,
+    /// The answer to every question.
+    pub(crate) reply: Answer,
 }
 
 pub(crate) fn key(resource: &str, namespace: &str, name: &str) -> ObjectKey {
@@ -27,7 +28,7 @@ impl Member {
             manager: Manager::new(controllers),
             commands: 0,
             ahead: 0,
-            reply: None,
+            reply: Answer::Unavailable("no service".into()),
         };
         let (id, address) = (muster_model::MemberId(1), "a:1".into());
         let announce = muster_state::AnnounceMember { id, address, version: "0.2.0".into() };
@@ -62,6 +63,24 @@ impl Member {
         self.command(Body::PutObject(put)).into_result().expect("it is new");
     }
 
+    /// Creates an object with this spec, or replaces its spec. Its uid is its name.
+    pub(crate) fn apply(&mut self, key: &ObjectKey, spec: &Value) {
+        let put = PutObject {
+            key: key.clone(),
+            based_on: self.state.tables().objects.version(key),
+            uid: Uid(key.name.clone()),
+            json: serde_json::json!({"metadata": {"name": key.name}, "spec": spec}).to_string(),
+            held: false,
+            quota: None,
+        };
+        self.command(Body::PutObject(put)).into_result().expect("the version is current");
+    }
+
+    /// Returns the status of an object as it is stored.
+    pub(crate) fn status(&self, key: &ObjectKey) -> Option<&str> {
+        self.state.tables().objects.get(key).expect("the object exists").status.as_deref()
+    }
+
     pub(crate) fn delete(&mut self, key: &ObjectKey) {
         let key = key.clone();
         let delete = DeleteObject { key, uid: None, unchanged_since: None, released: false };
@@ -85,9 +104,7 @@ impl Member {
                         self.manager.done(concern, outcome, now);
                     }
                     Task::Ask { object, question } => {
-                        let shouted = || Ok(question.text.to_uppercase());
-                        let answer = self.reply.clone().unwrap_or_else(shouted);
-                        self.manager.answered(object, question, answer);
+                        self.manager.answered(object, question, self.reply.clone());
                     }
                 }
             }

@@ -1,10 +1,11 @@
 //! Whether artifacts are still there.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use muster_buckets::Location;
-use muster_controllers::{Answer, Runs};
+use muster_controllers::Runs;
 use muster_model::ObjectKey;
 use muster_pipelines::in_bucket;
 use muster_proto::v1::{answer, question};
@@ -21,29 +22,29 @@ const OF_BUCKETS: Duration = Duration::from_secs(10);
 /// A wide loop asks for all of its results at once.
 static TURNS: Semaphore = Semaphore::const_new(16);
 
-/// Whether each of these URIs, a list in JSON, is on some node or in its bucket.
+/// Whether each of these URIs is on some node or in its bucket.
 pub(crate) async fn are_there(
     agents: &Questions,
     state: &State,
     namespace: &str,
-    uris: &str,
-) -> Answer {
-    let uris: Vec<String> = serde_json::from_str(uris).map_err(|error| error.to_string())?;
+    uris: &BTreeSet<String>,
+) -> bool {
     let _turn = TURNS.acquire().await;
     for uri in uris {
-        let is_there = if in_bucket(&uri) {
-            let location = Location::new(&uri, |name| setting(state, namespace, name));
-            let location = location.map_err(|error| error.to_string())?;
+        let is_there = if in_bucket(uri) {
+            let Ok(location) = Location::new(uri, |name| setting(state, namespace, name)) else {
+                return false;
+            };
             matches!(timeout(OF_BUCKETS, location.exists()).await, Ok(Ok(true)))
         } else {
-            let answers = agents.ask(question::About::File(uri), OF_NODES).await;
+            let answers = agents.ask(question::About::File(uri.clone()), OF_NODES).await;
             answers.values().any(|answer| *answer == answer::What::HasFile(true))
         };
         if !is_there {
-            return Ok("false".into());
+            return false;
         }
     }
-    Ok("true".into())
+    true
 }
 
 fn setting(state: &State, namespace: &str, name: &str) -> Option<String> {

@@ -252,13 +252,7 @@ pub(super) fn in_namespace<S: DeserializeOwned>(
     kind: Kind,
     namespace: &Namespace,
 ) -> Result<impl Iterator<Item = Found<S>>> {
-    let (resource, namespace) =
-        (kind.resource()?.info().qualified(), namespace.as_str().to_owned());
-    let first =
-        ObjectKey { resource: resource.clone(), namespace: namespace.clone(), name: String::new() };
-    let objects = state.tables().objects.range(first..);
-    let here = move |key: &ObjectKey| key.resource == resource && key.namespace == namespace;
-    let objects = objects.take_while(move |(key, _)| here(key));
+    let objects = state.objects_in(&kind.resource()?.info().qualified(), namespace.as_str());
     Ok(objects.filter_map(|(key, object)| read(key, object)))
 }
 

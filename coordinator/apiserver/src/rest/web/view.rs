@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::subject::{Subject, may, not_found, resource};
 use super::{Result, experiment, job, jobs, nodes, run};
 use crate::access::Caller;
-use crate::objects::{LeaderView, object_key};
+use crate::objects::LeaderView;
 use crate::rest::access::user;
 
 /// The rows of a list that are sent at a time.
@@ -111,14 +111,8 @@ impl<'v> View<'v> {
         self,
         kind: &'static str,
     ) -> impl Iterator<Item = (&'v ObjectKey, &'v Object)> {
-        let all = resource(kind).into_iter().flat_map(move |resource| {
-            let first = object_key(resource, "", "");
-            self.state
-                .tables()
-                .objects
-                .range(first.clone()..)
-                .take_while(move |(key, _)| key.resource == first.resource)
-        });
+        let all = resource(kind).into_iter();
+        let all = all.flat_map(move |resource| self.state.objects_of(&resource.info().qualified()));
         all.filter(move |(key, _)| {
             may(self.caller, "list", kind, Namespace::new(&*key.namespace).ok().as_ref())
         })

@@ -1,0 +1,109 @@
+//! A node whose programs are played by the test.
+
+use muster_model::{
+    Exit, ExitStatus, Metric, NodeId, NodeName, Placement, ReplicaPhase, Resources,
+};
+use muster_state::{
+    Accepted, BindGang, Body, Job, Order, RegisterNode, ReplicaReport, ReportReplicas, Reported,
+};
+
+use crate::member::Member;
+
+/// The behaviour of a program in one round.
+#[derive(Default)]
+pub(crate) struct Played {
+    /// Reported values by name: the metrics of a trial, or the output files of a step.
+    pub(crate) values: Vec<(String, String)>,
+    /// `None` if the program keeps running.
+    pub(crate) exit_code: Option<u8>,
+}
+
+/// The only node of a cluster.
+pub(crate) struct Node {
+    id: NodeId,
+    /// The names of the jobs whose programs have exited by themselves, in order.
+    pub(crate) ran: Vec<String>,
+}
+
+impl Node {
+    pub(crate) fn register(member: &mut Member) -> Self {
+        let register = RegisterNode {
+            name: NodeName::new("n").expect("a name"),
+            address: "10.0.0.1".into(),
+            capacity: Resources::new().with("cpu", 1_000_000),
+            labels: [].into(),
+            version: "0.2.0".into(),
+            agent: "a".into(),
+            cut_off: None,
+            witness: String::new(),
+            members: Vec::new(),
+        };
+        let registered = member.command(Body::RegisterNode(register)).into_result();
+        let Ok(Accepted::Registered(id)) = registered else { panic!("{registered:?}") };
+        Self { id, ran: Vec::new() }
+    }
+
+    /// Places the waiting gangs and advances each replica by one phase. Returns whether there was anything to do.
+    pub(crate) fn advance(
+        &mut self,
+        member: &mut Member,
+        program: impl Fn(&Job) -> Played,
+    ) -> bool {
+        let state = &member.state;
+        let mut bodies: Vec<Body> = Vec::new();
+        for gang in state.view().waiting {
+            let placement =
+                Placement { job: gang.job, attempt: gang.attempt, nodes: vec![self.id] };
+            bodies.push(Body::BindGang(BindGang { placement }));
+        }
+        let mut reports = Vec::new();
+        for ordered in state.orders_for(self.id) {
+            let (id, fence) = (ordered.id, ordered.fence);
+            let phase = &state.replica(id).expect("it is ordered").phase;
+            let mut report = |what| reports.push(ReplicaReport { id, fence, what });
+            match ordered.order {
+                Order::Prepare(_) if *phase == ReplicaPhase::Assigned => {
+                    report(Reported::Ready { store_port: None, free_port: None });
+                }
+                Order::Run(_) => {
+                    let job = state.job(id.job).expect("it runs");
+                    let Played { values, exit_code } = program(job);
+                    let metrics = values
+                        .into_iter()
+                        .map(|(name, value)| Metric::new(name, member.now(), value));
+                    report(Reported::Running);
+                    report(Reported::Metrics(metrics.collect()));
+                    if let Some(code) = exit_code {
+                        let status = ExitStatus::Code(code);
+                        report(Reported::Exited(Exit { status, after_stop: false, message: None }));
+                        self.ran.push(job.key.name.to_string());
+                    }
+                }
+                Order::Stop { .. } => {
+                    let status = ExitStatus::Signal(15);
+                    report(Reported::Exited(Exit { status, after_stop: true, message: None }));
+                }
+                _ => {}
+            }
+        }
+        if !reports.is_empty() {
+            bodies.push(Body::ReportReplicas(ReportReplicas { node: self.id, reports }));
+        }
+        let has_advanced = !bodies.is_empty();
+        for body in bodies {
+            member.command(body).into_result().expect("it fits");
+        }
+        has_advanced
+    }
+
+    /// Runs the controllers and the programs until neither has anything left to do.
+    pub(crate) fn finish(&mut self, member: &mut Member, program: impl Fn(&Job) -> Played) {
+        for _ in 0..1_000 {
+            member.settle();
+            if !self.advance(member, &program) {
+                return;
+            }
+        }
+        panic!("the cluster does not come to rest");
+    }
+}

@@ -1,0 +1,224 @@
+//! Pipeline runs: the order of steps, failures, retries, caching, deadlines and deletion.
+
+use muster_controllers::{Answer, Controller, Manager, Runs};
+use muster_kinds::pipeline::{RUNS, RunStatus, state};
+use muster_model::{ObjectKey, Uid};
+use muster_state::{Body, Job, PutObject, Quota};
+use serde_json::{Value, json};
+
+use crate::member::{Member, key};
+use crate::node::{Node, Played};
+
+/// Returns the spec of a run in which `second` takes the output of `first`, which takes the parameter `word`.
+pub(crate) fn two_steps() -> Value {
+    let task = |input: Value| {
+        json!({
+            "componentRef": {"name": "echo"},
+            "inputs": {"parameters": {"x": input}},
+            "cachingOptions": {"enableCache": true},
+        })
+    };
+    let text = json!({"parameterType": "STRING"});
+    let container = json!({"image": "python", "command": ["echo", "{{$.inputs.parameters['x']}}"]});
+    let pipeline = json!({
+        "schemaVersion": "2.1.0",
+        "pipelineInfo": {"name": "steps"},
+        "deploymentSpec": {"executors": {"echo": {"container": container}}},
+        "components": {"echo": {
+            "executorLabel": "echo",
+            "inputDefinitions": {"parameters": {"x": text}},
+            "outputDefinitions": {
+                "parameters": {"x": text},
+                "artifacts": {"model": {"artifactType": {"schemaTitle": "system.Model"}}},
+            },
+        }},
+        "root": {
+            "inputDefinitions": {"parameters": {"word": text}},
+            "dag": {"tasks": {
+                "first": task(json!({"componentInputParameter": "word"})),
+                "second": task(json!({"taskOutputParameter": {"producerTask": "first", "outputParameterKey": "x"}})),
+            }},
+        },
+    });
+    json!({"pipelineSpec": pipeline, "parameters": {"word": "a"}})
+}
+
+fn argument(job: &Job) -> &str {
+    &job.gang.roles[0].pod.containers[0].command[1]
+}
+
+/// A step that succeeds and outputs its argument with a `+` appended.
+pub(crate) fn echo(job: &Job) -> Played {
+    Played { values: vec![("x".into(), format!("{}+", argument(job)))], exit_code: Some(0) }
+}
+
+fn second_fails(job: &Job) -> Played {
+    if argument(job) == "a+" {
+        Played { exit_code: Some(3), ..Played::default() }
+    } else {
+        echo(job)
+    }
+}
+
+fn controllers() -> Vec<Box<dyn Controller>> {
+    vec![Box::new(Runs::new("/artifacts".into()))]
+}
+
+fn run_key(name: &str) -> ObjectKey {
+    key(RUNS, "default", name)
+}
+
+/// Returns a cluster in which the run `a` has created its first job.
+fn start(spec: &Value) -> (Member, Node) {
+    let mut member = Member::new(controllers());
+    let node = Node::register(&mut member);
+    member.apply(&run_key("a"), spec);
+    member.settle();
+    (member, node)
+}
+
+fn status(member: &Member, name: &str) -> RunStatus {
+    RunStatus::read(member.status(&run_key(name)))
+}
+
+/// Returns the arguments of the jobs that exist, oldest first.
+fn arguments(member: &Member) -> Vec<&str> {
+    member.state.tables().jobs.iter().map(|(_, job)| argument(job)).collect()
+}
+
+#[test]
+fn a_step_starts_after_the_one_whose_output_it_takes() {
+    let (mut member, mut node) = start(&two_steps());
+    assert_eq!((&*status(&member, "a").state, arguments(&member)), (state::RUNNING, vec!["a"]));
+    node.finish(&mut member, echo);
+    assert_eq!(
+        (&*status(&member, "a").state, arguments(&member)),
+        (state::SUCCEEDED, vec!["a", "a+"])
+    );
+    assert_eq!(member.manager.tracked_objects(), 0, "a finished run needs no cache");
+}
+
+#[test]
+fn no_step_runs_twice_when_the_leader_keeps_changing() {
+    let (mut member, mut node) = start(&two_steps());
+    while node.advance(&mut member, echo) {
+        member.manager = Manager::new(controllers());
+        member.settle();
+    }
+    assert_eq!((&*status(&member, "a").state, node.ran.len()), (state::SUCCEEDED, 2));
+}
+
+#[test]
+fn a_retry_runs_only_the_step_that_failed() {
+    let mut spec = two_steps();
+    let (mut member, mut node) = start(&spec);
+    node.finish(&mut member, second_fails);
+    let failed = status(&member, "a");
+    assert_eq!(failed.state, state::FAILED);
+    assert!(failed.error.starts_with("second: ") && failed.error.contains("code 3"), "{failed:?}");
+
+    spec["retries"] = 1.into();
+    member.apply(&run_key("a"), &spec);
+    node.finish(&mut member, echo);
+    let retried = status(&member, "a");
+    assert_eq!((&*retried.state, &*retried.error), (state::SUCCEEDED, ""));
+    assert_eq!(arguments(&member), ["a", "a+", "a+"]);
+}
+
+#[test]
+fn cached_results_are_reused_only_while_their_files_exist() {
+    let (mut member, mut node) = start(&two_steps());
+    node.finish(&mut member, echo);
+
+    member.reply = Answer::FilesExist(true);
+    member.apply(&run_key("b"), &two_steps());
+    node.finish(&mut member, echo);
+    let cached = status(&member, "b");
+    assert_eq!((&*cached.state, cached.cached.len(), node.ran.len()), (state::SUCCEEDED, 2, 2));
+
+    member.reply = Answer::FilesExist(false);
+    member.apply(&run_key("c"), &two_steps());
+    node.finish(&mut member, echo);
+    let repeated = status(&member, "c");
+    assert_eq!((&*repeated.state, repeated.cached.len(), node.ran.len()), (state::SUCCEEDED, 0, 4));
+}
+
+#[test]
+fn terminating_a_run_deletes_its_active_job() {
+    let mut spec = two_steps();
+    let (mut member, mut node) = start(&spec);
+    spec["terminate"] = true.into();
+    member.apply(&run_key("a"), &spec);
+    node.finish(&mut member, echo);
+    assert_eq!(status(&member, "a").state, state::CANCELED);
+    assert!(arguments(&member).is_empty() && node.ran.is_empty());
+}
+
+fn with_deadline() -> Value {
+    let mut spec = two_steps();
+    spec["platformSpec"] =
+        json!({"platforms": {"kubernetes": {"pipelineConfig": {"activeDeadlineSeconds": 60}}}});
+    spec
+}
+
+#[test]
+fn a_run_fails_at_its_deadline() {
+    let (mut member, _) = start(&with_deadline());
+    member.ahead += 59_000;
+    member.settle();
+    assert_eq!(status(&member, "a").state, state::RUNNING);
+    member.ahead += 1_000;
+    member.settle();
+    let status = status(&member, "a");
+    assert!(
+        status.state == state::FAILED && status.error.contains("activeDeadlineSeconds"),
+        "{status:?}"
+    );
+    assert!(arguments(&member).is_empty());
+}
+
+#[test]
+fn a_step_that_cannot_be_a_job_fails_the_run() {
+    let mut spec = two_steps();
+    spec["pipelineRoot"] = "relative/path".into();
+    let (member, _) = start(&spec);
+    let status = status(&member, "a");
+    assert_eq!(status.state, state::FAILED);
+    assert!(status.error.starts_with("first: the pipeline root \"relative/path\""), "{status:?}");
+}
+
+#[test]
+fn a_run_reports_a_full_quota_and_continues_without_it() {
+    let mut member = Member::new(controllers());
+    let mut node = Node::register(&mut member);
+    let quota = key("resourcequotas", "default", "quota");
+    let put = PutObject {
+        key: quota.clone(),
+        based_on: None,
+        uid: Uid("quota".into()),
+        json: "{}".into(),
+        held: false,
+        quota: Some(Quota { replicas: Some(0), ..Quota::default() }),
+    };
+    member.command(Body::PutObject(put)).into_result().expect("the quota is new");
+    member.apply(&run_key("a"), &two_steps());
+    node.finish(&mut member, echo);
+    let waiting = status(&member, "a");
+    assert!(waiting.error.contains("requested: pods=1") && node.ran.is_empty(), "{waiting:?}");
+
+    member.delete(&quota);
+    member.ahead += 10_000;
+    node.finish(&mut member, echo);
+    assert_eq!(status(&member, "a").state, state::SUCCEEDED);
+}
+
+#[test]
+fn the_manager_keeps_nothing_of_a_run_that_is_deleted_while_it_runs() {
+    let (mut member, _) = start(&with_deadline());
+    assert_eq!(member.manager.tracked_objects(), 1);
+    assert!(member.manager.wakes_at().is_some());
+    member.delete(&run_key("a"));
+    member.settle();
+    assert_eq!((member.manager.tracked_objects(), member.manager.wakes_at()), (0, None));
+    assert!(arguments(&member).is_empty() && member.left().is_empty());
+}
