@@ -77,7 +77,7 @@ impl Schedule {
     #[must_use]
     pub fn latest(&self, before: i64, now: i64) -> i64 {
         match self {
-            Self::Interval(seconds) => now - (now - before).rem_euclid(*seconds),
+            Self::Interval(seconds) => (now - (now - before).rem_euclid(*seconds)).max(before),
             Self::Clock(cron) => {
                 let found =
                     civil(now).and_then(|now| cron.find_previous_occurrence(&now, true).ok());
