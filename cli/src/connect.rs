@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use muster_client::{Client, Credentials, Error};
+use muster_model::ErrorCode;
 use muster_trust::{Identity, JoinToken, UserToken, exists, read_private};
 
 use crate::args::Global;
@@ -44,7 +45,7 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     match Endpoint::of_running(&data_dir(global)?) {
         Some(endpoint) => local(global, &endpoint),
         None => Err(Failure::unreachable(
-            "M5001",
+            ErrorCode::NO_COORDINATOR,
             "no coordinator is configured and none runs here; start one with `muster up`, set one with --server, or log \
              in with `muster login`",
         )),
@@ -75,7 +76,7 @@ pub(crate) fn connect_again(global: &Global) -> Result<Client, Failure> {
             if began.elapsed() > RESTART {
                 let text =
                     "Muster was stopped; its ranks go on running, and `muster up` takes over again";
-                return Err(Failure::unreachable("M5001", text));
+                return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
             }
             std::thread::park_timeout(Duration::from_millis(100));
         }
@@ -151,7 +152,7 @@ fn from_data_dir(server: &str, data: &Path) -> Result<Credentials, Failure> {
 }
 
 fn refused(error: &dyn std::fmt::Display) -> Failure {
-    Failure::unreachable("M1009", error.to_string())
+    Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string())
 }
 
 /// The token in a file: a user's, or, without TLS, an owner's.
@@ -196,7 +197,7 @@ pub(crate) fn user(token: &str) -> Result<Credentials, Failure> {
 pub(crate) fn read_token(path: &Path) -> Result<String, Failure> {
     let failed = |error: &dyn std::fmt::Display| {
         Failure::unreachable(
-            "M1009",
+            ErrorCode::UNAUTHENTICATED,
             format!(
                 "the token {} cannot be read: {error}; set another one with --token-file: the owner's is in the \
                  coordinator's data directory, and `muster token create` creates others",

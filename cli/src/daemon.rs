@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
+use muster_model::ErrorCode;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde::{Deserialize, Serialize};
@@ -179,7 +180,7 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
                 pid.unwrap_or_default(),
                 data.display()
             );
-            return Err(Failure::unreachable("M5003", message));
+            return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
         }
         if begin.elapsed() > Duration::from_secs(1) && !std::mem::replace(&mut told, true) {
             say(format!("another muster is starting or stopping on {}; waiting", data.display()));
@@ -222,7 +223,7 @@ pub(crate) fn background(
 ) -> Result<Endpoint, Failure> {
     let failed = |error: io::Error| {
         let message = format!("the daemon cannot be started in {}: {error}", data.display());
-        Failure::unreachable("M5003", message)
+        Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message)
     };
     make_private(data).map_err(failed)?;
     let log_path = data.join("daemon.log");
@@ -250,7 +251,7 @@ pub(crate) fn background(
             let status = child.wait().map_err(failed)?;
             let last = last_lines(&log_path, begun);
             Err(Failure::unreachable(
-                "M5003",
+                ErrorCode::DAEMON_START_FAILED,
                 format!(
                     "the daemon exited with {status}; the end of {}:\n{last}",
                     log_path.display()

@@ -13,6 +13,7 @@
 use std::process::ExitCode;
 
 use muster_client::Error as ClientError;
+use muster_model::ErrorCode;
 
 /// The job failed.
 pub(crate) const JOB_FAILED: u8 = 1;
@@ -30,7 +31,7 @@ pub(crate) const INTERRUPTED: u8 = 130;
 pub(crate) struct Failure {
     exit: u8,
     /// The stable code, such as `M1004`.
-    code: Option<String>,
+    code: Option<ErrorCode>,
     message: String,
 }
 
@@ -41,13 +42,13 @@ impl Failure {
     }
 
     /// The request was refused.
-    pub(crate) fn refused(code: &str, message: impl Into<String>) -> Self {
-        Self { exit: REFUSED, code: Some(code.to_owned()), message: message.into() }
+    pub(crate) fn refused(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { exit: REFUSED, code: Some(code), message: message.into() }
     }
 
     /// The coordinator cannot be reached or started.
-    pub(crate) fn unreachable(code: &str, message: impl Into<String>) -> Self {
-        Self { exit: UNREACHABLE, code: Some(code.to_owned()), message: message.into() }
+    pub(crate) fn unreachable(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { exit: UNREACHABLE, code: Some(code), message: message.into() }
     }
 
     /// The same with another exit code.
@@ -57,8 +58,8 @@ impl Failure {
     }
 
     /// The stable code, if there is one.
-    pub(crate) fn code(&self) -> Option<&str> {
-        self.code.as_deref()
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        self.code
     }
 
     /// Prints the error to stderr.
@@ -92,7 +93,7 @@ impl From<ClientError> for Failure {
             | ClientError::SpeaksTls { .. }
             | ClientError::Tls { .. } => USAGE,
         };
-        Self { exit, code: error.code().map(ToOwned::to_owned), message: error.to_string() }
+        Self { exit, code: error.code(), message: error.to_string() }
     }
 }
 

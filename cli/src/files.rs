@@ -4,6 +4,8 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use muster_model::ErrorCode;
+
 use crate::exit::Failure;
 
 /// No coordinator accepts more than 1.5 MiB.
@@ -33,7 +35,9 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
             continue;
         }
         let name = path.display();
-        let fail = |error: std::io::Error| Failure::refused("M1003", format!("{name}: {error}"));
+        let fail = |error: std::io::Error| {
+            Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{name}: {error}"))
+        };
         let entries = fs::read_dir(path).map_err(fail)?;
         let mut found = Vec::new();
         for entry in entries {
@@ -46,7 +50,7 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
         }
         if found.is_empty() {
             let message = format!("the directory {name} has no .yaml, .yml or .json files");
-            return Err(Failure::refused("M1003", message));
+            return Err(Failure::refused(ErrorCode::UNREADABLE_MANIFEST, message));
         }
         found.sort();
         for file in found {
@@ -79,14 +83,16 @@ fn read(path: &Path) -> Result<Manifest, Failure> {
         });
     }
     let name = path.display().to_string();
-    let fail = |error: std::io::Error| Failure::refused("M1003", format!("{name}: {error}"));
+    let fail = |error: std::io::Error| {
+        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{name}: {error}"))
+    };
     let file = fs::File::open(path).map_err(fail)?;
     let size = file.metadata().map_err(fail)?.len();
     if size > MAX_BYTES {
         let message = format!(
             "{name} has {size} bytes; a manifest may have 1.5 MiB: keep data in a file that the job reads, and name that file"
         );
-        return Err(Failure::refused("M1003", message));
+        return Err(Failure::refused(ErrorCode::UNREADABLE_MANIFEST, message));
     }
     let mut bytes = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut bytes).map_err(fail)?;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use muster_client::Credentials;
+use muster_model::ErrorCode;
 use muster_trust::{Identity, exists, read_private, write_private};
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +58,7 @@ impl Login {
         if !self.token.is_empty() {
             return user(&self.token);
         }
-        let refused = |why: String| Failure::unreachable("M1009", why);
+        let refused = |why: String| Failure::unreachable(ErrorCode::UNAUTHENTICATED, why);
         let path = Self::named_path()?.with_extension(CERTIFICATE);
         let identity = Identity::load(&path).map_err(|error| refused(error.to_string()))?;
         match identity.filter(|identity| identity.expires() > SystemTime::now()) {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use muster_client::api as wire;
 use muster_client::api::exec_end::How;
 use muster_client::api::exec_output::Body as Output;
+use muster_model::ErrorCode;
 use tokio::sync::mpsc;
 
 use self::session::{Session, message};
@@ -61,7 +62,10 @@ pub(crate) async fn run(
         };
         if timeout.is_some_and(|timeout| last_contact.elapsed() > timeout) {
             return Err(error.unwrap_or_else(|| {
-                Failure::unreachable("M5001", "the connection to the program broke")
+                Failure::unreachable(
+                    ErrorCode::NO_COORDINATOR,
+                    "the connection to the program broke",
+                )
             }));
         }
         tokio::time::sleep(RECONNECT_PAUSE).await;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use muster_agent::agent::{Access, Agent, EnrolError, Error};
+use muster_model::ErrorCode;
 use muster_service::{OnEnd, OnStop, Signals, Supervisor, TaskKind};
 use muster_trust::{JoinToken, UserToken};
 
@@ -24,10 +25,10 @@ pub(super) fn failed(error: &Error) -> Failure {
     let message = format!("the agent cannot start: {error}");
     match error {
         Error::Enrol(EnrolError::Refused { answered: true, .. }) => {
-            Failure::refused("M1012", message)
+            Failure::refused(ErrorCode::JOIN_TOKEN_REFUSED, message)
         }
-        Error::Enrol(_) => Failure::unreachable("M1012", message),
-        _ => Failure::unreachable("M3001", message),
+        Error::Enrol(_) => Failure::unreachable(ErrorCode::JOIN_TOKEN_REFUSED, message),
+        _ => Failure::unreachable(ErrorCode::AGENT_START_FAILED, message),
     }
 }
 
@@ -64,7 +65,8 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
         return Ok(Access::Joined { token: None });
     }
     let token = JoinToken::parse(&read_token(file)?);
-    let token = token.map_err(|error| Failure::refused("M1012", error.to_string()))?;
+    let token = token
+        .map_err(|error| Failure::refused(ErrorCode::JOIN_TOKEN_REFUSED, error.to_string()))?;
     Ok(Access::Joined { token: Some(token) })
 }
 

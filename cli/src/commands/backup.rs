@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use muster_coordinator::Restored;
+use muster_model::ErrorCode;
 use serde_json::json;
 
 use crate::args::{Backup, Format, Global, Restore};
@@ -17,7 +18,7 @@ use crate::output::{Spinner, line, print_value, say};
 pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, Failure> {
     if args.file.is_dir() {
         let message = format!("{} is a directory; specify a file in it", args.file.display());
-        return Err(Failure::refused("M4004", message));
+        return Err(Failure::refused(ErrorCode::BACKUP_FAILED, message));
     }
     let client = connect(global)?;
     let temporary = args.file.with_extension("new");
@@ -36,7 +37,7 @@ pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, F
 }
 
 fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::refused("M4004", format!("{}: {error}", path.display()))
+    Failure::refused(ErrorCode::BACKUP_FAILED, format!("{}: {error}", path.display()))
 }
 
 async fn write(client: &muster_client::Client, path: &Path) -> Result<u64, Failure> {
@@ -59,7 +60,7 @@ async fn write(client: &muster_client::Client, path: &Path) -> Result<u64, Failu
         }
     }
     Err(Failure::unreachable(
-        "M5001",
+        ErrorCode::NO_COORDINATOR,
         "the connection to the coordinator broke before the backup was complete",
     ))
 }
@@ -71,7 +72,7 @@ const NAMED: usize = 10;
 pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
     let restored = muster_coordinator::restore(&args.file, &data)
-        .map_err(|error| Failure::refused("M4004", error.to_string()))?;
+        .map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))?;
     let Restored { cluster, index, taken_ms, counts: (jobs, nodes), unfinished } = restored;
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let value = json!({

@@ -5,6 +5,7 @@ mod files;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use muster_model::ErrorCode;
 use muster_model::copies::Durability;
 use serde_json::json;
 
@@ -29,7 +30,10 @@ pub(super) async fn save(global: &Global, args: &Named) -> Result<ExitCode, Fail
                 return Ok(answer);
             }
             if training.requested < asked {
-                return Err(Failure::refused("M1005", format!("job {} was deleted", job.name)));
+                return Err(Failure::refused(
+                    ErrorCode::NOT_FOUND,
+                    format!("job {} was deleted", job.name),
+                ));
             }
             tokio::time::sleep(LOOK).await;
             training = decode(&client.training(job.clone()).await?.json)?;
@@ -38,7 +42,10 @@ pub(super) async fn save(global: &Global, args: &Named) -> Result<ExitCode, Fail
     let answer = answer.await?;
     let Some(name) = answer.checkpoint else {
         let why = answer.error.unwrap_or_default();
-        return Err(Failure::refused("M2014", format!("no checkpoint was committed: {why}")));
+        return Err(Failure::refused(
+            ErrorCode::CHECKPOINT_REFUSED,
+            format!("no checkpoint was committed: {why}"),
+        ));
     };
     let path = training.folder.join(&name);
     match args.output.output {
@@ -113,7 +120,7 @@ async fn chosen(global: &Global, which: &SomeCheckpoints) -> Result<Training, Fa
             "{0} has no checkpoint {word}; `muster checkpoints ls {0}` lists them",
             which.job
         );
-        return Err(Failure::refused("M1005", message));
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
     training
         .checkpoints
@@ -133,7 +140,7 @@ async fn verify(global: &Global, which: &SomeCheckpoints) -> Result<ExitCode, Fa
     }
     if checkpoints.is_empty() {
         return Err(Failure::refused(
-            "M1005",
+            ErrorCode::NOT_FOUND,
             format!("{} has no checkpoints to verify", which.job),
         ));
     }
@@ -142,7 +149,7 @@ async fn verify(global: &Global, which: &SomeCheckpoints) -> Result<ExitCode, Fa
             "this machine does not see {}; run the command on a node, or say with --folder where it is",
             folder.display()
         );
-        return Err(Failure::refused("M1005", message));
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
     let is_data = matches!(which.output.output, Format::Json | Format::Yaml);
     let (mut found, mut exit) = (Vec::new(), ExitCode::SUCCESS);

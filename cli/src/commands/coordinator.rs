@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use muster_coordinator::{Addresses, Config, Coordinator, Join, JoinWith};
+use muster_model::ErrorCode;
 use muster_service::{LogFormat, Readiness, Signals, Supervisor, Telemetry, init_telemetry};
 use muster_trust::JoinToken;
 use tracing::info;
@@ -36,15 +37,15 @@ pub(super) fn failed(error: &muster_coordinator::Error) -> Failure {
     }
 }
 
-fn code_of(error: &muster_coordinator::Error) -> &'static str {
+fn code_of(error: &muster_coordinator::Error) -> ErrorCode {
     match error {
-        muster_coordinator::Error::Config(_) => "M5002",
-        muster_coordinator::Error::Listen { .. } => "M5007",
-        muster_coordinator::Error::Data { .. } => "M4002",
-        muster_coordinator::Error::Store(_) => "M4003",
-        muster_coordinator::Error::Join { .. } => "M2008",
-        muster_coordinator::Error::Token => "M1009",
-        muster_coordinator::Error::Trust(_) => "M1015",
+        muster_coordinator::Error::Config(_) => ErrorCode::INVALID_CONFIG,
+        muster_coordinator::Error::Listen { .. } => ErrorCode::CANNOT_LISTEN,
+        muster_coordinator::Error::Data { .. } => ErrorCode::DATA_DIR_UNUSABLE,
+        muster_coordinator::Error::Store(_) => ErrorCode::STATE_UNUSABLE,
+        muster_coordinator::Error::Join { .. } => ErrorCode::MEMBER_REFUSED,
+        muster_coordinator::Error::Token => ErrorCode::UNAUTHENTICATED,
+        muster_coordinator::Error::Trust(_) => ErrorCode::TLS_UNAVAILABLE,
     }
 }
 
@@ -88,20 +89,24 @@ fn join(args: &Args) -> Result<Option<Join>, Failure> {
         through.split_once("://").map_or(&**through, |(_, rest)| rest).trim_end_matches('/');
     // The flags may stay in a unit file after the token was used: a member of a cluster ignores them.
     let token = read_token(file)?;
-    let with = if JoinToken::is_one(&token) {
-        let parsed = JoinToken::parse(&token);
-        JoinWith::Token(parsed.map_err(|error| Failure::refused("M1012", error.to_string()))?)
-    } else {
-        JoinWith::OwnersToken(token)
-    };
+    let with =
+        if JoinToken::is_one(&token) {
+            let parsed = JoinToken::parse(&token);
+            JoinWith::Token(parsed.map_err(|error| {
+                Failure::refused(ErrorCode::JOIN_TOKEN_REFUSED, error.to_string())
+            })?)
+        } else {
+            JoinWith::OwnersToken(token)
+        };
     Ok(Some(Join { through: through.to_owned(), with }))
 }
 
 pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
     let _telemetry = start_logging(global);
     let data = data_dir(global)?;
-    daemon::make_private(&data)
-        .map_err(|error| Failure::unreachable("M4002", format!("{}: {error}", data.display())))?;
+    daemon::make_private(&data).map_err(|error| {
+        Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, format!("{}: {error}", data.display()))
+    })?;
     let lock = match daemon::lock(&data)? {
         Locked::Ours(lock) => lock,
         Locked::Other(endpoint) => {
@@ -110,7 +115,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
                 endpoint.pid,
                 data.display()
             );
-            return Err(Failure::unreachable("M5003", message));
+            return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
         }
     };
     let mut config = config(data.clone(), &args.listeners);

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use muster_client::{Client, Error, api};
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::args::{Debug, DebugCommand, Format, Global};
@@ -27,7 +28,7 @@ pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failu
     // A new directory, so that no existing files are overwritten or mixed with the bundle.
     fs::DirBuilder::new().mode(0o700).create(directory).map_err(|error| {
         Failure::refused(
-            "M5009",
+            ErrorCode::BUNDLE_FAILED,
             format!(
                 "{}: {error}; specify a directory that does not exist yet",
                 directory.display()

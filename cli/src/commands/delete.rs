@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 
 use super::submit::{How, refused, submit};
 use crate::args::{Cascade, Delete, Global};
@@ -19,7 +20,11 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     for manifest in files::read_all(&args.files)? {
         let how = How { dry_run: true, ..How::default() };
         let reply = submit(&client, &manifest, &global.namespace, how).await?;
-        if reply.refused.iter().any(|refusal| refusal.code == "M1003") {
+        if reply
+            .refused
+            .iter()
+            .any(|refusal| ErrorCode::parse(&refusal.code) == Some(ErrorCode::UNREADABLE_MANIFEST))
+        {
             return Err(refused(&manifest, &reply.refused));
         }
         let named = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
@@ -33,7 +38,7 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     }
     if targets.is_empty() {
         return Err(Failure::refused(
-            "M1003",
+            ErrorCode::UNREADABLE_MANIFEST,
             "these manifests name nothing that could be deleted",
         ));
     }

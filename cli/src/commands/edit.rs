@@ -1,6 +1,7 @@
 //! Changes one field of a job that has not ended.
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::submit::{How, refused, submit};
@@ -20,15 +21,12 @@ pub(super) async fn edit(
 ) -> Result<bool, Failure> {
     for _ in 1..ATTEMPTS {
         match try_edit(client, namespace, target, &change).await {
-            Err(failure) if failure.code() == Some(CONFLICT) => {}
+            Err(failure) if failure.code() == Some(ErrorCode::CONFLICT) => {}
             other => return other,
         }
     }
     try_edit(client, namespace, target, &change).await
 }
-
-/// Someone else has changed the job since it was read.
-const CONFLICT: &str = "M2002";
 
 async fn try_edit(
     client: &Client,
@@ -43,7 +41,10 @@ async fn try_edit(
     };
     let object = client.get(request).await?;
     let mut job: Value = serde_json::from_slice(&object.json).map_err(|error| {
-        Failure::refused("M5004", format!("the coordinator sent invalid JSON: {error}"))
+        Failure::refused(
+            ErrorCode::UNEXPECTED_MESSAGE,
+            format!("the coordinator sent invalid JSON: {error}"),
+        )
     })?;
     let phase = object.summary.unwrap_or_default().phase;
     if matches!(&*phase, "Succeeded" | "Failed") {
@@ -52,7 +53,7 @@ async fn try_edit(
             target.name,
             phase.to_lowercase()
         );
-        return Err(Failure::refused("M1008", message));
+        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
     if !change(&mut job)? {
         return Ok(false);

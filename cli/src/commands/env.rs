@@ -10,6 +10,7 @@ use muster_environments::{
     ANNOTATION_PACKAGES, BuildContext, EnvironmentStore, Error, Gpu, ImageMap, PruneRule, Stored,
     Target, Wishes, human_size,
 };
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use super::images;
@@ -24,7 +25,7 @@ use crate::output::{Rows, Spinner, elapsed, line, print_rows, print_value, say};
 const DAY: u64 = 86_400;
 
 fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::refused("M3002", error.to_string())
+    Failure::refused(ErrorCode::ENVIRONMENT_FAILED, error.to_string())
 }
 
 pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Failure> {

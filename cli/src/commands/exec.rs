@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_client::api;
 use muster_client::api::exec_end::How;
+use muster_model::ErrorCode;
 use rustix::termios::{OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 use uuid::Uuid;
@@ -60,8 +61,8 @@ pub(super) fn result(how: How) -> Result<ExitCode, Failure> {
     match how {
         How::Code(number) => Ok(code(number)),
         How::Signal(number) => Ok(code(128 + number)),
-        How::NotStarted(why) => Err(Failure::refused("M1005", why)),
-        How::Gone(why) => Err(Failure::unreachable("M5001", why)),
+        How::NotStarted(why) => Err(Failure::refused(ErrorCode::NOT_FOUND, why)),
+        How::Gone(why) => Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, why)),
     }
 }
 

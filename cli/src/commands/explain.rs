@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::api;
+use muster_model::ErrorCode;
 use serde_json::json;
 
 use crate::args::{Explain, Format, Global};
@@ -31,14 +32,9 @@ pub(super) fn page(code: &str) -> Option<&'static str> {
     PAGES.iter().find(|(known, _)| known.eq_ignore_ascii_case(code)).map(|(_, page)| *page)
 }
 
-/// Whether a text looks like an error code. Names of jobs have no capital letters.
-fn is_code(text: &str) -> bool {
-    let number = text.strip_prefix('M').unwrap_or_default();
-    number.len() == 4 && number.bytes().all(|digit| digit.is_ascii_digit())
-}
-
 pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Failure> {
-    if is_code(&args.what) {
+    // Names of jobs have no capital letters.
+    if ErrorCode::parse(&args.what).is_some() {
         return Err(Failure::usage(format!(
             "unknown error code {}; docs/errors has a page for each code",
             args.what
@@ -105,18 +101,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_has_its_code_and_every_file_is_compiled_in() {
-        for (code, page) in PAGES {
-            assert!(page.starts_with(&format!("# {code}")), "{code}");
+    fn every_code_has_a_page_and_every_page_a_code() {
+        let codes: Vec<String> = ErrorCode::ALL.iter().map(ToString::to_string).collect();
+        for code in &codes {
+            assert!(
+                page(code).is_some_and(|page| page.starts_with(&format!("# {code}: "))),
+                "{code}"
+            );
         }
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/errors");
         for file in std::fs::read_dir(folder).unwrap() {
             let name = file.unwrap().file_name().into_string().unwrap();
-            let code = name.trim_end_matches(".md");
-            assert!(page(code).is_some(), "{name} is not compiled in");
+            assert!(codes.iter().any(|code| name == format!("{code}.md")), "{name} has no code");
         }
         assert!(page("m1001").is_some());
         assert!(page("M9999").is_none());
-        assert!(is_code("M9999") && !is_code("m9999") && !is_code("M99999"));
     }
 }

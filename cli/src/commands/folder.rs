@@ -10,7 +10,7 @@ use muster_client::{Client, Error as ClientError, api};
 use muster_environments::ANNOTATION_PACKAGES;
 use muster_folders::{Digest, Error, Limits, Scan};
 use muster_kinds::SUBMIT_DIR;
-use muster_model::FOLDER;
+use muster_model::{ErrorCode, FOLDER};
 use muster_shim::names_file_in;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -149,7 +149,7 @@ pub(super) async fn send(
              its own",
             directory.display()
         );
-        return Err(Failure::refused("M3003", why));
+        return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, why));
     }
     let notes = Digest::of(directory.as_os_str().as_encoded_bytes());
     let notes = data_dir(global)?.join("folders").join(notes.digits());
@@ -172,7 +172,7 @@ pub(super) async fn send(
             },
         };
         if tries == TRIES {
-            return Err(Failure::refused("M3003", why));
+            return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, why));
         }
     }
 }
@@ -183,7 +183,7 @@ async fn read(directory: &Path, notes: &Path) -> Result<Arc<Scan>, Failure> {
         tokio::task::spawn_blocking(move || Scan::read(&from, &notes, LIMITS).map(Arc::new));
     let read = Spinner::around(&format!("reading {}", directory.display()), reading).await;
     let read = read.map_err(std::io::Error::other)?;
-    read.map_err(|error: Error| Failure::refused("M3003", error.to_string()))
+    read.map_err(|error: Error| Failure::refused(ErrorCode::FOLDER_NOT_SENT, error.to_string()))
 }
 
 /// Sends what is missing. Answers how many bytes that were.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_agent::agent::OwnImages;
 use muster_environments::human_size;
 use muster_images::{Registries, Store, Stored};
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::args::Format;
@@ -13,7 +14,7 @@ use crate::exit::Failure;
 use crate::output::{Rows, Spinner, elapsed, line, print_rows, print_value, say};
 
 fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::refused("M3002", error.to_string())
+    Failure::refused(ErrorCode::ENVIRONMENT_FAILED, error.to_string())
 }
 
 pub(super) fn list(root: &Path, format: Format) -> Result<(), Failure> {

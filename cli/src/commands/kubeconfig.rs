@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use muster_model::ErrorCode;
 use muster_trust::{
     CaCertificate, SERVER_NAME, UserToken, exists, key_and_certificates, read_private,
 };
@@ -24,7 +25,7 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
     }
     let Some(endpoint) = Endpoint::of_running(&data) else {
         return Err(Failure::unreachable(
-            "M5001",
+            ErrorCode::NO_COORDINATOR,
             format!(
                 "no coordinator is running on {}, which must have the cluster's certificate authority: start it with `muster \
                  up`, or, on a member's machine, set its data directory with --data-dir",
@@ -38,7 +39,7 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
         None => endpoint.http.rsplit('/').next().unwrap_or_default().to_owned(),
     };
     let ca = CaCertificate::read(&muster_coordinator::https_authority_path(&data, is_tls))
-        .map_err(|error| Failure::unreachable("M1009", error.to_string()))?;
+        .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -78,7 +79,7 @@ fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
     let token = read_token(&file)?;
     let token = if UserToken::is_one(&token) {
         let token = UserToken::parse(&token)
-            .map_err(|error| Failure::unreachable("M1009", error.to_string()))?;
+            .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
         token.shown()
     } else if is_tls {
         return Err(Failure::usage(format!(
@@ -100,10 +101,10 @@ fn credential(data: &Path) -> Result<Value, Failure> {
             data.display()
         )));
     }
-    let text =
-        read_private(&path).map_err(|error| Failure::unreachable("M1009", error.to_string()))?;
+    let text = read_private(&path)
+        .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
     let (key, certificates) = key_and_certificates(&text)
-        .map_err(|error| Failure::unreachable("M1009", error.to_string()))?;
+        .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
     Ok(json!({
         "apiVersion": "client.authentication.k8s.io/v1",
         "kind": "ExecCredential",

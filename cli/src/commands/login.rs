@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::Client;
+use muster_model::ErrorCode;
 use muster_trust::{CaCertificate, Identity, KeyAndRequest};
 use serde_json::json;
 
@@ -34,7 +35,9 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
 
 /// A certificate for the user of `client`, with a key that never leaves this machine.
 async fn certified(client: &Client) -> Result<Identity, Failure> {
-    let refused = |why: &dyn std::fmt::Display| Failure::unreachable("M1009", why.to_string());
+    let refused = |why: &dyn std::fmt::Display| {
+        Failure::unreachable(ErrorCode::UNAUTHENTICATED, why.to_string())
+    };
     let asked = KeyAndRequest::new().map_err(|error| refused(&error))?;
     let reply = client.certify(asked.request().to_vec()).await?;
     let ca = CaCertificate::from_pem(&reply.ca).map_err(|error| refused(&error))?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_client::{Client, Error, api};
 use muster_kinds::{Resource, Source};
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::printed::Printed;
@@ -199,7 +200,7 @@ fn earlier(global: &Global, args: &Logs, name: &str) -> Result<ExitCode, Failure
         Some(file) => print(args, &format!("the run before {name}"), &file),
         None => {
             let message = format!("{name} was neither restarted nor run before");
-            Err(Failure::refused("M1005", message))
+            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
         }
     }
 }

@@ -9,6 +9,7 @@ mod start;
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::submit::{How, refused, submit};
@@ -121,7 +122,7 @@ async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure>
             args.run,
             before.state.to_lowercase()
         );
-        return Err(Failure::refused("M1008", message));
+        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
     change(&client, global, &args.run, |spec| {
         spec["retries"] = (spec["retries"].as_u64().unwrap_or(0) + 1).into();
@@ -136,7 +137,7 @@ async fn stop(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure> 
     let before = progress(&client, global, &args.run).await?;
     if follow::is_over(&before) {
         let message = format!("{} has ended ({})", args.run, before.state.to_lowercase());
-        return Err(Failure::refused("M1008", message));
+        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
     change(&client, global, &args.run, |spec| spec["terminate"] = true.into()).await?;
     line(format!("{} stopped", args.run));

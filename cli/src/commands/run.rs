@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
@@ -36,7 +37,7 @@ use super::folder;
 use super::follow::{Ended, Follower};
 use super::interrupts::Interrupts;
 use super::pipeline;
-use super::submit::{How, check_all, refused, show_warnings, submit};
+use super::submit::{How, check_all, code_of, refused, show_warnings, submit};
 use crate::args::{Format, Global, Run};
 use crate::connect::{connect_again, connect_or_start};
 use crate::exit::{Failure, INTERRUPTED, JOB_FAILED};
@@ -64,7 +65,9 @@ impl Reconnect {
     async fn by(&self, connect: fn(&Global) -> Result<Client, Failure>) -> Result<Client, Failure> {
         let global = self.global.clone();
         let connected = tokio::task::spawn_blocking(move || connect(&global)).await;
-        connected.unwrap_or_else(|error| Err(Failure::unreachable("M5001", error.to_string())))
+        connected.unwrap_or_else(|error| {
+            Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))
+        })
     }
 }
 
@@ -231,11 +234,6 @@ async fn create(
 /// How long a request may take that was just sent.
 const ON_ITS_WAY: Duration = Duration::from_secs(3);
 
-/// The error code if a field cannot change.
-const IMMUTABLE: &str = "M1006";
-/// The error code if a job is being deleted.
-const BEING_DELETED: &str = "M1007";
-
 /// The jobs among the applied objects.
 fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
     let all = applied.into_iter().filter_map(|applied| applied.r#ref);
@@ -244,7 +242,7 @@ fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
 
 /// Whether a job of that name exists, or is being deleted.
 fn is_name_taken(code: &str) -> bool {
-    matches!(code, "M1004" | BEING_DELETED)
+    matches!(ErrorCode::parse(code), Some(ErrorCode::ALREADY_EXISTS | ErrorCode::BEING_DELETED))
 }
 
 /// What has become of a job whose name is taken.
@@ -305,11 +303,11 @@ async fn attach(
     suspended: &[api::Ref],
 ) -> Result<Option<Vec<api::Ref>>, Failure> {
     let reply = submit(client, manifest, namespace, How::default()).await?;
-    let has = |code: &str| reply.refused.iter().any(|refusal| refusal.code == code);
-    if has(BEING_DELETED) {
+    let has = |code| reply.refused.iter().any(|refusal| code_of(refusal) == code);
+    if has(ErrorCode::BEING_DELETED) {
         return Ok(None);
     }
-    if has(IMMUTABLE) && !suspended.is_empty() {
+    if has(ErrorCode::IMMUTABLE_FIELD) && !suspended.is_empty() {
         for job in suspended {
             replace(client, job, "suspended").await?;
         }
@@ -360,8 +358,9 @@ async fn follow(
             () = &mut interrupted => return Ok(ended),
         };
         let Some(joined) = joined else { return Ok(ended) };
-        let (position, result) =
-            joined.map_err(|error| Failure::unreachable("M5004", error.to_string()))?;
+        let (position, result) = joined.map_err(|error| {
+            Failure::unreachable(ErrorCode::UNEXPECTED_MESSAGE, error.to_string())
+        })?;
         ended[position] = result?;
     }
 }

@@ -6,6 +6,7 @@ use std::ffi::CString;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use muster_model::ErrorCode;
 use nix::unistd::{Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
 use crate::exit::Failure;
@@ -41,7 +42,10 @@ pub(super) fn wanted(named: Option<&str>, is_shared: bool) -> Result<Option<User
 /// Switches to that user. The data directory must be new, or belong to that user.
 pub(super) fn become_user(user: &User, data: &Path) -> Result<(), Failure> {
     let failed = |what: &str, error: &dyn std::fmt::Display| {
-        Failure::unreachable("M3001", format!("cannot switch to {}: {what}: {error}", user.name))
+        Failure::unreachable(
+            ErrorCode::AGENT_START_FAILED,
+            format!("cannot switch to {}: {what}: {error}", user.name),
+        )
     };
     if !data.exists() {
         std::fs::DirBuilder::new()

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use super::run::{Earlier, Kept, Record};
@@ -90,7 +91,7 @@ pub(super) async fn last(client: &Client, global: &Global) -> Result<Last, Failu
             Ok(Last::File(file))
         }
         _ => Err(Failure::refused(
-            "M1005",
+            ErrorCode::NOT_FOUND,
             format!("there is no job in the namespace {}", global.namespace),
         )),
     }

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use muster_model::ErrorCode;
 use serde::Deserialize;
 
 use super::training::{decode, request};
@@ -40,7 +41,7 @@ pub(super) async fn run(global: &Global, args: &Named) -> Result<ExitCode, Failu
             "no running process of {} has called muster.init(), or its nodes do not answer",
             job.name
         );
-        return Err(Failure::refused("M1005", message));
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         print_value(&decode(&json)?, args.output.output)?;

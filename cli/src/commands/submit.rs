@@ -2,6 +2,7 @@
 
 use muster_client::{Client, Error as ClientError, api};
 use muster_kinds::{Runtimes, parse_documents};
+use muster_model::ErrorCode;
 
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -35,8 +36,13 @@ pub(crate) async fn submit(
     };
     match client.apply(request).await {
         // It cannot be read; the coordinator does not know the file's name.
-        Err(ClientError::Refused { code: Some(code), message, .. }) if code == "M1003" => {
-            let refused = api::Refused { code, message, ..api::Refused::default() };
+        Err(ClientError::Refused {
+            code: Some(code @ ErrorCode::UNREADABLE_MANIFEST),
+            message,
+            ..
+        }) => {
+            let refused =
+                api::Refused { code: code.to_string(), message, ..api::Refused::default() };
             Ok(api::ApplyReply { refused: vec![refused], ..api::ApplyReply::default() })
         }
         reply => Ok(reply?),
@@ -49,8 +55,18 @@ pub(super) fn virtual_environment() -> String {
     named("VIRTUAL_ENV").or_else(|| named("CONDA_PREFIX")).unwrap_or_default()
 }
 
-/// Errors of the manifest itself, independent of the cluster's state.
-pub(super) const BAD_MANIFEST: [&str; 3] = ["M1001", "M1002", "M1003"];
+/// The error code of a refusal.
+pub(super) fn code_of(refusal: &api::Refused) -> ErrorCode {
+    ErrorCode::parse(&refusal.code).unwrap_or(ErrorCode::INVALID_MANIFEST)
+}
+
+/// Whether the manifest itself is at fault, independent of the cluster's state.
+pub(super) fn is_bad_manifest(refusal: &api::Refused) -> bool {
+    matches!(
+        code_of(refusal),
+        ErrorCode::INVALID_MANIFEST | ErrorCode::UNKNOWN_KIND | ErrorCode::UNREADABLE_MANIFEST
+    )
+}
 
 /// Checks several manifests before the first one is applied, so that nothing is applied if one is invalid.
 pub(crate) async fn check_all(
@@ -65,7 +81,7 @@ pub(crate) async fn check_all(
     let check = async |manifest: &Manifest| {
         let how = How { dry_run: true, ..How::default() };
         let mut refused = submit(client, manifest, namespace, how).await?.refused;
-        refused.retain(|refusal| BAD_MANIFEST.contains(&&*refusal.code));
+        refused.retain(is_bad_manifest);
         Ok::<_, Failure>(refused)
     };
     for (index, manifest) in manifests.iter().enumerate() {
@@ -79,9 +95,9 @@ pub(crate) async fn check_all(
         }
     }
     let Some((_, first)) = bad.first() else { return Ok(()) };
-    let code = first.first().map_or("M1001", |first| &*first.code).to_owned();
+    let code = first.first().map_or(ErrorCode::INVALID_MANIFEST, code_of);
     let texts: Vec<String> = bad.iter().map(|(manifest, all)| sentences(manifest, all)).collect();
-    Err(Failure::refused(&code, format!("{}\nnothing was applied", texts.join("\n"))))
+    Err(Failure::refused(code, format!("{}\nnothing was applied", texts.join("\n"))))
 }
 
 /// A manifest behind the runtimes of earlier files, which are there by the time that it is applied.
@@ -111,7 +127,7 @@ pub(crate) fn show_warnings(applied: &api::Applied) {
 
 /// A failure with all refusals.
 pub(crate) fn refused(manifest: &Manifest, refused: &[api::Refused]) -> Failure {
-    let code = refused.first().map_or("M1001", |first| &*first.code);
+    let code = refused.first().map_or(ErrorCode::INVALID_MANIFEST, code_of);
     Failure::refused(code, format!("{}\nnothing was applied", sentences(manifest, refused)))
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 use muster_model::copies::Durability;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -77,7 +78,10 @@ pub(super) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
 }
 
 fn invalid(error: serde_json::Error) -> Failure {
-    Failure::refused("M5004", format!("the coordinator sent invalid JSON: {error}"))
+    Failure::refused(
+        ErrorCode::UNEXPECTED_MESSAGE,
+        format!("the coordinator sent invalid JSON: {error}"),
+    )
 }
 
 /// The training of an object, if it is a job whose program reports its steps.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_agent::agent::{Access, Agent};
 use muster_coordinator::Coordinator;
+use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Stopped, Supervisor};
 use tracing::{error, info};
 
@@ -28,8 +29,9 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
     if args.background {
         daemon::leave_session();
     }
-    daemon::make_private(&data)
-        .map_err(|error| Failure::unreachable("M4002", format!("{}: {error}", data.display())))?;
+    daemon::make_private(&data).map_err(|error| {
+        Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, format!("{}: {error}", data.display()))
+    })?;
     // Until the end of the process: whoever waits for the lock may start the next daemon.
     let _lock = match daemon::lock(&data)? {
         Locked::Ours(lock) => lock,
@@ -172,7 +174,10 @@ pub(super) async fn supervise_until(
         Stopped::Asked => Ok(ExitCode::SUCCESS),
         Stopped::TaskEnded { .. } => {
             error!("{stopped}");
-            Err(Failure::unreachable("M5008", format!("the daemon has stopped: {stopped}")))
+            Err(Failure::unreachable(
+                ErrorCode::DAEMON_STOPPED,
+                format!("the daemon has stopped: {stopped}"),
+            ))
         }
     }
 }

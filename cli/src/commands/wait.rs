@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::Resource;
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use crate::args::{Global, Wait};
@@ -94,7 +95,7 @@ fn too_late(name: &str, what: &str, timeout: Duration) -> Failure {
         "delete" => format!("{name} was not deleted within {}", elapsed(timeout)),
         what => format!("{name} has not reached {what} within {}", elapsed(timeout)),
     };
-    Failure::refused("M5005", message).with_exit(TIMED_OUT)
+    Failure::refused(ErrorCode::TIMEOUT, message).with_exit(TIMED_OUT)
 }
 
 /// Waits until all ranks of a job run.
@@ -138,13 +139,13 @@ async fn wait(
             (Type::Deleted, _) if *goal == Goal::Gone => Verdict::Reached,
             (Type::Deleted, _) => {
                 let message = format!("{} was deleted", target.name);
-                return Err(Failure::refused("M1005", message));
+                return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
             }
             (Type::Synced, _) if !seen && *goal == Goal::Gone => Verdict::Reached,
             (Type::Synced, _) if !seen => {
                 let kind = if target.kind.is_empty() { "job" } else { &target.kind };
                 let message = format!("{kind} {:?} not found", target.name);
-                return Err(Failure::refused("M1005", message));
+                return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
             }
             (Type::Synced, _) => {
                 let what = format!("waiting for {}", target.name);
@@ -168,7 +169,8 @@ async fn wait(
                     None => end(&json).unwrap_or_default(),
                 };
                 let message = format!("{} has ended as {phase}: {detail}", target.name);
-                return Err(Failure::refused("M5006", message).with_exit(JOB_FAILED));
+                return Err(Failure::refused(ErrorCode::CONDITION_UNREACHABLE, message)
+                    .with_exit(JOB_FAILED));
             }
         }
     }

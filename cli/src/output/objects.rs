@@ -1,6 +1,7 @@
 //! Objects in the form that was asked for.
 
 use muster_client::api;
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use super::tables::{TableOptions, are_in_one_table, print_rows, table_of};
@@ -53,7 +54,10 @@ pub(crate) fn print_one(item: &api::Object, format: Format) -> Result<(), Failur
 pub(crate) fn print_value(value: &Value, format: Format) -> Result<(), Failure> {
     let text = match format {
         Format::Yaml => serde_saphyr::to_string(value).map_err(|error| {
-            Failure::refused("M5004", format!("cannot be written as YAML: {error}"))
+            Failure::refused(
+                ErrorCode::UNEXPECTED_MESSAGE,
+                format!("cannot be written as YAML: {error}"),
+            )
         })?,
         _ => format!("{value:#}"),
     };

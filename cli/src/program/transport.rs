@@ -8,6 +8,7 @@ use muster_agent::machine::socket;
 use muster_client::api as wire;
 use muster_client::api::exec_output::Body as Output;
 use muster_client::{Client, ExecStream};
+use muster_model::ErrorCode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -85,7 +86,7 @@ impl Transport {
                 });
                 let stream = stream.map_err(|error| {
                     let why = format!("the agent does not respond at {}: {error}", path.display());
-                    let failure = Failure::unreachable("M5001", why);
+                    let failure = Failure::unreachable(ErrorCode::NO_COORDINATOR, why);
                     match error.kind() {
                         std::io::ErrorKind::PermissionDenied => Error::Permanent(failure),
                         _ => Error::Transient(failure),

@@ -1,7 +1,6 @@
 //! From refusals to gRPC statuses. There is one place for this.
 
-use muster_model::Reason;
-use tonic::metadata::MetadataValue;
+use muster_model::{ErrorCode, Reason};
 use tonic::{Code, Status};
 
 use muster_driver::DriverError;
@@ -14,12 +13,14 @@ const LEADER: &str = "muster-leader";
 /// The status that a client gets.
 pub fn status_of(error: &DriverError) -> Status {
     let (grpc, code) = match error {
-        DriverError::Rejected(reason) => (grpc_code(reason), reason.code().0),
-        DriverError::NotLeader { undecided: true, .. } => (Code::Unavailable, "M2012"),
-        DriverError::NotLeader { .. } => (Code::Unavailable, "M2001"),
-        DriverError::Overloaded => (Code::ResourceExhausted, "M2005"),
-        DriverError::DiskFull { .. } => (Code::ResourceExhausted, "M4001"),
-        DriverError::Stopping => (Code::Unavailable, "M2006"),
+        DriverError::Rejected(reason) => (grpc_code(reason), reason.code()),
+        DriverError::NotLeader { undecided: true, .. } => {
+            (Code::Unavailable, ErrorCode::OUTCOME_UNKNOWN)
+        }
+        DriverError::NotLeader { .. } => (Code::Unavailable, ErrorCode::NOT_LEADER),
+        DriverError::Overloaded => (Code::ResourceExhausted, ErrorCode::OVERLOADED),
+        DriverError::DiskFull { .. } => (Code::ResourceExhausted, ErrorCode::DISK_FULL),
+        DriverError::Stopping => (Code::Unavailable, ErrorCode::SHUTTING_DOWN),
     };
     let mut status = with_code(grpc, code, error.to_string());
     if let DriverError::NotLeader { address: Some(address), .. } = error
@@ -43,9 +44,10 @@ pub fn stable_code(status: &Status) -> Option<String> {
 }
 
 /// A status with a stable error code.
-pub fn with_code(grpc: Code, code: &'static str, message: impl Into<String>) -> Status {
+pub fn with_code(grpc: Code, code: ErrorCode, message: impl Into<String>) -> Status {
     let mut status = Status::new(grpc, message);
-    status.metadata_mut().insert(CODE, MetadataValue::from_static(code));
+    let value = code.to_string().parse().expect("an error code is ASCII");
+    status.metadata_mut().insert(CODE, value);
     status
 }
 

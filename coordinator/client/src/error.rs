@@ -1,5 +1,6 @@
 //! What can go wrong between a client and a coordinator.
 
+use muster_model::ErrorCode;
 use muster_trust::{is_broken, is_distrust};
 use thiserror::Error;
 use tonic::{Code, Status};
@@ -19,7 +20,7 @@ pub enum Error {
     #[error("{message}")]
     Refused {
         /// The stable code, such as `M1004`, if there is one.
-        code: Option<String>,
+        code: Option<ErrorCode>,
         /// The kind of refusal.
         kind: Code,
         /// What is wrong and what to do.
@@ -75,7 +76,7 @@ impl Error {
         }
         let leader = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
         Self::Refused {
-            code: code.map(ToOwned::to_owned),
+            code: code.and_then(ErrorCode::parse),
             kind: status.code(),
             message: status.message().to_owned(),
             leader: leader.map(ToOwned::to_owned),
@@ -112,11 +113,11 @@ impl Error {
 
     /// The stable code, such as `M1004`.
     #[must_use]
-    pub fn code(&self) -> Option<&str> {
+    pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            Self::Refused { code, .. } => code.as_deref(),
-            Self::Unreachable { .. } => Some("M5001"),
-            _ => Some("M5002"),
+            Self::Refused { code, .. } => *code,
+            Self::Unreachable { .. } => Some(ErrorCode::NO_COORDINATOR),
+            _ => Some(ErrorCode::INVALID_CONFIG),
         }
     }
 

@@ -204,6 +204,8 @@ mod tests {
     use tokio::net::TcpListener;
     use tonic::Code;
 
+    use muster_model::ErrorCode;
+
     use super::*;
     use crate::{Client, RetryPolicy};
 
@@ -213,7 +215,7 @@ mod tests {
 
     fn refused(leader: Option<&str>) -> Error {
         Error::Refused {
-            code: Some("M2001".into()),
+            code: Some(ErrorCode::NOT_LEADER),
             kind: Code::Unavailable,
             message: "does not lead".into(),
             leader: leader.map(ToOwned::to_owned),

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use muster_model::ErrorCode;
 use muster_service::Backoff;
 
 use crate::error::Error;
@@ -11,9 +12,6 @@ use crate::leader_channel::Next;
 /// milliseconds, a silent one within a second.
 const ELECTION_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
-
-/// The code of an answer that does not know whether the call has had its effect.
-const UNDECIDED: &str = "M2012";
 
 /// How long and how often a call that fails for a passing reason is tried again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +88,7 @@ impl Tries {
 
     /// The pause before the next try; `None` when there should be none.
     pub(crate) fn after(&mut self, error: &Error, next: Next) -> Option<Duration> {
-        if error.code() == Some(UNDECIDED) {
+        if error.code() == Some(ErrorCode::OUTCOME_UNKNOWN) {
             self.undecided = Some(error.clone());
         }
         let is_over = self.begin.elapsed() >= self.policy.give_up;
@@ -159,7 +157,7 @@ mod tests {
     #[test]
     fn what_may_be_done_is_not_told_to_be_refused() {
         let undecided = Error::Refused {
-            code: Some(UNDECIDED.into()),
+            code: Some(ErrorCode::OUTCOME_UNKNOWN),
             kind: Code::Unavailable,
             message: String::new(),
             leader: None,
@@ -170,7 +168,7 @@ mod tests {
             tries.after(&refused(Code::Unavailable), Next::OtherMember);
             tries.verdict(last)
         };
-        assert_eq!(verdict(refused(Code::Unavailable)).code(), Some(UNDECIDED));
+        assert_eq!(verdict(refused(Code::Unavailable)).code(), Some(ErrorCode::OUTCOME_UNKNOWN));
         assert_eq!(verdict(refused(Code::NotFound)).code(), None);
     }
 

@@ -12,6 +12,7 @@ mod content;
 pub mod copies;
 mod early_signal;
 mod elastic;
+mod error_code;
 mod event;
 mod exit;
 mod field_error;
@@ -53,6 +54,7 @@ pub use container::{
 pub use content::{Content, Datum, LOGIN_KEYS, Lack, Reference, SourceKind, SourceRef};
 pub use early_signal::{EarlySignal, EarlySignalError, SIGNAL};
 pub use elastic::Elastic;
+pub use error_code::ErrorCode;
 pub use event::{Event, EventReason, Severity};
 pub use exit::{Cause, Exit, ExitStatus};
 pub use field_error::{FieldError, FieldPath, Problem};
@@ -79,7 +81,7 @@ pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, SchedulingPolicy, Ver
 pub use probe::{Check, Probe, ProbeKind, Probes};
 pub use progress::Progress;
 pub use quantity::{Quantity, QuantityError};
-pub use reason::{Code, Reason};
+pub use reason::Reason;
 pub use resources::{ResourceName, Resources};
 pub use security::SecurityContext;
 #[cfg(debug_assertions)]

@@ -7,19 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{TokenFault, TokenId};
 use crate::checkpoint::{CheckpointId, NoCheckpoint};
+use crate::error_code::ErrorCode;
 use crate::field_error::FieldError;
 use crate::ids::{MemberId, ObjectKey};
 use crate::names::{JobKey, NodeName};
-
-/// A stable error code, such as `M1004`; `muster explain M1004` prints its page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Code(pub &'static str);
-
-impl fmt::Display for Code {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
 
 /// Why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -205,33 +196,35 @@ pub enum Reason {
 impl Reason {
     /// The code of this reason.
     #[must_use]
-    pub fn code(&self) -> Code {
-        Code(match self {
-            Self::Invalid { .. } => "M1001",
-            Self::AlreadyExists { .. } => "M1004",
-            Self::JobNotFound { .. } | Self::NodeNotFound { .. } => "M1005",
-            Self::Immutable { .. } => "M1006",
-            Self::BeingDeleted { .. } | Self::NamespaceEnding { .. } => "M1007",
-            Self::Finished { .. } => "M1008",
-            Self::StalePlan { .. } | Self::Conflict { .. } => "M2002",
-            Self::NodeInUse { .. } => "M2003",
-            Self::NodeNotCordoned { .. } | Self::NotToRestart { .. } => "M2009",
-            Self::CannotCheckpoint { .. } | Self::CheckpointInUse { .. } => "M2014",
-            Self::NodeHasOther { .. } => "M2010",
-            Self::TaintNotFound { .. } => "M1005",
-            Self::NodeNameTaken { .. } => "M2004",
-            Self::MemberNotFound { .. } => "M1005",
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Invalid { .. } => ErrorCode::INVALID_MANIFEST,
+            Self::AlreadyExists { .. } => ErrorCode::ALREADY_EXISTS,
+            Self::JobNotFound { .. } | Self::NodeNotFound { .. } => ErrorCode::NOT_FOUND,
+            Self::Immutable { .. } => ErrorCode::IMMUTABLE_FIELD,
+            Self::BeingDeleted { .. } | Self::NamespaceEnding { .. } => ErrorCode::BEING_DELETED,
+            Self::Finished { .. } => ErrorCode::JOB_ENDED,
+            Self::StalePlan { .. } | Self::Conflict { .. } => ErrorCode::CONFLICT,
+            Self::NodeInUse { .. } => ErrorCode::NODE_IN_USE,
+            Self::NodeNotCordoned { .. } | Self::NotToRestart { .. } => ErrorCode::CANNOT_EVICT,
+            Self::CannotCheckpoint { .. } | Self::CheckpointInUse { .. } => {
+                ErrorCode::CHECKPOINT_REFUSED
+            }
+            Self::NodeHasOther { .. } => ErrorCode::NEEDS_OVERWRITE,
+            Self::TaintNotFound { .. } => ErrorCode::NOT_FOUND,
+            Self::NodeNameTaken { .. } => ErrorCode::NODE_NAME_TAKEN,
+            Self::MemberNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::MemberAddressTaken { .. }
             | Self::TooManyMembers { .. }
-            | Self::LastMember { .. } => "M2007",
-            Self::MembersTooOld { .. } => "M2013",
-            Self::TooLarge { .. } => "M1011",
-            Self::TokenRefused { .. } => "M1012",
-            Self::TokenExists { .. } | Self::ObjectExists { .. } => "M1004",
-            Self::TokenNotFound { .. } | Self::ObjectNotFound { .. } => "M1005",
-            Self::TooManyTokens { .. } => "M1013",
-            Self::QuotaExceeded { .. } => "M2011",
-        })
+            | Self::LastMember { .. } => ErrorCode::INVALID_MEMBER_CHANGE,
+            Self::MembersTooOld { .. } => ErrorCode::MEMBERS_TOO_OLD,
+            Self::TooLarge { .. } => ErrorCode::CHANGE_TOO_LARGE,
+            Self::TokenRefused { .. } => ErrorCode::JOIN_TOKEN_REFUSED,
+            Self::TokenExists { .. } | Self::ObjectExists { .. } => ErrorCode::ALREADY_EXISTS,
+            Self::TokenNotFound { .. } | Self::ObjectNotFound { .. } => ErrorCode::NOT_FOUND,
+            Self::TooManyTokens { .. } => ErrorCode::TOO_MANY_TOKENS,
+            Self::QuotaExceeded { .. } => ErrorCode::QUOTA_EXCEEDED,
+        }
     }
 }
 

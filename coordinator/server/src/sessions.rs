@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use muster_apiserver::{Authorities, Caller, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
-use muster_model::{Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid};
+use muster_model::{
+    ErrorCode, Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid,
+};
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as FromAgent;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
@@ -296,7 +298,7 @@ fn prove(caller: &Caller, hello: &wire::Hello) -> Result<Option<String>, Status>
     }
     Err(with_code(
         Code::PermissionDenied,
-        "M1014",
+        ErrorCode::PERMISSION_DENIED,
         format!(
             "the certificate is for node {node}, and the agent says that it is {}; give it the name back with --node-name, \
              or let it join anew with --join-token-file and an empty data directory",
@@ -311,7 +313,7 @@ async fn revoked(context: &SessionContext, proved: Option<(String, i64)>) -> Sta
     match context.authorities.revoked(&subject, since).await {
         true => with_code(
             Code::Unauthenticated,
-            "M1009",
+            ErrorCode::UNAUTHENTICATED,
             format!("the certificate of {subject} was taken back"),
         ),
         false => status_of(&DriverError::Stopping),

@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use muster_folders::Digest;
 use muster_model::copies::Committed;
-use muster_model::{CheckpointId, Shards};
+use muster_model::{CheckpointId, ErrorCode, Shards};
 use serde::Deserialize;
 
 use crate::commands::training::Checkpoint;
@@ -48,15 +48,20 @@ pub(super) async fn damage_of_upload(
     one: &Checkpoint,
 ) -> Result<Option<String>, Failure> {
     let read = CheckpointId::of_folder(&one.name).zip(u64::from_str_radix(&one.digest, 16).ok());
-    let (id, digest) = read
-        .ok_or_else(|| Failure::refused("M5004", "the coordinator sent an invalid checkpoint"))?;
+    let (id, digest) = read.ok_or_else(|| {
+        Failure::refused(
+            ErrorCode::UNEXPECTED_MESSAGE,
+            "the coordinator sent an invalid checkpoint",
+        )
+    })?;
     let what = Committed { id, shards: Shards { count: one.shards, bytes: one.bytes, digest } };
     match async { shard::verify(&Store::open(upload)?, what).await }.await {
         Ok(()) => Ok(None),
         Err(Error::Damaged(why)) => Ok(Some(why)),
-        Err(error) => {
-            Err(Failure::refused("M1005", format!("this machine cannot read {upload}: {error}")))
-        }
+        Err(error) => Err(Failure::refused(
+            ErrorCode::NOT_FOUND,
+            format!("this machine cannot read {upload}: {error}"),
+        )),
     }
 }
 

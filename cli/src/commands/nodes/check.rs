@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_model::Millis;
+use muster_model::{ErrorCode, Millis};
 use serde_json::json;
 
 use crate::args::{CheckNodes, Format};
@@ -18,8 +18,9 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
     };
     let mut replies = client.check_nodes(request).await?;
     let reply = Spinner::around("running an all-reduce", replies.next()).await?;
-    let api::CheckNodesReply { nodes, bandwidth, bad, findings } =
-        reply.ok_or_else(|| Failure::unreachable("M5001", "the coordinator has stopped"))?;
+    let api::CheckNodesReply { nodes, bandwidth, bad, findings } = reply.ok_or_else(|| {
+        Failure::unreachable(ErrorCode::NO_COORDINATOR, "the coordinator has stopped")
+    })?;
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
             let all = json!({"nodes": nodes, "passed": bandwidth.is_some(), "bandwidth": bandwidth, "bad": bad, "findings": findings});

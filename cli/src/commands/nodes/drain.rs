@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 
 use super::change::cordon_all;
 use super::told;
@@ -174,7 +175,7 @@ fn check_restart_policies(seen: &Remaining, args: &Drain) -> Result<(), Failure>
         return Ok(());
     }
     Err(Failure::refused(
-        "M2009",
+        ErrorCode::CANNOT_EVICT,
         format!(
             "there are running jobs with restartPolicy Never: {}; an evicted gang starts again on other nodes. Use --force to \
              allow that, or wait until they have ended; the nodes stay cordoned",
@@ -211,7 +212,7 @@ async fn timed_out(client: &Client, args: &Drain, timeout: Duration) -> Failure 
         // Writing to a string cannot fail.
         let _ = write!(message, "; {}", waiting(&seen));
     }
-    Failure::refused("M5005", message + "; the nodes stay cordoned").with_exit(TIMED_OUT)
+    Failure::refused(ErrorCode::TIMEOUT, message + "; the nodes stay cordoned").with_exit(TIMED_OUT)
 }
 
 /// Prints the state of an evicted job.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::api;
+use muster_model::ErrorCode;
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -27,7 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(180);
 pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Failure> {
     let own = global.clone();
     let connected = tokio::task::spawn_blocking(move || connect_or_start(&own)).await;
-    let client = connected.map_err(|error| Failure::unreachable("M5001", error.to_string()))??;
+    let client = connected
+        .map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))??;
     let at = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
     let ours = api::GetRequest {
         kind: "jobs.batch".into(),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use muster_client::Client;
 use muster_kinds::parse_documents;
 use muster_kinds::pipeline::Package;
+use muster_model::ErrorCode;
 use muster_pipelines::{Pipeline, read_value};
 use serde_json::{Map, Value, json};
 
@@ -27,7 +28,8 @@ pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode,
     let manifest = read(&args.file)?;
     let own = global.clone();
     let connected = tokio::task::spawn_blocking(move || connect_or_start(&own)).await;
-    let client = connected.map_err(|error| Failure::unreachable("M5001", error.to_string()))??;
+    let client = connected
+        .map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))??;
     start(&client, global, args, &manifest).await
 }
 
@@ -65,7 +67,9 @@ async fn start(
     args: &RunPipeline,
     manifest: &Manifest,
 ) -> Result<ExitCode, Failure> {
-    let bad = |why: String| Failure::refused("M1003", format!("{}: {why}", manifest.name));
+    let bad = |why: String| {
+        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {why}", manifest.name))
+    };
     let Package { pipeline: mut spec, platform } = Package::read(&manifest.bytes).map_err(bad)?;
     let pipeline = Pipeline::read(&spec).map_err(|problems| bad(problems.to_string()))?;
     let parameters = parameters(&pipeline, &args.parameters)?;

@@ -5,6 +5,7 @@ use std::fs::File;
 
 use muster_client::{Client, api};
 use muster_kinds::{RUN, SUBMIT_DIR};
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::earlier::Earlier;
@@ -74,7 +75,10 @@ pub(super) async fn create(
                 };
                 let advice =
                     format!("delete it with `muster delete {name}`, or choose another --name");
-                return Err(Failure::refused("M1004", format!("the job {name} {why}; {advice}")));
+                return Err(Failure::refused(
+                    ErrorCode::ALREADY_EXISTS,
+                    format!("the job {name} {why}; {advice}"),
+                ));
             }
             Holder::Active => drop(running.get_or_insert(job.name)),
             Holder::Other => drop(other.get_or_insert(job.name)),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::ErrorCode;
 
 use super::record::Record;
 use crate::args::Global;
@@ -101,7 +102,10 @@ impl Earlier {
         file.flush()?;
         copied.unwrap_or_else(|_| {
             let seconds = TIMEOUT.as_secs();
-            Err(Failure::unreachable("M5001", format!("a node has not sent it within {seconds} s")))
+            Err(Failure::unreachable(
+                ErrorCode::NO_COORDINATOR,
+                format!("a node has not sent it within {seconds} s"),
+            ))
         })
     }
 

@@ -7,6 +7,7 @@ use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::experiment::{EXPERIMENTS, counted};
 use muster_kinds::parse_documents;
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use crate::args::{Format, Global, Run};
@@ -101,7 +102,7 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         };
         if event.r#type() == Type::Deleted {
             let message = format!("{} was deleted", experiment.name);
-            return Err(Failure::refused("M1005", message));
+            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
         let Some(object) = event.object else { continue };
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use muster_model::ErrorCode;
+
 use super::environment::{Found, built};
 use crate::exit::Failure;
 
@@ -32,7 +34,7 @@ pub(super) fn copy_of(environment: &Path, said: &str) -> Result<Found, Failure> 
     let failed = |why: String| {
         let python = python.display();
         Failure::refused(
-            "M3002",
+            ErrorCode::ENVIRONMENT_FAILED,
             format!(
                 "{python} does not say which packages it has: {why}; name what the nodes need with --packages or --image"
             ),

@@ -18,7 +18,7 @@ use super::variables;
 use super::wording::refusals;
 use crate::args::{Format, Global, Run};
 use crate::commands::folder;
-use crate::commands::submit::{BAD_MANIFEST, How, refused, show_warnings, submit};
+use crate::commands::submit::{How, is_bad_manifest, refused, show_warnings, submit};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -180,7 +180,7 @@ async fn check(client: &Client, global: &Global, manifest: &Value) -> Result<(),
         Manifest { name: "the manifest".into(), bytes, directory: ".".into(), folder: None };
     let how = How { dry_run: true, ..How::default() };
     let mut reply = submit(client, &manifest, &global.namespace, how).await?;
-    reply.refused.retain(|refusal| BAD_MANIFEST.contains(&&*refusal.code));
+    reply.refused.retain(is_bad_manifest);
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &refusals(reply.refused)));
     }

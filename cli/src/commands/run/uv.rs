@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use muster_model::ErrorCode;
+
 use crate::exit::Failure;
 
 /// A folder with a `pyproject.toml` and a `uv.lock`.
@@ -30,7 +32,7 @@ impl Project {
         let synced = Command::new("uv").args(["sync", "--inexact"]).current_dir(&self.0).status();
         let refused = |why: String| {
             let others = "or choose another environment with --python or --packages";
-            Err(Failure::refused("M3002", format!("{why}, {others}")))
+            Err(Failure::refused(ErrorCode::ENVIRONMENT_FAILED, format!("{why}, {others}")))
         };
         match synced {
             Ok(status) if status.success() => Ok(()),

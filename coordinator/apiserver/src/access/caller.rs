@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use muster_model::{AccessRole, Grant, Namespace, TokenId};
+use muster_model::{AccessRole, ErrorCode, Grant, Namespace, TokenId};
 use tonic::{Code, Request, Status};
 
 use super::rbac::{Action, GrantedRule};
@@ -66,7 +66,7 @@ impl fmt::Display for Caller {
 
 /// A refusal of somebody who is known.
 pub(super) fn forbidden(message: String) -> Status {
-    with_code(Code::PermissionDenied, "M1014", message)
+    with_code(Code::PermissionDenied, ErrorCode::PERMISSION_DENIED, message)
 }
 
 impl Caller {

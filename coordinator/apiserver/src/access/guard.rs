@@ -1,6 +1,6 @@
 //! Finds out whose a request is, and keeps those out who have no business with a service.
 
-use muster_model::{AccessRole, Grant, TokenId};
+use muster_model::{AccessRole, ErrorCode, Grant, TokenId};
 use muster_state::{Token, TokenPurpose};
 use muster_trust::{JoinToken, Peer, Subject, UserToken};
 use tonic::{Code, Status};
@@ -31,7 +31,7 @@ fn equal_in_constant_time(a: &[u8], b: &[u8]) -> bool {
 
 /// Nobody is known to be the caller.
 fn nobody(message: &'static str) -> Status {
-    with_code(Code::Unauthenticated, "M1009", message)
+    with_code(Code::Unauthenticated, ErrorCode::UNAUTHENTICATED, message)
 }
 
 impl Guard {
@@ -70,7 +70,7 @@ impl Guard {
         if self.authorities.snapshot().is_revoked(&subject.to_string(), since) {
             return Err(with_code(
                 Code::Unauthenticated,
-                "M1009",
+                ErrorCode::UNAUTHENTICATED,
                 format!(
                     "the certificate of {subject} was taken back; join anew with a token, if that was a mistake"
                 ),

@@ -8,7 +8,8 @@ use muster_apiserver::{
 };
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
 use muster_model::{
-    FieldError, JobKey, JobKind, JobName, Namespace, ObjectKey, Problem, Reason, RequestId,
+    ErrorCode, FieldError, JobKey, JobKind, JobName, Namespace, ObjectKey, Problem, Reason,
+    RequestId,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::applied::Outcome as Applied;
@@ -22,11 +23,15 @@ pub(super) async fn apply(
 ) -> Result<wire::ApplyReply, Status> {
     let id = request_id(&request.request_id)?;
     let documents = parse_documents(&request.manifest).map_err(|error| {
-        with_code(Code::InvalidArgument, "M1003", format!("the manifest cannot be read: {error}"))
+        with_code(
+            Code::InvalidArgument,
+            ErrorCode::UNREADABLE_MANIFEST,
+            format!("the manifest cannot be read: {error}"),
+        )
     })?;
     if documents.is_empty() {
         let message = "the manifest is empty: it has no document with a kind";
-        return Err(with_code(Code::InvalidArgument, "M1003", message));
+        return Err(with_code(Code::InvalidArgument, ErrorCode::UNREADABLE_MANIFEST, message));
     }
     let namespace = namespace(&request.namespace)?;
     let mut options = WriteOptions {
@@ -74,7 +79,7 @@ pub(super) async fn apply(
         Err(WriteError::Contended) => {
             let message =
                 "the objects were changed again and again by somebody else; try once more";
-            return Err(with_code(Code::Aborted, "M2002", message));
+            return Err(with_code(Code::Aborted, ErrorCode::CONFLICT, message));
         }
     }
     Ok(wire::ApplyReply { applied: Vec::new(), refused: refused.into_values().collect() })
@@ -125,8 +130,9 @@ pub(super) fn namespace(text: &str) -> Result<Namespace, Status> {
     if text.is_empty() {
         return Ok(Namespace::default_namespace());
     }
-    Namespace::new(text)
-        .map_err(|error| with_code(Code::InvalidArgument, "M1001", format!("namespace: {error}")))
+    Namespace::new(text).map_err(|error| {
+        with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, format!("namespace: {error}"))
+    })
 }
 
 fn applied(written: Written) -> wire::Applied {
@@ -160,20 +166,20 @@ fn refusal_of(
                 fields = errors.iter().map(field).collect();
             }
             let code = match rejection {
-                Rejection::Kind(_) => "M1002",
-                Rejection::Invalid { .. } => "M1001",
-                Rejection::Immutable { .. } => "M1006",
+                Rejection::Kind(_) => ErrorCode::UNKNOWN_KIND,
+                Rejection::Invalid { .. } => ErrorCode::INVALID_MANIFEST,
+                Rejection::Immutable { .. } => ErrorCode::IMMUTABLE_FIELD,
             };
             (code, refusal.to_string())
         }
         Refusal::Twice { first } => {
             let first = all[*first].describe();
             let message = format!("{first} defines the same object; give one of them another name");
-            ("M1001", message)
+            (ErrorCode::INVALID_MANIFEST, message)
         }
         other => match write.and_then(|write| reason(write, other)) {
-            Some(reason) => (reason.code().0, reason.to_string()),
-            None => ("M1001", other.to_string()),
+            Some(reason) => (reason.code(), reason.to_string()),
+            None => (ErrorCode::INVALID_MANIFEST, other.to_string()),
         },
     };
     let uid = match refusal {
@@ -194,7 +200,7 @@ fn refusal_of(
             uid: uid.map(ToString::to_string).unwrap_or_default(),
         }
     });
-    wire::Refused { document, code: code.into(), message, fields, r#ref: object }
+    wire::Refused { document, code: code.to_string(), message, fields, r#ref: object }
 }
 
 /// The stable reason of a refusal that has one.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_apiserver::{status_of, with_code};
 use muster_driver::DriverError;
-use muster_model::{Millis, NodeId, Reason};
+use muster_model::{ErrorCode, Millis, NodeId, Reason};
 use muster_proto::v1 as wire;
 use tokio_stream::Stream;
 use tonic::{Code, Status};
@@ -32,7 +32,11 @@ pub(super) async fn check(
         nodes = context.hub.connected();
     }
     if nodes.is_empty() {
-        return Err(with_code(Code::NotFound, "M1005", "no node is connected; see `muster nodes`"));
+        return Err(with_code(
+            Code::NotFound,
+            ErrorCode::NOT_FOUND,
+            "no node is connected; see `muster nodes`",
+        ));
     }
     let check = Check {
         agents: Arc::clone(&context.questions),

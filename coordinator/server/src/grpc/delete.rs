@@ -2,7 +2,7 @@
 
 use muster_apiserver::{Caller, Deletion, Propagation, Refusal, WriteError, status_of, with_code};
 use muster_kinds::{Resource, Source};
-use muster_model::Millis;
+use muster_model::{ErrorCode, Millis};
 use muster_proto::v1 as wire;
 use tonic::{Code, Status};
 
@@ -38,7 +38,7 @@ pub(super) async fn delete(
     };
     if resource.source() == Source::Nodes {
         let message = "nodes are not deleted; for a machine that is gone for good there is `muster nodes remove`";
-        return Err(with_code(Code::FailedPrecondition, "M1006", message));
+        return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
     }
     let info = resource.info();
     let deletion = Deletion {
@@ -64,14 +64,20 @@ fn refused(deletion: &Deletion, error: WriteError) -> Status {
         WriteError::Contended => {
             let message =
                 "what it owns was changed again and again by somebody else; try once more";
-            return with_code(Code::Aborted, "M2002", message);
+            return with_code(Code::Aborted, ErrorCode::CONFLICT, message);
         }
         WriteError::Refused(refusals) => refusals.into_values().next(),
     };
     let what = format!("{} {}", deletion.resource.info().singular, deletion.name);
     match refusal {
-        Some(Refusal::NotFound) => with_code(Code::NotFound, "M1005", format!("{what} not found")),
-        Some(other) => with_code(Code::FailedPrecondition, "M1006", format!("{what}: {other}")),
+        Some(Refusal::NotFound) => {
+            with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{what} not found"))
+        }
+        Some(other) => with_code(
+            Code::FailedPrecondition,
+            ErrorCode::IMMUTABLE_FIELD,
+            format!("{what}: {other}"),
+        ),
         None => Status::internal("refused without a reason"),
     }
 }

@@ -1,7 +1,7 @@
 //! Files that ranks wrote, on their way from a node to whoever wants them.
 
 use muster_apiserver::{caller, with_code};
-use muster_model::{AccessRole, Rank, ReplicaId};
+use muster_model::{AccessRole, ErrorCode, Rank, ReplicaId};
 use muster_proto::v1 as wire;
 use muster_sessions::{LogReader, LogRequest};
 use tokio_stream::Stream;
@@ -44,7 +44,7 @@ pub(super) async fn files(
     });
     let Some((node, request)) = place.await? else {
         let message = format!("job {name} has no replica {replica:?}");
-        return Err(with_code(Code::NotFound, "M1005", message));
+        return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
     let reader = context.logs.open(node, request);
     Ok(Box::pin(futures_util::stream::try_unfold(reader, next)))
@@ -52,7 +52,7 @@ pub(super) async fn files(
 
 async fn next(mut reader: LogReader) -> Result<Option<(wire::FilesPiece, LogReader)>, Status> {
     let lines = reader.next().await;
-    let lines = lines.map_err(|why| with_code(Code::NotFound, "M1005", why))?;
+    let lines = lines.map_err(|why| with_code(Code::NotFound, ErrorCode::NOT_FOUND, why))?;
     let Some(lines) = lines else { return Ok(None) };
     let data = lines.into_iter().next().unwrap_or_default().text;
     Ok(Some((wire::FilesPiece { data }, reader)))

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use muster_apiserver::with_code;
-use muster_model::{GangPhase, JobId, NodeId, ReplicaId};
+use muster_model::{ErrorCode, GangPhase, JobId, NodeId, ReplicaId};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::{LogReader, LogRequest};
@@ -64,7 +64,7 @@ async fn check_names(context: &ApiContext, id: JobId, names: &[String]) -> Resul
             let shown: Vec<&str> = known.iter().take(8).map(String::as_str).collect();
             let message =
                 format!("there is no replica {unknown:?}; there are: {}", shown.join(", "));
-            Err(with_code(tonic::Code::InvalidArgument, "M1005", message))
+            Err(with_code(tonic::Code::InvalidArgument, ErrorCode::NOT_FOUND, message))
         }
         None => Ok(()),
     }

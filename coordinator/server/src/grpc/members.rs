@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use muster_apiserver::{status_of, with_code};
 use muster_consensus::{MemberId as RaftId, Role, Status as Standing};
 use muster_driver::Driver;
-use muster_model::MemberId;
+use muster_model::{ErrorCode, MemberId};
 use muster_proto::v1 as wire;
 use muster_state::{Body, Member, MemberPhase, RemoveMember, State};
 use tokio::sync::mpsc;
@@ -32,7 +32,9 @@ impl MembersApi {
 
     /// Refuses to hand leadership to a member without room for changes: it would hand it back. `None`: whoever is furthest.
     async fn successor(&self, wanted: Option<RaftId>) -> Result<Option<RaftId>, Status> {
-        let refused = |why: String| Err(with_code(Code::FailedPrecondition, "M2007", why));
+        let refused = |why: String| {
+            Err(with_code(Code::FailedPrecondition, ErrorCode::INVALID_MEMBER_CHANGE, why))
+        };
         match wanted {
             Some(to) if self.room.is_full(to.0) => {
                 refused(format!("the disk of member {} is full; free some space there", to.0))
@@ -75,7 +77,11 @@ impl MembersApi {
             match loses_majority(&standing, RaftId(id.0), &leaving) {
                 None => return Ok(()),
                 Some(why) if begin.elapsed() >= SILENT_FOR => {
-                    return Err(with_code(Code::FailedPrecondition, "M2007", why));
+                    return Err(with_code(
+                        Code::FailedPrecondition,
+                        ErrorCode::INVALID_MEMBER_CHANGE,
+                        why,
+                    ));
                 }
                 Some(_) => tokio::time::sleep(LOOK_AGAIN).await,
             }
@@ -156,11 +162,9 @@ impl wire::members_server::Members for MembersApi {
             return Ok(Response::new(wire::TransferLeaderReply { led: true }));
         }
         let to = self.successor(to).await?;
-        self.driver
-            .transfer_leader(to)
-            .await
-            .map_err(|error| status_of(&error))?
-            .map_err(|why| with_code(Code::FailedPrecondition, "M2007", why))?;
+        self.driver.transfer_leader(to).await.map_err(|error| status_of(&error))?.map_err(
+            |why| with_code(Code::FailedPrecondition, ErrorCode::INVALID_MEMBER_CHANGE, why),
+        )?;
         Ok(Response::new(wire::TransferLeaderReply { led: false }))
     }
 }

@@ -8,7 +8,9 @@ use muster_apiserver::{
 };
 use muster_driver::DriverError;
 use muster_kinds::{Resource, Source};
-use muster_model::{JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId};
+use muster_model::{
+    ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId,
+};
 use muster_proto::v1 as wire;
 use muster_state::{Job, State};
 use serde_json::Value;
@@ -42,7 +44,7 @@ impl Type {
             "there is no resource {text:?}{meant} `kubectl api-resources` lists all, with the configuration that \
              `muster kubeconfig` prints"
         );
-        Err(with_code(Code::InvalidArgument, "M1002", message))
+        Err(with_code(Code::InvalidArgument, ErrorCode::UNKNOWN_KIND, message))
     }
 
     /// Asks whether somebody may do something with such objects; without a namespace, in all of them.
@@ -168,7 +170,8 @@ impl ApiContext {
             return self.read(|state| self.job(state, id)).await?.ok_or_else(gone);
         }
         let namespace = apply::namespace(&namespace)?;
-        let not_found = with_code(Code::NotFound, "M1005", format!("{kind} {name:?} not found"));
+        let not_found =
+            with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{kind} {name:?} not found"));
         let context = self.clone();
         let find = move |state: &State| match (wanted, source) {
             (_, Source::Pods) => context.pod(state, &namespace, &name),
@@ -191,8 +194,9 @@ impl ApiContext {
 
     /// The objects that a request asks for.
     pub(super) async fn list(&self, request: wire::ListRequest) -> Result<wire::ListReply, Status> {
-        let selector = LabelSelector::parse(&request.selector)
-            .map_err(|error| with_code(Code::InvalidArgument, "M1001", error.to_string()))?;
+        let selector = LabelSelector::parse(&request.selector).map_err(|error| {
+            with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, error.to_string())
+        })?;
         let wanted = Type::named(&request.kind)?;
         let context = self.clone();
         let list = move |state: &State| {
@@ -263,8 +267,9 @@ impl ApiContext {
         if kinds.is_empty() {
             return Err(Status::invalid_argument("this needs a job"));
         }
-        let name = JobName::new(name)
-            .map_err(|error| with_code(Code::InvalidArgument, "M1001", format!("name: {error}")))?;
+        let name = JobName::new(name).map_err(|error| {
+            with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, format!("name: {error}"))
+        })?;
         let keys = kinds.into_iter().map(|kind| JobKey {
             namespace: namespace.clone(),
             kind,
@@ -284,14 +289,14 @@ impl ApiContext {
             }
             (0, ..) => Err(with_code(
                 Code::NotFound,
-                "M1005",
+                ErrorCode::NOT_FOUND,
                 format!(
                     "job {name} not found in namespace {namespace}; `muster get -A` lists what there is"
                 ),
             )),
             _ => Err(with_code(
                 Code::InvalidArgument,
-                "M1010",
+                ErrorCode::AMBIGUOUS_NAME,
                 format!(
                     "jobs of several kinds have the name {name}; say which, as in pytorchjob/{name}"
                 ),

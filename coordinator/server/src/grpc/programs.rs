@@ -2,7 +2,9 @@
 
 use muster_apiserver::{Caller, caller, status_of, with_code};
 use muster_driver::Driver;
-use muster_model::{AccessRole, Attempt, Fence, Generation, JobId, Rank, ReplicaId, Uid};
+use muster_model::{
+    AccessRole, Attempt, ErrorCode, Fence, Generation, JobId, Rank, ReplicaId, Uid,
+};
 use muster_proto::v1 as wire;
 use muster_sessions::{ExecRelay, Outputs, ReplicaLocation, first_input, running};
 use muster_state::State;
@@ -44,7 +46,7 @@ pub(crate) async fn exec_in_peer(
 }
 
 fn not_there(why: String) -> Status {
-    with_code(Code::FailedPrecondition, "M1005", why)
+    with_code(Code::FailedPrecondition, ErrorCode::NOT_FOUND, why)
 }
 
 /// A replica of a job by its short name, or the first one.

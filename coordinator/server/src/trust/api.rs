@@ -5,7 +5,8 @@ use std::sync::Arc;
 use muster_apiserver::{Caller, OPERATOR, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{
-    AccessRole, Grant, JoinRole, MemberId, Millis, Namespace, NodeName, Reason, Timestamp, TokenId,
+    AccessRole, ErrorCode, Grant, JoinRole, MemberId, Millis, Namespace, NodeName, Reason,
+    Timestamp, TokenId,
 };
 use muster_proto::v1 as wire;
 use muster_state::{
@@ -32,7 +33,7 @@ pub(crate) struct TrustApi {
 }
 
 fn invalid(message: impl Into<String>) -> Status {
-    with_code(Code::InvalidArgument, "M1001", message)
+    with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, message)
 }
 
 impl TrustApi {
@@ -44,7 +45,7 @@ impl TrustApi {
         self.trust.as_deref().ok_or_else(|| {
             with_code(
                 Code::FailedPrecondition,
-                "M1015",
+                ErrorCode::TLS_UNAVAILABLE,
                 "this coordinator listens on loopback in the clear, where nobody joins from other machines; start it with \
                  --tls, or with a --listen address that others can reach",
             )
