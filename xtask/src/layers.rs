@@ -53,6 +53,8 @@ const ASSEMBLED: &[&str] = &[
     "muster-sessions",
     "muster-apiserver",
     "muster-katib",
+    "muster-kfp-api",
+    "muster-web",
     "muster-coordinator",
 ];
 

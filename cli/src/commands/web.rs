@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{ExitCode, Stdio};
 
-use muster_apiserver::{BrowserGuard, WebProxy};
 use muster_client::{Client, api};
 use muster_service::Signals;
+use muster_web::{BrowserGuard, WebProxy};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::process::Command;

@@ -5,7 +5,6 @@
 
 mod activity;
 mod auth;
-mod browser;
 mod caller;
 mod guard;
 mod layer;
@@ -16,12 +15,10 @@ mod wish;
 
 pub use activity::Activity;
 pub use auth::{AuthSnapshot, Authorities};
-pub use browser::BrowserGuard;
-pub(crate) use browser::{Admitted, Call};
 pub use caller::{Caller, caller};
 pub use guard::{Guard, OPERATOR};
 pub use layer::AccessLayer;
-pub(crate) use own_programs::{check_headers, check_program};
+pub use own_programs::{UntrustedOrigin, check_headers, check_host, check_program, own_socket};
 use rbac::GROUP as RBAC_GROUP;
 pub(crate) use rbac::{AccountToken, account_user, groups_of};
 pub use stream_caller::StreamCaller;

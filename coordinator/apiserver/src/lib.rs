@@ -1,7 +1,7 @@
-//! L2: resources over HTTP, who may do what with them, and what any API shows of the state.
+//! L2: the Kubernetes-style API, and access control.
 //!
-//! `rest` is the Kubernetes-style API. The rest is what it shares with the gRPC API and with agents' sessions, which the
-//! daemon puts together with it: callers and their roles, and objects made from the state.
+//! `rest` is the API itself. The other modules are shared with the gRPC API, the API of Kubeflow Pipelines and the web page:
+//! callers and their roles, objects rendered from the state, and the one way in which objects are written.
 
 mod access;
 mod grpc_status;
@@ -13,19 +13,21 @@ mod rest;
 mod write;
 
 pub use access::{
-    AccessLayer, Activity, AuthSnapshot, Authorities, BrowserGuard, Caller, Guard, OPERATOR,
-    StreamCaller, Wish, caller,
+    AccessLayer, Activity, AuthSnapshot, Authorities, Caller, Guard, OPERATOR, StreamCaller,
+    UntrustedOrigin, Wish, caller, check_headers, check_host, check_program, own_socket,
 };
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{checked_labels, checked_taints};
 pub use objects::{
     LeaderView, event_object, gang_phase, has_pods, job_object, job_ref, job_summary, node_object,
-    node_ref, object_event, objects_of, pod_name, replica_summaries, shown_pod, waiting_event,
+    node_ref, object_event, object_key, objects_of, pod_name, replica_summaries, shown_pod,
+    waiting_event,
 };
 pub use pending::{PendingReasons, wait_text};
+pub use random::name_suffix;
 pub use rest::{
-    Feed, ObjectChange, ObjectNews, ObjectWatch, PeerInfo, RestContext, WebProxy, WebService,
-    WebStreams, forwarded, forwarded_program, serve,
+    Feed, ObjectChange, ObjectNews, ObjectWatch, Received, RestContext, answer, authenticate, body,
+    forward, forwarded_program, refused, require, respond, serve, user, with_middleware,
 };
 pub use write::{
     Change, Deletion, Done, MUSTER, Outcome, Patch, Propagation, Refusal, UnknownFields, Write,

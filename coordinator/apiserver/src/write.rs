@@ -10,6 +10,7 @@ mod existing;
 mod managers;
 mod plan;
 mod refusal;
+mod request;
 mod virtual_environment;
 
 use std::collections::BTreeMap;
@@ -18,11 +19,10 @@ use std::sync::Arc;
 
 use muster_controllers::{known_runtimes, served_algorithms};
 use muster_driver::{Clock, Driver, DriverError};
-use muster_kinds::{AdmitContext, Resource, Runtimes};
-use muster_model::{Namespace, Reason, RequestId, Timestamp, Uid};
+use muster_kinds::{AdmitContext, Runtimes};
+use muster_model::{Reason, RequestId, Timestamp};
 use muster_sessions::Hub;
 use muster_state::{Apply, Body, Command, Index, Policy, State, decide};
-use serde_json::Value;
 
 use crate::objects::object_key;
 use crate::random::name_suffix;
@@ -32,158 +32,12 @@ pub use existing::object_at;
 pub use managers::MUSTER;
 use plan::{Planned, Planner};
 pub use refusal::Refusal;
+pub use request::{
+    Change, Done, Outcome, Patch, UnknownFields, Write, WriteError, WriteOptions, Written,
+};
 
 /// How often a write that was overtaken is planned again.
 const ATTEMPTS: usize = 5;
-
-/// One object that is to be written.
-#[derive(Debug, Clone)]
-pub struct Write {
-    /// Its resource.
-    pub resource: Resource,
-    /// Its namespace, unless the change names another. Nothing for what belongs to the whole cluster.
-    pub namespace: Namespace,
-    /// Its name; empty: the change names it.
-    pub name: String,
-    /// What is to become of it.
-    pub change: Change,
-}
-
-impl Write {
-    /// The namespace and, if it has one yet, the name of the object.
-    #[must_use]
-    pub fn place(&self) -> (&str, Option<&str>) {
-        let sent = match &self.change {
-            Change::Create(object) | Change::Replace(object) => object,
-            Change::Apply { config, .. } => config,
-            Change::Patch(_) => &Value::Null,
-        };
-        let text = |field: &str| sent["metadata"][field].as_str().filter(|text| !text.is_empty());
-        let name = Some(&*self.name).filter(|name| !name.is_empty()).or(text("name"));
-        (text("namespace").unwrap_or(self.namespace.as_str()), name)
-    }
-}
-
-/// What is to become of an object.
-#[derive(Debug, Clone)]
-pub enum Change {
-    /// It is made; it must not be there.
-    Create(Value),
-    /// Another manifest takes the place of the whole object.
-    Replace(Value),
-    /// A patch changes it.
-    Patch(Patch),
-    /// A manager says what it wants of the object, and leaves alone what others have set (server-side apply).
-    Apply {
-        /// What it wants.
-        config: Value,
-        /// Whether fields of others with other values are taken over.
-        force: bool,
-        /// Whether the object is made if it is not there.
-        creates: bool,
-    },
-}
-
-/// A patch of an object as clients see it.
-#[derive(Debug, Clone)]
-pub enum Patch {
-    /// RFC 7396.
-    Merge(Value),
-    /// RFC 6902.
-    Json(Value),
-    /// A merge patch that knows the lists of built-in kinds.
-    Strategic(Value),
-}
-
-/// How objects are written.
-#[derive(Debug, Clone)]
-pub struct WriteOptions {
-    /// Who is noted for the fields that change.
-    pub manager: String,
-    /// Whether everything is checked and nothing changed.
-    pub dry_run: bool,
-    /// What becomes of fields that are not known.
-    pub unknown_fields: UnknownFields,
-    /// The directory that a manifest came from, see [`muster_kinds::SUBMIT_DIR`]. Empty: none.
-    pub submit_dir: String,
-    /// The virtual environment that is active there. Empty: none.
-    pub virtual_environment: String,
-    /// What was sent of the directory, see [`muster_model::FOLDER`]. Empty: nothing.
-    pub folder: String,
-}
-
-/// What becomes of fields that are not known.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UnknownFields {
-    /// Nobody is told.
-    Ignore,
-    /// They are worth a warning.
-    Warn,
-    /// The object is refused for those that look like a mistyped known one; the others are worth a warning.
-    RefuseTypos,
-    /// The object is refused.
-    Refuse,
-}
-
-/// What was done about an object.
-#[derive(Debug, Clone)]
-pub struct Written {
-    /// Its resource.
-    pub resource: Resource,
-    /// Its namespace; empty for what belongs to the whole cluster.
-    pub namespace: String,
-    /// Its name.
-    pub name: String,
-    /// Its uid.
-    pub uid: Uid,
-    /// What has become of it.
-    pub outcome: Outcome,
-    /// What its author should know.
-    pub warnings: Vec<String>,
-}
-
-/// What has become of an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// It was made.
-    Created,
-    /// It was changed.
-    Configured,
-    /// It was like that already.
-    Unchanged,
-}
-
-/// Objects that were written, and the state as it is with them.
-#[derive(Debug, Clone)]
-pub struct Done {
-    /// In the order in which they were asked for.
-    pub written: Vec<Written>,
-    /// Of a dry run: as it would be.
-    pub state: Arc<State>,
-}
-
-/// Why nothing was written.
-#[derive(Debug)]
-pub enum WriteError {
-    /// Objects that cannot be written, by their places among those that were asked for.
-    Refused(BTreeMap<usize, Refusal>),
-    /// The whole cannot be committed.
-    Driver(DriverError),
-    /// Others keep changing the objects.
-    Contended,
-}
-
-impl From<Refusal> for WriteError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(BTreeMap::from([(0, refusal)]))
-    }
-}
-
-impl From<DriverError> for WriteError {
-    fn from(error: DriverError) -> Self {
-        Self::Driver(error)
-    }
-}
 
 /// Writes objects. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -8,6 +8,7 @@ mod cache;
 mod contract;
 mod expression;
 mod graph;
+mod lineage;
 mod pipeline;
 mod placeholders;
 mod platform;
@@ -22,6 +23,7 @@ pub use artifact::{Artifact, Artifacts, Inputs, Outputs};
 pub use contract::{
     Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, local_path, written,
 };
+pub use lineage::{ArtifactHistory, ArtifactLink, Direction, Lineage, TaskArtifacts};
 pub use pipeline::{Parameters, Pipeline};
 pub use platform::{CREATE_CLAIM, Platform, PodSettings, WORKSPACE};
 pub use problem::{Problem, Problems};

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::{
-    AccessLayer, Activity, Authorities, BrowserGuard, Feed, Guard, PendingReasons, RestContext,
-    WebService, WebStreams, Writer,
+    AccessLayer, Activity, Authorities, Feed, Guard, PendingReasons, RestContext, Writer,
 };
 use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
@@ -27,6 +26,7 @@ use muster_sessions::{
     Dial, ExecRelay, Hub, LogRelay, PreparationProgress, Questions, WitnessService,
 };
 use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Subject};
+use muster_web::{BrowserGuard, WebService, WebStreams};
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -37,17 +37,15 @@ use tracing::info;
 use crate::artifacts::Artifacts;
 use crate::commits::Commits;
 use crate::config::{Config, Error as ConfigError, JoinWith};
-use crate::controllers;
-use crate::folders;
 use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi};
 use crate::http::{HttpContext, router, serve_visitors};
-use crate::idle;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
 use crate::peers::{self, InboundStreams, Joined, PeerContext, PeerService, Room};
+use crate::routes::HttpApis;
 use crate::sessions::{AgentService, SessionContext};
-use crate::token;
 use crate::trust::{Error as TrustError, Trust, TrustApi};
+use crate::{controllers, folders, idle, token};
 
 const RAFT: TaskKind = TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
 const GRPC: TaskKind = TaskKind { name: "grpc", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
@@ -145,7 +143,7 @@ struct Apis {
     sessions: SessionContext,
     peers: PeerService,
     http: HttpContext,
-    rest: RestContext,
+    rest: HttpApis,
     /// The certificate of the HTTP listener.
     https: Identity,
     folders: FolderStore,
@@ -404,7 +402,7 @@ impl Coordinator {
             folders::keep(driver.clone(), dial.clone(), folders.clone(), arrivals.clone());
         tasks.spawn(FOLDERS, stopping(keeping));
         let writer = Writer::new(driver.clone(), Arc::clone(&hub), cluster.clone());
-        let pages = Arc::new(WebStreams::new(Arc::clone(&waits), Arc::clone(&details)));
+        let streams = Arc::new(WebStreams::new(Arc::clone(&waits), Arc::clone(&details)));
         let api = ApiContext {
             driver: driver.clone(),
             writer: writer.clone(),
@@ -434,7 +432,7 @@ impl Coordinator {
         let started = Started { driver, hub: Arc::clone(&hub), activity, trust };
         let driver = started.driver.clone();
         let guard = Guard::new(self.token.clone(), authorities, started.activity.clone());
-        let rest = RestContext {
+        let context = RestContext {
             driver: driver.clone(),
             feed,
             writer,
@@ -442,11 +440,12 @@ impl Coordinator {
             logs: Arc::clone(&logs),
             exec_relay,
             guard: Arc::new(guard),
-            browsers: Arc::clone(&self.browsers),
-            pages,
             dial,
             tasks: tasks.clone(),
         };
+        let browsers = Arc::clone(&self.browsers);
+        let web = WebService { context: context.clone(), browsers, streams };
+        let rest = HttpApis { context, web };
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
         metrics.certificate(https.identity().clone());
         metrics.disk(self.config.data.join("coordinator"));
@@ -459,7 +458,7 @@ impl Coordinator {
 
     fn serve(self, apis: Apis, started: &Started, tasks: &Tasks, over: CancellationToken) {
         let Apis { native, sessions, peers, http, rest, https, folders, arrivals } = apis;
-        let guard = Arc::clone(&rest.guard);
+        let guard = Arc::clone(&rest.context.guard);
         let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
         let driver = started.driver.clone();
@@ -482,7 +481,7 @@ impl Coordinator {
             .http2_keepalive_timeout(Some(Duration::from_secs(20)))
             .layer(AccessLayer::new(guard))
             .add_service(native)
-            .add_service(WebService(rest.clone()))
+            .add_service(rest.web.clone())
             .add_service(folders)
             .add_service(parts)
             .add_service(agents)

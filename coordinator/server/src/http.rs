@@ -15,16 +15,16 @@ use axum::routing::get;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use muster_apiserver::{PeerInfo, RestContext, serve};
 use muster_driver::Driver;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
 use muster_sessions::{Hub, LogRelay};
-use muster_trust::{Connection, Incoming};
+use muster_trust::{Connection, Incoming, Peer};
 use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 use tracing::debug;
 
 use crate::metrics::Metrics;
+use crate::routes::HttpApis;
 
 const CONNECTION: TaskKind =
     TaskKind { name: "http-connection", on_stop: OnStop::Wait, on_end: OnEnd::Log };
@@ -57,7 +57,7 @@ async fn serve_one(
     routes: Router,
     stop: CancellationToken,
 ) -> Result<(), Infallible> {
-    let peer = ConnectInfo(PeerInfo(visitor.peer().clone()));
+    let peer = ConnectInfo(visitor.peer().clone());
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(peer.clone());
         routes.clone().call(request.map(Body::new))
@@ -97,15 +97,23 @@ async fn finish<C: Future<Output = hyper::Result<()>>>(
 }
 
 /// The routes.
-pub(crate) fn router(context: HttpContext, rest: RestContext) -> Router {
-    let kubernetes = Router::new().fallback(serve).with_state(rest);
+pub(crate) fn router(context: HttpContext, apis: HttpApis) -> Router {
+    let apis = Router::new().fallback(serve_api).with_state(apis);
     Router::new()
         .route("/healthz", get(healthz))
         .route("/livez", get(healthz))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .with_state(context)
-        .fallback_service(kubernetes)
+        .fallback_service(apis)
+}
+
+async fn serve_api(
+    State(apis): State<HttpApis>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: axum::extract::Request,
+) -> impl IntoResponse {
+    apis.serve(&peer, request).await
 }
 
 async fn healthz() -> &'static str {

@@ -18,6 +18,7 @@ mod leader;
 mod lighthouses;
 mod metrics;
 mod peers;
+mod routes;
 mod sessions;
 mod token;
 mod trust;

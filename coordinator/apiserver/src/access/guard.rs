@@ -96,7 +96,7 @@ impl Guard {
     }
 
     /// A caller for whom another member vouches: a user, or, without a name, the owner.
-    pub(crate) fn vouched(&self, user: &str, groups: &[String]) -> Caller {
+    pub fn vouched(&self, user: &str, groups: &[String]) -> Caller {
         if user.is_empty() {
             return Caller::Owner;
         }
@@ -104,7 +104,7 @@ impl Guard {
     }
 
     /// Changes when rights may have. That is a moment after the state has.
-    pub(crate) fn changes(&self) -> tokio::sync::watch::Receiver<u64> {
+    pub fn changes(&self) -> tokio::sync::watch::Receiver<u64> {
         self.authorities.changes.clone()
     }
 

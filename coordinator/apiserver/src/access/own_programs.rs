@@ -27,23 +27,48 @@ const OF_OTHERS: [&str; 9] = [
 /// Processes have no more ancestors.
 const DEEPEST: usize = 64;
 
-/// Why a request is not the owner's.
+/// Why a request without credentials is not trusted. Each message continues a sentence that begins with "this request".
+#[derive(Debug, thiserror::Error)]
+pub enum UntrustedOrigin {
+    #[error("has the header {0}, as requests of browsers and proxies do")]
+    ProxyHeader(&'static str),
+    #[error("comes from a browser")]
+    Browser,
+    #[error("comes from another page")]
+    OtherPage,
+    #[error("is for {0:?}, and not for localhost")]
+    OtherHost(String),
+    #[error("comes from {0}, another machine")]
+    OtherMachine(SocketAddr),
+    #[error("comes from the user with the id {0}")]
+    OtherUser(u32),
+    #[error("comes from a program that has ended")]
+    ProcessEnded,
+    #[error("comes from a program that cannot be seen, as in a container")]
+    ProcessHidden,
+    #[error("comes from a replica or a container")]
+    ProcessConfined,
+    #[error("comes from a program that cannot be identified: {0}")]
+    Lookup(#[from] io::Error),
+}
+
+/// Checks that the headers of a request are not those of a browser or a proxy.
 ///
 /// # Errors
-/// The reason, as the rest of a sentence that begins with "it".
-pub(crate) fn check_headers(headers: &HeaderMap) -> Result<(), String> {
+/// When they are, or when the request is for another host.
+pub fn check_headers(headers: &HeaderMap) -> Result<(), UntrustedOrigin> {
     if let Some(name) = OF_OTHERS.into_iter().find(|name| headers.contains_key(*name)) {
-        return Err(format!("has the header {name}, as requests of browsers and proxies do"));
+        return Err(UntrustedOrigin::ProxyHeader(name));
     }
     let agent = headers.get(header::USER_AGENT).map(|agent| agent.as_bytes());
     if agent.is_some_and(|agent| agent.starts_with(b"Mozilla/")) {
-        return Err("comes from a browser".into());
+        return Err(UntrustedOrigin::Browser);
     }
     check_host(headers).map(drop)
 }
 
 /// The `Host` of a request for this machine. Any other name may point to loopback for the sake of somebody else's page.
-pub(super) fn check_host(headers: &HeaderMap) -> Result<&str, String> {
+pub fn check_host(headers: &HeaderMap) -> Result<&str, UntrustedOrigin> {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -53,41 +78,36 @@ pub(super) fn check_host(headers: &HeaderMap) -> Result<&str, String> {
     if is_loopback || name.eq_ignore_ascii_case("localhost") {
         return Ok(host);
     }
-    Err(format!("is for {host:?}, and not for localhost"))
+    Err(UntrustedOrigin::OtherHost(host.to_owned()))
 }
 
 /// Whether the other end of a connection between two addresses of this machine is a program of this process' user that runs
 /// outside of replicas and containers. Reads files of the kernel: it takes a few milliseconds.
 ///
 /// # Errors
-/// The reason why not, as the rest of a sentence that begins with "it".
-pub(crate) fn check_program(theirs: SocketAddr, ours: SocketAddr) -> Result<(), String> {
-    let holders = holders(own_socket(theirs, ours)?.inode).map_err(unknown)?;
+/// The reason why it is not.
+pub fn check_program(theirs: SocketAddr, ours: SocketAddr) -> Result<(), UntrustedOrigin> {
+    let holders = holders(own_socket(theirs, ours)?.inode)?;
     if holders.is_empty() {
-        return Err("comes from a program that cannot be seen, as in a container".into());
+        return Err(UntrustedOrigin::ProcessHidden);
     }
     match holders.into_iter().any(is_confined) {
-        true => Err("comes from a replica or a container".into()),
+        true => Err(UntrustedOrigin::ProcessConfined),
         false => Ok(()),
     }
 }
 
 /// The other end of a connection, if it belongs to this process' user.
-pub(super) fn own_socket(theirs: SocketAddr, ours: SocketAddr) -> Result<Socket, String> {
+pub fn own_socket(theirs: SocketAddr, ours: SocketAddr) -> Result<Socket, UntrustedOrigin> {
     if !theirs.ip().is_loopback() {
-        return Err(format!("comes from {theirs}, another machine"));
+        return Err(UntrustedOrigin::OtherMachine(theirs));
     }
-    let me = fs::metadata("/proc/self").map_err(unknown)?.uid();
-    let socket = socket_of(theirs, ours).map_err(unknown)?;
-    let Some(socket) = socket else { return Err("comes from a program that has ended".into()) };
+    let me = fs::metadata("/proc/self")?.uid();
+    let socket = socket_of(theirs, ours)?.ok_or(UntrustedOrigin::ProcessEnded)?;
     if socket.uid != me {
-        return Err(format!("comes from the user with the id {}", socket.uid));
+        return Err(UntrustedOrigin::OtherUser(socket.uid));
     }
     Ok(socket)
-}
-
-fn unknown(error: io::Error) -> String {
-    format!("comes from nobody knows where: {error}")
 }
 
 /// The processes that have a socket.
@@ -153,13 +173,13 @@ mod tests {
             let Ok(listener) = TcpListener::bind(address) else { continue };
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (theirs, ours) = (client.local_addr().unwrap(), client.peer_addr().unwrap());
-            assert_eq!(check_program(theirs, ours), Ok(()));
+            check_program(theirs, ours).unwrap();
             drop(client);
         }
         let nobody = "127.0.0.1:1".parse().unwrap();
-        assert!(check_program(nobody, nobody).unwrap_err().contains("has ended"));
+        assert!(matches!(check_program(nobody, nobody), Err(UntrustedOrigin::ProcessEnded)));
         let elsewhere = "10.0.0.1:5000".parse().unwrap();
-        assert!(check_program(elsewhere, nobody).unwrap_err().contains("another machine"));
+        assert!(matches!(check_program(elsewhere, nobody), Err(UntrustedOrigin::OtherMachine(_))));
     }
 
     #[test]
@@ -171,14 +191,14 @@ mod tests {
                 .collect()
         };
         for host in ["localhost:7451", "127.0.0.1", "[::1]:7451", "LOCALHOST"] {
-            assert_eq!(check_headers(&headers(&[("host", host)])), Ok(()), "{host}");
+            assert!(check_headers(&headers(&[("host", host)])).is_ok(), "{host}");
         }
         for host in ["evil.example.org:7451", "localhost.example.org", "10.0.0.1", "[::2]:1", ""] {
             assert!(check_headers(&headers(&[("host", host)])).is_err(), "{host}");
         }
         for name in OF_OTHERS {
             let headers = headers(&[("host", "localhost"), (name, "x")]);
-            assert!(check_headers(&headers).unwrap_err().contains(name));
+            assert!(check_headers(&headers).unwrap_err().to_string().contains(name));
         }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::version::{stamp, versioned};
 
 /// The key of an object in the state.
-pub(crate) fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey {
+pub fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey {
     let info = resource.info();
     let namespace = if info.namespaced { namespace.to_owned() } else { String::new() };
     ObjectKey { resource: info.qualified(), namespace, name: name.to_owned() }

@@ -11,7 +11,7 @@ pub(super) const OWNER: &str = "muster:owner";
 ///
 /// # Errors
 /// The refusal, which names verb, resource and namespace.
-pub(super) fn require(caller: &Caller, wish: Wish<'_>) -> Result<(), ApiStatus> {
+pub fn require(caller: &Caller, wish: Wish<'_>) -> Result<(), ApiStatus> {
     if wish.is_allowed(caller) {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub(super) fn require(caller: &Caller, wish: Wish<'_>) -> Result<(), ApiStatus> 
 }
 
 /// What a caller is called.
-pub(super) fn user(caller: &Caller) -> String {
+pub fn user(caller: &Caller) -> String {
     match caller {
         Caller::User { name, .. } => name.clone(),
         Caller::Owner => OWNER.into(),

@@ -8,10 +8,10 @@ use serde_json::Value;
 use muster_driver::DriverError;
 
 /// An answer.
-pub(super) type Answer = Response<Body>;
+pub type Answer = Response<Body>;
 
 /// JSON with a status code.
-pub(super) fn json(code: u16, value: &Value) -> Answer {
+pub fn json(code: u16, value: &Value) -> Answer {
     bytes(code, "application/json", value.to_string().into_bytes())
 }
 
@@ -31,7 +31,7 @@ pub(super) fn deleted(info: &ResourceInfo, name: &str, uid: &str) -> Value {
 }
 
 /// Bytes of some type.
-pub(super) fn bytes(code: u16, kind: &'static str, bytes: Vec<u8>) -> Answer {
+pub fn bytes(code: u16, kind: &'static str, bytes: Vec<u8>) -> Answer {
     let mut answer = Response::new(Body::from(bytes));
     *answer.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -39,7 +39,7 @@ pub(super) fn bytes(code: u16, kind: &'static str, bytes: Vec<u8>) -> Answer {
 }
 
 /// A refusal.
-pub(super) fn refusal(status: &ApiStatus) -> Answer {
+pub fn refusal(status: &ApiStatus) -> Answer {
     let mut answer = json(status.code(), &status.to_value());
     if let Some(seconds) = status.retry_after {
         answer.headers_mut().insert(header::RETRY_AFTER, seconds.into());
@@ -62,7 +62,7 @@ pub(super) fn warn(answer: &mut Answer, warnings: &[String]) {
 }
 
 /// What the driver would not do. Clients try again by themselves where that may help.
-pub(super) fn driver_status(error: &DriverError) -> ApiStatus {
+pub fn driver_status(error: &DriverError) -> ApiStatus {
     match error {
         DriverError::Rejected(reason) => ApiStatus::new(StatusReason::Conflict, reason.to_string()),
         DriverError::Overloaded | DriverError::DiskFull(_) => {

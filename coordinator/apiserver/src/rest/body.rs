@@ -8,12 +8,12 @@ use serde_json::Value;
 use tokio_stream::StreamExt;
 
 /// The largest body. `kube-apiserver` takes as much.
-pub(super) const MOST: usize = 3 * 1024 * 1024;
+pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
 /// So much of a body that is too large is still taken, so that the client hears why it was refused.
-const HEARD: usize = 64 * 1024 * 1024;
+const MAX_DISCARDED_BYTES: usize = 64 * 1024 * 1024;
 
 /// The bytes of a body that has at most so many.
-pub(super) async fn read(body: Body, most: usize) -> Result<Vec<u8>, ApiStatus> {
+pub async fn read(body: Body, most: usize) -> Result<Vec<u8>, ApiStatus> {
     let (mut bytes, mut length) = (Vec::new(), 0);
     let mut pieces = body.into_data_stream();
     while let Some(piece) = pieces.next().await {
@@ -23,7 +23,7 @@ pub(super) async fn read(body: Body, most: usize) -> Result<Vec<u8>, ApiStatus> 
         length += piece.len();
         if length <= most {
             bytes.extend_from_slice(&piece);
-        } else if length > HEARD {
+        } else if length > MAX_DISCARDED_BYTES {
             break;
         }
     }

@@ -4,20 +4,23 @@
 //! of its own is deleted, as one without a controller is by Kubernetes.
 
 use muster_apimachinery::{ApiStatus, StatusReason};
+use muster_driver::DriverError;
 use muster_model::{JobId, Millis, Reason, Uid};
 use muster_state::{Body, EvictGang};
 use serde_json::{Value, json};
 
 use super::answer::{self, Answer, driver_status};
 use super::body;
+use super::context::{ResourceRequest, RestContext};
 use super::read::entry;
 use super::refused::refused;
-use super::serve::{Asked, RestContext};
 use super::write::{is_dry, sent_as, uid};
 use crate::write::{Deletion, Propagation};
-use muster_driver::DriverError;
 
-pub(super) async fn create(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn create(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let sent = body::object(&asked.headers, &asked.bytes)?;
     let eviction = sent_as(sent, "policy/v1", "Eviction")?;
     let options = &eviction["deleteOptions"];
@@ -47,7 +50,7 @@ pub(super) async fn create(context: &RestContext, asked: &Asked) -> Result<Answe
 /// Deletes a pod that is a job of its own.
 async fn delete_pod(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
     pod: &Value,
     grace: Option<Millis>,
 ) -> Result<(), ApiStatus> {

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use muster_apimachinery::ApiStatus;
+use muster_driver::DriverError;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use tokio::sync::mpsc;
@@ -15,9 +16,8 @@ use tonic::Status;
 
 use super::answer::{self, Answer};
 use super::compression;
-use super::serve::{Received, RestContext, respond};
+use super::context::{Received, RestContext};
 use crate::access::Caller;
-use muster_driver::DriverError;
 
 /// How many pieces of an answer may be on their way.
 const OUTBOUND: usize = 64;
@@ -40,8 +40,17 @@ pub(super) fn leader(context: &RestContext) -> Option<String> {
     }
 }
 
-/// Asks the leader.
-pub(super) async fn to_leader(
+/// The address to forward a request to, unless this member has to answer it.
+#[must_use]
+pub fn destination(context: &RestContext, received: &Received) -> Option<String> {
+    leader(context).filter(|_| !received.is_forwarded)
+}
+
+/// Sends a request to the leader. The body of the response fails if the leader's stream breaks off.
+///
+/// # Errors
+/// When the leader cannot be reached.
+pub async fn to_leader(
     context: &RestContext,
     address: &str,
     received: Received,
@@ -71,12 +80,7 @@ pub(super) async fn to_leader(
     let mut answers = answers.into_inner();
     let first = answers.message().await.map_err(|status| unreachable(&status.message()))?;
     let head = first.and_then(|first| first.head).ok_or_else(|| unreachable(&"it said nothing"))?;
-    // One that breaks off ends, as it would if the connection were the leader's own. The web page has to know: it
-    // would save a part of a log as all of it.
-    let passes_errors = super::web::is_call(&received.target);
-    let pieces = answers
-        .take_while(move |answer| passes_errors || answer.is_ok())
-        .map(|answer| answer.map(|answer| Bytes::from(answer.body)));
+    let pieces = answers.map(|answer| answer.map(|answer| Bytes::from(answer.body)));
     let mut answer = Response::new(Body::from_stream(pieces));
     let status = u16::try_from(head.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
     *answer.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
@@ -90,13 +94,14 @@ pub(super) async fn to_leader(
     Ok(answer)
 }
 
-/// Answers another member's client.
+/// Answers another member's client with `respond`.
 ///
 /// # Errors
 /// When the request makes no sense.
-pub async fn forwarded(
+pub async fn forwarded<F: Future<Output = Result<Answer, ApiStatus>>>(
     context: &RestContext,
     request: wire::ForwardRequest,
+    respond: impl FnOnce(Received) -> F,
 ) -> Result<ReceiverStream<Result<wire::ForwardAnswer, Status>>, Status> {
     let invalid = |_| Status::invalid_argument("this is no request");
     let groups: Option<Vec<String>> =
@@ -115,7 +120,7 @@ pub async fn forwarded(
         is_forwarded: true,
     };
     let takes_gzip = compression::is_accepted(&received.headers);
-    let answer = match respond(context, received).await {
+    let answer = match respond(received).await {
         Ok(answer) if takes_gzip => compression::gzip(answer).await,
         other => other,
     };

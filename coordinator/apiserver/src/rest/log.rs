@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Response, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
+use muster_driver::Clock;
 use muster_model::{NodeId, ReplicaPhase, Timestamp};
 use muster_proto::v1::LogLine;
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -15,10 +16,9 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::answer::{Answer, driver_status};
+use super::context::{ResourceRequest, RestContext};
 use super::read::{bad, entry};
-use super::serve::{Asked, RestContext};
 use super::write::uid;
-use muster_driver::Clock;
 
 /// How many pieces may be on their way before the agent has to wait.
 const OUTBOUND: usize = 64;
@@ -51,7 +51,10 @@ struct Place {
     main: String,
 }
 
-pub(super) async fn log(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn log(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let (query, name) = (&asked.query, &asked.target.name);
     let mut options = Options::of(query)?;
     let tail = query.number("tailLines").map_err(bad)?;

@@ -5,17 +5,20 @@
 //! What is served and what is not: `docs/kubernetes-api.md`.
 
 mod access;
-mod answer;
-mod body;
+pub mod answer;
+mod authentication;
+pub mod body;
 mod compression;
+mod context;
+mod dispatch;
 mod eviction;
 mod feed;
-mod forward;
+pub mod forward;
 mod history;
 mod log;
+mod middleware;
 mod nodes;
 mod object_watch;
-mod pipelines;
 mod read;
 mod refused;
 mod remote;
@@ -27,12 +30,15 @@ mod schemas;
 mod serve;
 mod tokens;
 mod watch;
-mod web;
 mod write;
 
+pub use access::{require, user};
+pub use authentication::authenticate;
+pub use context::{Received, RestContext};
+pub use dispatch::respond;
 pub use feed::Feed;
-pub use forward::forwarded;
+pub use middleware::with_middleware;
 pub use object_watch::{ObjectChange, ObjectNews, ObjectWatch};
+pub use refused::refused;
 pub use remote::forwarded_program;
-pub use serve::{PeerInfo, RestContext, serve};
-pub use web::{WebProxy, WebService, WebStreams};
+pub use serve::serve;

@@ -10,13 +10,16 @@ use serde_json::Value;
 
 use super::answer::{self, Answer, driver_status};
 use super::body;
+use super::context::{ResourceRequest, RestContext};
 use super::read::found;
 use super::refused::cause;
-use super::serve::{Asked, RestContext};
 use super::write::is_dry;
 use crate::node_changes::{checked_labels, checked_taints};
 
-pub(super) async fn patch(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn patch(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let kind = body::media_type(&asked.headers);
     let accepted = ["application/merge-patch+json", "application/strategic-merge-patch+json"];
     if !accepted.contains(&&*kind) {

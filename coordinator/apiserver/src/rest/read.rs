@@ -4,21 +4,19 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
 use muster_apimachinery::{
-    ApiStatus, Cause, FieldSelector, Include, LabelSelector, Query, render_table,
+    ApiStatus, Cause, FieldSelector, Include, LabelSelector, Query, StatusReason, render_table,
 };
+use muster_driver::Clock;
 use muster_kinds::{Resource, Source};
 use muster_state::Index;
 use serde_json::{Value, json};
 
 use super::answer::{self, Answer, driver_status};
+use super::context::{ResourceRequest, RestContext};
 use super::feed::aside;
 use super::history::{Entry, History, Key};
 use super::render;
-use super::serve::{Asked, RestContext};
-use super::watch::too_new;
-use super::write::unsupported_value;
 use crate::access::Caller;
-use muster_driver::Clock;
 
 /// What objects a list or a watch is about.
 #[derive(Debug, Clone, Default)]
@@ -52,7 +50,7 @@ impl Filter {
     }
 
     /// The same, with the events of its job for those of a replica's pod: what happens to one happens to the whole gang.
-    fn with_events_of_gang(&self, history: &History, asked: &Asked) -> Self {
+    fn with_events_of_gang(&self, history: &History, asked: &ResourceRequest) -> Self {
         let about = |field: &str| self.fields.get(&format!("involvedObject.{field}"));
         let is_of_pod = asked.target.source() == Source::Events
             && about("kind").is_none_or(|kind| kind == "Pod");
@@ -173,7 +171,7 @@ fn now_s() -> u64 {
 /// What there is of a name in the collection that a path names.
 pub(super) async fn named(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
     name: &str,
 ) -> Result<Option<Entry>, ApiStatus> {
     let target = &asked.target;
@@ -185,7 +183,7 @@ pub(super) async fn named(
 /// As [`named`], as it is with everything up to an entry that this member has applied.
 pub(super) async fn named_at(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
     name: &str,
     index: Index,
 ) -> Result<Option<Entry>, ApiStatus> {
@@ -196,7 +194,10 @@ pub(super) async fn named_at(
 }
 
 /// What a path names.
-pub(super) async fn entry(context: &RestContext, asked: &Asked) -> Result<Entry, ApiStatus> {
+pub(super) async fn entry(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Entry, ApiStatus> {
     let name = &asked.target.name;
     let found = named(context, asked, name).await?;
     found.ok_or_else(|| ApiStatus::not_found(asked.target.info(), name))
@@ -205,7 +206,7 @@ pub(super) async fn entry(context: &RestContext, asked: &Asked) -> Result<Entry,
 /// The object that a path names, and the index at which it was so.
 pub(super) async fn found_at(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
 ) -> Result<(Arc<Value>, Index), ApiStatus> {
     let target = &asked.target;
     let key: Key =
@@ -219,14 +220,17 @@ pub(super) async fn found_at(
 }
 
 /// The object that a path names.
-pub(super) async fn found(context: &RestContext, asked: &Asked) -> Result<Arc<Value>, ApiStatus> {
+pub(super) async fn found(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Arc<Value>, ApiStatus> {
     Ok(found_at(context, asked).await?.0)
 }
 
 /// What a list without pages would show.
 pub(super) async fn matching(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
 ) -> Result<Vec<(Key, Entry)>, ApiStatus> {
     let filter = Filter::of(&asked.query)?;
     let target = &asked.target;
@@ -245,7 +249,10 @@ pub(super) fn deleted_all(resource: Resource, objects: impl Iterator<Item = Arc<
     Form::Whole.list(resource, &objects, json!({}))
 }
 
-pub(super) async fn get(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn get(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let object = found(context, asked).await?;
     let form = Form::of(&asked.headers, &asked.query);
     if form == Form::Whole {
@@ -266,7 +273,7 @@ struct Page {
 /// The objects that a request is about, as far as its caller may see them.
 fn page(
     history: &History,
-    asked: &Asked,
+    asked: &ResourceRequest,
     filter: &Filter,
     limit: usize,
     after: Option<&Continue>,
@@ -312,7 +319,7 @@ fn go_on(text: &str, resource: Resource) -> Option<Continue> {
 }
 
 /// Refuses options that say nothing together, as API servers do.
-fn check_options(asked: &Asked) -> Result<(), ApiStatus> {
+fn check_options(asked: &ResourceRequest) -> Result<(), ApiStatus> {
     let query = &asked.query;
     let forbidden = |field: &str, why: &str| {
         let (reason, message) = ("FieldValueForbidden".into(), format!("Forbidden: {field} {why}"));
@@ -334,7 +341,10 @@ fn check_options(asked: &Asked) -> Result<(), ApiStatus> {
     }
 }
 
-pub(super) async fn list(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn list(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     check_options(asked)?;
     let filter = Filter::of(&asked.query)?;
     let form = Form::of(&asked.headers, &asked.query);
@@ -375,7 +385,7 @@ pub(super) async fn list(context: &RestContext, asked: &Asked) -> Result<Answer,
 }
 
 /// Without those namespaces that a caller may not know of.
-fn visible(caller: &Caller, asked: &Asked, objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
+fn visible(caller: &Caller, asked: &ResourceRequest, objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
     if asked.target.source() != Source::Namespaces {
         return objects;
     }
@@ -391,4 +401,30 @@ fn visible(caller: &Caller, asked: &Asked, objects: Vec<Arc<Value>>) -> Vec<Arc<
 pub(super) fn since(query: &Query) -> Result<Option<u64>, ApiStatus> {
     let version = query.number("resourceVersion").map_err(bad)?;
     Ok(version.filter(|version| *version > 0))
+}
+
+/// A version that is not there yet. Clients know it by its cause.
+pub(super) fn too_new(wanted: u64, now: u64) -> ApiStatus {
+    let message = format!("Too large resource version: {wanted}, current: {now}");
+    let mut status = ApiStatus::new(StatusReason::Timeout, message.clone());
+    status.details.causes =
+        vec![Cause { reason: "ResourceVersionTooLarge".into(), message, field: String::new() }];
+    status.retry_after = Some(1);
+    status
+}
+
+/// A value of an option that is none of those that there are.
+pub(super) fn unsupported_value(
+    asked: &ResourceRequest,
+    option: &str,
+    value: &str,
+    known: &[&str],
+) -> ApiStatus {
+    let known: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
+    let cause = Cause {
+        reason: "FieldValueNotSupported".into(),
+        message: format!("Unsupported value: {value:?}: supported values: {}", known.join(", ")),
+        field: option.into(),
+    };
+    ApiStatus::invalid(asked.target.info(), &asked.target.name, vec![cause])
 }

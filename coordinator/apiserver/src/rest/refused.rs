@@ -11,7 +11,7 @@ use super::answer::driver_status;
 use crate::write::{Refusal, WriteError};
 
 /// Why an object of this name is not written.
-pub(super) fn refused(info: &ResourceInfo, name: &str, error: WriteError) -> ApiStatus {
+pub fn refused(info: &ResourceInfo, name: &str, error: WriteError) -> ApiStatus {
     match error {
         WriteError::Contended => ApiStatus::modified(info, name),
         WriteError::Driver(error) => not_committed(info, name, &error),

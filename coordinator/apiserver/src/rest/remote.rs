@@ -7,6 +7,7 @@ mod attach;
 mod channels;
 mod exec;
 mod forward;
+mod request;
 mod spdy;
 
 use axum::RequestExt as _;
@@ -16,23 +17,19 @@ use axum::http::{HeaderMap, Method, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_trust::Peer;
 
-pub use self::exec::forwarded_program;
+use self::request::ConnectRequest;
 use super::access::{self, require};
 use super::answer::Answer;
+use super::authentication::authenticate;
+use super::context::RestContext;
 use super::read::bad;
-use super::route::{self, Target};
-use super::serve::{RestContext, caller};
-use crate::access::{Caller, Wish};
+use super::route;
+use crate::access::Wish;
+
+pub use self::exec::forwarded_program;
 
 /// The parts of a pod that are talked with.
 const PARTS: [&str; 3] = ["exec", "attach", "portforward"];
-
-/// A request to talk with something in a pod.
-struct Wanted {
-    caller: Caller,
-    target: Target,
-    query: Query,
-}
 
 /// Whether a request wants another protocol than HTTP.
 pub(super) fn is_remote(path: &str, headers: &HeaderMap) -> bool {
@@ -46,7 +43,7 @@ pub(super) async fn serve(
     peer: &Peer,
     mut request: Request,
 ) -> Result<Answer, ApiStatus> {
-    let caller = caller(context, peer, &request)?;
+    let caller = authenticate(context, peer, &request)?;
     let path = request.uri().path().trim_end_matches('/').to_owned();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     let ["api", version, rest @ ..] = &segments[..] else {
@@ -82,7 +79,7 @@ pub(super) async fn serve(
         ));
     }
     let upgrade = request.extract_parts::<WebSocketUpgrade>().await.map_err(bad)?;
-    let wanted = Wanted { caller, target, query };
+    let wanted = ConnectRequest { caller, target, query };
     match &*wanted.target.part {
         "exec" => exec::serve(context, wanted, upgrade).await,
         "portforward" => forward::serve(context, wanted, upgrade).await,

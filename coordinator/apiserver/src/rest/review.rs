@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use super::access::{OWNER, groups, require, user};
 use super::answer::{self, Answer};
+use super::authentication::PATH;
 use super::body;
-use super::serve::{Asked, PATH, RestContext};
+use super::context::{ResourceRequest, RestContext};
 use crate::access::{Caller, Wish};
 
-pub(super) fn create(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) fn create(context: &RestContext, asked: &ResourceRequest) -> Result<Answer, ApiStatus> {
     let mut review = body::object(&asked.headers, &asked.bytes)?;
     let info = asked.target.info();
     if !review.is_object() {
@@ -103,7 +104,7 @@ fn access(caller: &Caller, spec: &Value, within: Option<&Namespace>) -> Value {
     json!({"allowed": allowed, "reason": reason})
 }
 
-fn rules(asked: &Asked, spec: &Value) -> Value {
+fn rules(asked: &ResourceRequest, spec: &Value) -> Value {
     let namespace = namespace_of(spec);
     let mut rules = Vec::new();
     let mut by_role = asked.caller.clone();

@@ -5,21 +5,30 @@ use serde_json::{Value, json};
 
 use super::answer::{self, Answer};
 use super::body;
+use super::context::{ResourceRequest, RestContext};
 use super::read::entry;
-use super::serve::{Asked, RestContext};
 use super::write::{sent_as, write};
 use crate::write::{Change, Patch};
 
-pub(super) async fn get(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn get(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     Ok(answer::json(200, &read(context, asked).await?))
 }
 
-pub(super) async fn replace(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn replace(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let scale = sent_as(body::object(&asked.headers, &asked.bytes)?, "autoscaling/v1", "Scale")?;
     set(context, asked, &scale).await
 }
 
-pub(super) async fn patch(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn patch(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     const JSON: &str = "application/json-patch+json";
     const MERGE: &str = "application/merge-patch+json";
     let mut scale = read(context, asked).await?;
@@ -36,7 +45,7 @@ pub(super) async fn patch(context: &RestContext, asked: &Asked) -> Result<Answer
     set(context, asked, &scale).await
 }
 
-async fn read(context: &RestContext, asked: &Asked) -> Result<Value, ApiStatus> {
+async fn read(context: &RestContext, asked: &ResourceRequest) -> Result<Value, ApiStatus> {
     let job = entry(context, asked).await?.object;
     let (spec, status) = (
         &job["spec"]["pytorchReplicaSpecs"]["Worker"],
@@ -58,7 +67,11 @@ async fn read(context: &RestContext, asked: &Asked) -> Result<Value, ApiStatus> 
     Ok(scale)
 }
 
-async fn set(context: &RestContext, asked: &Asked, scale: &Value) -> Result<Answer, ApiStatus> {
+async fn set(
+    context: &RestContext,
+    asked: &ResourceRequest,
+    scale: &Value,
+) -> Result<Answer, ApiStatus> {
     // Clients in Go leave a zero out.
     let replicas =
         scale["spec"].get("replicas").filter(|one| !one.is_null()).cloned().unwrap_or(0.into());

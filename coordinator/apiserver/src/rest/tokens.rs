@@ -1,6 +1,7 @@
 //! Tokens of service accounts: `kubectl create token`.
 
 use muster_apimachinery::{ApiStatus, Cause};
+use muster_driver::Clock;
 use muster_kinds::rfc3339;
 use muster_model::{Millis, Timestamp, TokenId};
 use muster_state::{Body, CreateToken, TokenPurpose};
@@ -8,19 +9,21 @@ use muster_trust::{Fingerprint, Seed, UserToken};
 
 use super::answer::{self, Answer, driver_status};
 use super::body;
+use super::context::{ResourceRequest, RestContext};
 use super::read::found;
-use super::serve::{Asked, RestContext};
 use super::write::{is_dry, sent_as, uid};
 use crate::access::{AccountToken, account_user};
 use crate::random::name_suffix;
-use muster_driver::Clock;
 
 /// How long a token lives when nobody says, in seconds.
 const USUAL: u64 = 3600;
 /// The shortest and the longest life, in seconds. The first is that of Kubernetes.
 const LIVES: std::ops::RangeInclusive<u64> = 600..=365 * 86_400;
 
-pub(super) async fn create(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn create(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let account = found(context, asked).await?;
     let mut request = sent_as(
         body::object(&asked.headers, &asked.bytes)?,

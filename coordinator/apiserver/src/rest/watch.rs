@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Response, header};
-use muster_apimachinery::{ApiStatus, Cause, StatusReason};
+use muster_apimachinery::ApiStatus;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -19,9 +19,9 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::answer::{Answer, driver_status};
+use super::context::{ResourceRequest, RestContext};
 use super::history::Change;
-use super::read::{Filter, Form, bad, since};
-use super::serve::{Asked, RestContext};
+use super::read::{Filter, Form, bad, since, too_new};
 
 /// How many pieces may be on their way to a watcher before it has to keep up.
 const OUTBOUND: usize = 2;
@@ -40,7 +40,7 @@ const WATCH: TaskKind = TaskKind { name: "rest-watch", on_stop: OnStop::Abort, o
 
 struct Watch {
     context: RestContext,
-    asked: Asked,
+    asked: ResourceRequest,
     filter: Filter,
     form: Form,
     /// Whether the columns of a table were told.
@@ -63,7 +63,10 @@ struct Event<'e> {
 /// Nobody listens any more.
 struct Gone;
 
-pub(super) async fn watch(context: &RestContext, asked: Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn watch(
+    context: &RestContext,
+    asked: ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let query = &asked.query;
     let initial = query.flag("sendInitialEvents");
     let bookmarks = query.flag("allowWatchBookmarks");
@@ -109,16 +112,6 @@ pub(super) async fn watch(context: &RestContext, asked: Asked) -> Result<Answer,
     let kind = HeaderValue::from_static("application/json");
     answer.headers_mut().insert(header::CONTENT_TYPE, kind);
     Ok(answer)
-}
-
-/// A version that is not there yet. Clients know it by its cause.
-pub(super) fn too_new(wanted: u64, now: u64) -> ApiStatus {
-    let message = format!("Too large resource version: {wanted}, current: {now}");
-    let mut status = ApiStatus::new(StatusReason::Timeout, message.clone());
-    status.details.causes =
-        vec![Cause { reason: "ResourceVersionTooLarge".into(), message, field: String::new() }];
-    status.retry_after = Some(1);
-    status
 }
 
 impl Watch {

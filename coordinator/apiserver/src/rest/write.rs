@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::answer::{self, Answer, warn};
 use super::body;
-use super::read::{deleted_all, matching, named, named_at};
+use super::context::{ResourceRequest, RestContext};
+use super::read::{deleted_all, matching, named, named_at, unsupported_value};
 use super::refused::refused;
-use super::serve::{Asked, RestContext};
 use crate::objects::index_of_version;
 use crate::write::{
     Change, Deletion, Outcome, Patch, Propagation, Refusal, UnknownFields, Write, WriteError,
@@ -27,28 +27,12 @@ const DELETED_ARE_SHOWN: [&str; 4] =
     ["persistentvolumeclaims", "pods", "resourcequotas", "serviceaccounts"];
 
 /// Whether nothing shall change.
-pub(super) fn is_dry(asked: &Asked) -> Result<bool, ApiStatus> {
+pub(super) fn is_dry(asked: &ResourceRequest) -> Result<bool, ApiStatus> {
     match asked.query.get("dryRun") {
         None => Ok(false),
         Some("All") => Ok(true),
         Some(other) => Err(unsupported_value(asked, "dryRun", other, &["All"])),
     }
-}
-
-/// A value of an option that is none of those that there are.
-pub(super) fn unsupported_value(
-    asked: &Asked,
-    option: &str,
-    value: &str,
-    known: &[&str],
-) -> ApiStatus {
-    let known: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
-    let cause = Cause {
-        reason: "FieldValueNotSupported".into(),
-        message: format!("Unsupported value: {value:?}: supported values: {}", known.join(", ")),
-        field: option.into(),
-    };
-    ApiStatus::invalid(asked.target.info(), &asked.target.name, vec![cause])
 }
 
 /// The body of a part of an object, which has a kind of its own.
@@ -70,7 +54,7 @@ pub(super) fn sent_as(
 }
 
 /// An object that was sent, as what its path says.
-fn sent(asked: &Asked, mut object: Value) -> Result<Value, ApiStatus> {
+fn sent(asked: &ResourceRequest, mut object: Value) -> Result<Value, ApiStatus> {
     let info = asked.target.info();
     if !object.is_object() || !(object["metadata"].is_null() || object["metadata"].is_object()) {
         return Err(ApiStatus::bad_request(format!("the body must be a {}", info.kind)));
@@ -100,7 +84,7 @@ fn sent(asked: &Asked, mut object: Value) -> Result<Value, ApiStatus> {
 }
 
 /// How a request wants objects to be written.
-fn options(asked: &Asked) -> Result<WriteOptions, ApiStatus> {
+fn options(asked: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
     let agent = asked.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
     let agent = agent.and_then(|agent| agent.split('/').next()).unwrap_or("unknown");
     let unknown_fields = match asked.query.get("fieldValidation") {
@@ -123,7 +107,7 @@ fn options(asked: &Asked) -> Result<WriteOptions, ApiStatus> {
 }
 
 /// The object of a body. Whoever wants to know of mistakes hears of fields that stand twice: one of them would be lost.
-fn received(asked: &Asked) -> Result<Value, ApiStatus> {
+fn received(asked: &ResourceRequest) -> Result<Value, ApiStatus> {
     let object = body::object(&asked.headers, &asked.bytes)?;
     let is_strict = asked.query.get("fieldValidation") == Some("Strict");
     if is_strict && body::media_type(&asked.headers) == "application/json" {
@@ -132,7 +116,10 @@ fn received(asked: &Asked) -> Result<Value, ApiStatus> {
     sent(asked, object)
 }
 
-pub(super) async fn create(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn create(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let object = received(asked)?;
     if object["metadata"]["resourceVersion"].as_str().is_some_and(|version| !version.is_empty()) {
         return Err(ApiStatus::bad_request(
@@ -142,12 +129,18 @@ pub(super) async fn create(context: &RestContext, asked: &Asked) -> Result<Answe
     write(context, asked, Change::Create(object)).await
 }
 
-pub(super) async fn replace(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn replace(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let object = received(asked)?;
     write(context, asked, Change::Replace(object)).await
 }
 
-pub(super) async fn patch(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn patch(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let kind = body::media_type(&asked.headers);
     let is_builtin = asked.target.info().is_builtin();
     let patch = match &*kind {
@@ -177,7 +170,7 @@ pub(super) async fn patch(context: &RestContext, asked: &Asked) -> Result<Answer
 }
 
 /// A configuration that the server applies.
-fn applied(asked: &Asked) -> Result<Change, ApiStatus> {
+fn applied(asked: &ResourceRequest) -> Result<Change, ApiStatus> {
     if asked.query.get("fieldManager").is_none() {
         let message = "Required value: is required for apply patch".into();
         let reason = "FieldValueRequired".into();
@@ -193,7 +186,7 @@ fn applied(asked: &Asked) -> Result<Change, ApiStatus> {
 
 pub(super) async fn write(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
     change: Change,
 ) -> Result<Answer, ApiStatus> {
     let (target, info) = (&asked.target, asked.target.info());
@@ -265,7 +258,7 @@ pub(super) fn uid(object: &Value) -> &str {
 }
 
 /// What a deletion asks for, in its body or its query.
-fn deletion(asked: &Asked, name: &str) -> Result<Deletion, ApiStatus> {
+fn deletion(asked: &ResourceRequest, name: &str) -> Result<Deletion, ApiStatus> {
     let options = body::object(&asked.headers, &asked.bytes)?;
     let policy = options["propagationPolicy"].as_str().or(asked.query.get("propagationPolicy"));
     let propagation = match policy {
@@ -294,7 +287,10 @@ fn deletion(asked: &Asked, name: &str) -> Result<Deletion, ApiStatus> {
     })
 }
 
-pub(super) async fn delete(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn delete(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let (info, name) = (asked.target.info(), &*asked.target.name);
     let deletion = deletion(asked, name)?;
     let before = match DELETED_ARE_SHOWN.contains(&info.plural) {
@@ -322,7 +318,10 @@ pub(super) async fn delete(context: &RestContext, asked: &Asked) -> Result<Answe
 }
 
 /// Deletes what a list would show, except for what comes with Muster and for replicas. What is gone meanwhile is gone.
-pub(super) async fn delete_all(context: &RestContext, asked: &Asked) -> Result<Answer, ApiStatus> {
+pub(super) async fn delete_all(
+    context: &RestContext,
+    asked: &ResourceRequest,
+) -> Result<Answer, ApiStatus> {
     let info = asked.target.info();
     let mut gone = Vec::new();
     for ((_, namespace, name), entry) in matching(context, asked).await? {
@@ -346,7 +345,7 @@ pub(super) async fn delete_all(context: &RestContext, asked: &Asked) -> Result<A
 /// Why something cannot be done to the pod of a replica, if that is why it was not found.
 async fn only_a_replica(
     context: &RestContext,
-    asked: &Asked,
+    asked: &ResourceRequest,
     error: &WriteError,
     what: &str,
 ) -> Result<Option<ApiStatus>, ApiStatus> {

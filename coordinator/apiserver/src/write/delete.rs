@@ -11,10 +11,9 @@ use muster_state::{
 use serde_json::{Value, json};
 
 use super::existing::{self, Existing, job_key};
-use super::{
-    ATTEMPTS, Change, Patch, Refusal, UnknownFields, Write, WriteError, WriteOptions, Writer,
-    is_stale, try_out,
-};
+use super::refusal::Refusal;
+use super::request::{Change, Patch, UnknownFields, Write, WriteError, WriteOptions};
+use super::{ATTEMPTS, Writer, is_stale, try_out};
 use crate::objects::object_key;
 
 /// The finalizer of an object that goes after what it owns.

@@ -5,7 +5,7 @@ use muster_model::{GangSpec, JobKey, JobKind, JobName, Namespace, Uid};
 use muster_state::{Index, Job, State};
 use serde_json::Value;
 
-use super::{Outcome, Write, Written};
+use super::request::{Outcome, Write, Written};
 use crate::objects::{
     implied_namespace, is_in_use, managed_object, object_key, shipped_object, stored_object,
 };

@@ -12,10 +12,9 @@ use serde_json::{Value, json};
 use super::command::Accepted;
 use super::existing::{self, Existing};
 use super::managers::{Managers, take_managers};
-use super::{
-    Change, Outcome, Patch, Refusal, UnknownFields, Write, WriteOptions, Written,
-    virtual_environment,
-};
+use super::refusal::Refusal;
+use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, Written};
+use super::virtual_environment;
 use crate::objects::{index_of_version, job_selector};
 use crate::random::new_uid;
 

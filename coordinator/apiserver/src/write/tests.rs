@@ -1,8 +1,9 @@
 //! Writes on a state with decide() and apply() as in a member, without the driver.
 
-use muster_model::{JobKey, MemberId};
+use muster_kinds::Resource;
+use muster_model::{JobKey, MemberId, Namespace, Uid};
 use muster_state::{AnnounceMember, DeleteJob, DeleteObject, RegisterNode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::delete::released;
 use super::*;

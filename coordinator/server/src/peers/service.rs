@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{RestContext, forwarded, forwarded_program, status_of};
+use muster_apiserver::forward::forwarded;
+use muster_apiserver::{forwarded_program, status_of};
 use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
@@ -12,10 +13,10 @@ use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::PeerContext;
 use super::room::Room;
-use super::snapshot;
+use super::{PeerContext, snapshot};
 use crate::grpc::request_id;
+use crate::routes::HttpApis;
 
 /// The gRPC service that members call.
 #[derive(Debug, Clone)]
@@ -23,13 +24,13 @@ pub(crate) struct PeerService {
     context: PeerContext,
     driver: Driver,
     /// What answers HTTP requests that came to other members.
-    rest: RestContext,
+    rest: HttpApis,
     /// One snapshot at a time: a leader that has given up may still be sending the same one.
     receiving: Arc<Mutex<()>>,
 }
 
 impl PeerService {
-    pub(crate) fn new(context: PeerContext, driver: Driver, rest: RestContext) -> Self {
+    pub(crate) fn new(context: PeerContext, driver: Driver, rest: HttpApis) -> Self {
         Self { context, driver, rest, receiving: Arc::default() }
     }
 
@@ -58,14 +59,15 @@ impl wire::peers_server::Peers for PeerService {
         &self,
         request: Request<Streaming<wire::ExecInput>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        forwarded_program(&self.rest, request).await.map(Response::new)
+        forwarded_program(&self.rest.context, request).await.map(Response::new)
     }
 
     async fn forward(
         &self,
         request: Request<wire::ForwardRequest>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        forwarded(&self.rest, request.into_inner()).await.map(Response::new)
+        let respond = |received| self.rest.respond(received);
+        forwarded(&self.rest.context, request.into_inner(), respond).await.map(Response::new)
     }
 
     async fn deliver(

@@ -8,16 +8,18 @@ use muster_proto::v1::exec_end::How;
 use tokio_stream::StreamExt as _;
 
 use super::super::answer::Answer;
-use super::super::serve::{Received, RestContext, respond};
-use super::{Wanted, channels};
+use super::super::context::{Received, RestContext};
+use super::super::dispatch::respond;
+use super::channels;
+use super::request::ConnectRequest;
 
 pub(super) async fn serve(
     context: &RestContext,
-    wanted: Wanted,
+    wanted: ConnectRequest,
     upgrade: WebSocketUpgrade,
 ) -> Result<Answer, ApiStatus> {
     let upgrade = channels::settle(upgrade)?;
-    let Wanted { caller, target, query } = wanted;
+    let ConnectRequest { caller, target, query } = wanted;
     let container =
         query.get("container").map_or(String::new(), |name| format!("&container={name}"));
     // What a log would show, wherever the leader is.

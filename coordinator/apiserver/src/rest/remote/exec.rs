@@ -19,11 +19,11 @@ use tonic::{Code, Request, Status, Streaming};
 use uuid::Uuid;
 
 use super::super::answer::{Answer, driver_status};
-use super::super::forward;
+use super::super::context::{ResourceRequest, RestContext};
 use super::super::route::{self, Target};
-use super::super::serve::{Asked, RestContext};
-use super::super::{read, write};
-use super::{Wanted, channels};
+use super::super::{forward, read, write};
+use super::channels;
+use super::request::ConnectRequest;
 use crate::access::Caller;
 
 /// How many messages may wait for the agent.
@@ -41,11 +41,11 @@ const GROUP: &str = "muster-group-bin";
 
 pub(super) async fn serve(
     context: &RestContext,
-    wanted: Wanted,
+    wanted: ConnectRequest,
     upgrade: WebSocketUpgrade,
 ) -> Result<Answer, ApiStatus> {
     let upgrade = channels::settle(upgrade)?;
-    let Wanted { caller, target, query } = wanted;
+    let ConnectRequest { caller, target, query } = wanted;
     let command: Vec<String> = query.all("command").map(ToOwned::to_owned).collect();
     if command.is_empty() {
         return Err(ApiStatus::bad_request(
@@ -174,7 +174,7 @@ pub(super) async fn place(
 ) -> Result<ReplicaLocation, ApiStatus> {
     let path = ["namespaces", &named.namespace, "pods", &named.name];
     let target = route::target("", "v1", &path)?;
-    let asked = Asked {
+    let asked = ResourceRequest {
         caller: caller.clone(),
         target,
         query: Query::default(),

@@ -16,10 +16,11 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 
 use super::super::answer::Answer;
-use super::super::serve::RestContext;
+use super::super::context::RestContext;
+use super::channels;
 use super::exec::{connect, target_of};
+use super::request::ConnectRequest;
 use super::spdy::{self, Frame, Spdy};
-use super::{Wanted, channels};
 
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 /// More connections at a time than anybody has through one client.
@@ -31,7 +32,7 @@ const PORT: TaskKind = TaskKind { name: "port", on_stop: OnStop::Abort, on_end: 
 
 pub(super) async fn serve(
     context: &RestContext,
-    wanted: Wanted,
+    wanted: ConnectRequest,
     upgrade: WebSocketUpgrade,
 ) -> Result<Answer, ApiStatus> {
     let ports: Vec<u16> = wanted
@@ -68,7 +69,7 @@ type Answers<Key> = mpsc::Sender<(Key, Said)>;
 /// Connects with a port; what comes from it goes into `answers` under `key`. Dropping what is returned hangs up.
 fn open<Key: Copy + Send + 'static>(
     context: &RestContext,
-    wanted: &Arc<Wanted>,
+    wanted: &Arc<ConnectRequest>,
     port: u16,
     answers: &Answers<Key>,
     key: Key,
@@ -122,7 +123,7 @@ fn open<Key: Copy + Send + 'static>(
 /// Connections in a tunnel: each is a stream for data and one for errors, with the same request id.
 struct Tunnel {
     context: RestContext,
-    wanted: Arc<Wanted>,
+    wanted: Arc<ConnectRequest>,
     spdy: Spdy,
     /// The error stream of each request.
     errors: BTreeMap<String, u32>,
@@ -131,7 +132,7 @@ struct Tunnel {
 }
 
 impl Tunnel {
-    fn new(context: RestContext, wanted: Wanted) -> Self {
+    fn new(context: RestContext, wanted: ConnectRequest) -> Self {
         let (errors, ports) = (BTreeMap::new(), BTreeMap::new());
         Self { context, wanted: Arc::new(wanted), spdy: Spdy::new(), errors, ports }
     }
@@ -218,7 +219,12 @@ impl Tunnel {
 }
 
 /// One connection for each port: its data on channel 2n, its error on 2n + 1. Each channel begins with the port.
-async fn by_channels(context: RestContext, wanted: Wanted, ports: Vec<u16>, mut socket: WebSocket) {
+async fn by_channels(
+    context: RestContext,
+    wanted: ConnectRequest,
+    ports: Vec<u16>,
+    mut socket: WebSocket,
+) {
     let wanted = Arc::new(wanted);
     let (answers, mut said) = mpsc::channel(WAITING);
     let mut open_ports = Vec::new();

@@ -1,0 +1,93 @@
+//! What handlers are given: the shared context, and the request.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, Method};
+use muster_apimachinery::{ApiStatus, Query};
+use muster_driver::Driver;
+use muster_service::Tasks;
+use muster_sessions::{Dial, ExecRelay, Hub, LogRelay};
+
+use super::body;
+use super::feed::Feed;
+use super::route::Target;
+use crate::access::{Caller, Guard};
+use crate::write::Writer;
+
+/// What the handlers of every HTTP API work with.
+#[derive(Debug, Clone)]
+pub struct RestContext {
+    /// The replicated state.
+    pub driver: Driver,
+    /// Objects as they are shown.
+    pub feed: Arc<Feed>,
+    /// What changes them.
+    pub writer: Writer,
+    /// Who hears of changes.
+    pub hub: Arc<Hub>,
+    /// Logs from agents.
+    pub logs: Arc<LogRelay>,
+    /// Programs in replicas.
+    pub exec_relay: Arc<ExecRelay>,
+    /// Who may do what.
+    pub guard: Arc<Guard>,
+    /// How other members are reached.
+    pub dial: Dial,
+    /// Where connections that go on are looked after.
+    pub tasks: Tasks,
+}
+
+/// An authenticated request whose body has been read.
+pub struct Received {
+    pub caller: Caller,
+    pub method: Method,
+    /// The path, with its query.
+    pub target: String,
+    pub headers: HeaderMap,
+    pub bytes: Vec<u8>,
+    /// Whether another member forwarded it. A request is forwarded at most once.
+    pub is_forwarded: bool,
+}
+
+impl Received {
+    /// Reads the body of a request. That of a GET request is ignored.
+    ///
+    /// # Errors
+    /// When the body breaks off or is larger than `max_bytes`.
+    pub async fn read(
+        caller: Caller,
+        request: Request,
+        max_bytes: usize,
+    ) -> Result<Self, ApiStatus> {
+        let (head, body) = request.into_parts();
+        let bytes = match head.method {
+            Method::GET => Vec::new(),
+            _ => body::read(body, max_bytes).await?,
+        };
+        let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
+        Ok(Self {
+            caller,
+            method: head.method,
+            target,
+            headers: head.headers,
+            bytes,
+            is_forwarded: false,
+        })
+    }
+
+    /// The path without its query.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        self.target.split_once('?').map_or(&self.target, |(path, _)| path)
+    }
+}
+
+/// A request for a resource of the Kubernetes-style API.
+pub(super) struct ResourceRequest {
+    pub(super) caller: Caller,
+    pub(super) target: Target,
+    pub(super) query: Query,
+    pub(super) headers: HeaderMap,
+    pub(super) bytes: Vec<u8>,
+}

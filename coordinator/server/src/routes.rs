@@ -1,0 +1,40 @@
+//! Decides which of the HTTP APIs answers a request: the web page, Kubeflow Pipelines, or the Kubernetes-style API.
+
+use axum::extract::Request;
+use muster_apimachinery::ApiStatus;
+use muster_apiserver::answer::Answer;
+use muster_apiserver::{Received, RestContext};
+use muster_trust::Peer;
+use muster_web::WebService;
+
+/// The APIs that share the HTTP port.
+#[derive(Debug, Clone)]
+pub(crate) struct HttpApis {
+    pub(crate) context: RestContext,
+    pub(crate) web: WebService,
+}
+
+impl HttpApis {
+    /// Answers a client.
+    pub(crate) async fn serve(&self, peer: &Peer, request: Request) -> Answer {
+        let path = request.uri().path();
+        if !peer.is_tls && muster_web::is_site(path) {
+            self.web.serve(peer, request).await
+        } else if muster_kfp_api::is_path(path) {
+            muster_kfp_api::serve(&self.context, peer, request).await
+        } else {
+            muster_apiserver::serve(&self.context, peer, request).await
+        }
+    }
+
+    /// Answers a request that another member has authenticated and forwarded.
+    pub(crate) async fn respond(&self, received: Received) -> Result<Answer, ApiStatus> {
+        if muster_web::is_call(received.path()) {
+            self.web.respond(received).await
+        } else if muster_kfp_api::is_path(received.path()) {
+            muster_kfp_api::respond(&self.context, received).await
+        } else {
+            muster_apiserver::respond(&self.context, received).await
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What the buttons of the page do.
+
+use std::collections::BTreeSet;
+
+use muster_apimachinery::{ApiStatus, Query};
+use muster_apiserver::answer::driver_status;
+use muster_apiserver::{Caller, Change, Deletion, Patch, Propagation, RestContext, Write, refused};
+use muster_model::Uid;
+use muster_state::{Body, CordonNode, EvictGang};
+use serde_json::{Value, json};
+
+use super::subject::{Result, Subject};
+use super::{nodes, submit};
+
+pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Query) -> Result {
+    let action = query.get("action").unwrap_or_default();
+    if matches!(action, "cordon" | "uncordon" | "drain") {
+        return on_node(context, caller, action, query).await;
+    }
+    let subject = Subject::of(query)?;
+    subject.require(caller, if action == "delete" { "delete" } else { "patch" })?;
+    // The one that the user saw, and not a later one of the same name.
+    let uid = query.get("uid").ok_or_else(|| ApiStatus::bad_request("the uid is missing"))?;
+    let (resource, name) = (subject.resource, subject.name.clone());
+    let done = if action == "delete" {
+        let deletion = Deletion {
+            resource,
+            namespace: subject.namespace.to_string(),
+            name,
+            uid: Some(Uid(uid.to_owned())),
+            unchanged_since: None,
+            propagation: Propagation::Background,
+            grace: None,
+            dry_run: false,
+        };
+        context.writer.delete(None, &deletion).await.map(drop)
+    } else {
+        let patch =
+            json!({"metadata": {"uid": uid}, "spec": changed_spec(&subject, action, query)?});
+        let change = Change::Patch(Patch::Merge(patch));
+        let write = Write { resource, namespace: subject.namespace.clone(), name, change };
+        context.writer.write(None, &[write], &submit::options(false)).await.map(drop)
+    };
+    done.map(|()| json!({})).map_err(|error| refused(resource.info(), &subject.name, error))
+}
+
+fn changed_spec(subject: &Subject, action: &str, query: &Query) -> Result<Value> {
+    let count = || {
+        query
+            .number("count")
+            .ok()
+            .flatten()
+            .ok_or_else(|| ApiStatus::bad_request("the count must be a whole number"))
+    };
+    let suspend = json!({"suspend": action == "suspend"});
+    Ok(match (action, subject.kind()) {
+        ("suspend" | "resume", "Job" | "TrainJob") => suspend,
+        ("suspend" | "resume", kind) if subject.resource.is_job() && kind != "Pod" => {
+            json!({"runPolicy": suspend})
+        }
+        ("terminate", "PipelineRun") => json!({"terminate": true}),
+        ("retry", "PipelineRun") => json!({"terminate": false, "retries": count()?}),
+        ("budget", "Experiment") => json!({"maxTrialCount": count()?}),
+        (_, kind) => {
+            return Err(ApiStatus::bad_request(format!("a {kind} has no action {action:?}")));
+        }
+    })
+}
+
+async fn on_node(context: &RestContext, caller: &Caller, action: &str, query: &Query) -> Result {
+    let name = query.get("name").unwrap_or_default();
+    nodes::require(caller, "patch", name)?;
+    if action == "drain" {
+        nodes::require_eviction(caller)?;
+    }
+    let cordon = CordonNode { name: name.to_owned(), cordon: action != "uncordon" };
+    context
+        .driver
+        .submit(None, Body::CordonNode(cordon))
+        .await
+        .map_err(|error| driver_status(&error))?;
+    if action == "drain" {
+        let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
+        let replicas = state.node_id(name).into_iter().flat_map(|node| state.replicas_on(node));
+        let live =
+            replicas.filter(|id| state.replica(*id).is_some_and(|one| !one.phase.is_exited()));
+        let jobs: BTreeSet<_> = live.map(|replica| replica.job).collect();
+        for job in jobs {
+            let evict =
+                EvictGang { job, node: name.to_owned(), grace: None, force: query.flag("force") };
+            context
+                .driver
+                .submit(None, Body::EvictGang(evict))
+                .await
+                .map_err(|error| driver_status(&error))?;
+        }
+    }
+    Ok(json!({}))
+}

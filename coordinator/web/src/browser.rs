@@ -1,0 +1,231 @@
+//! Which requests of a browser are served. The same guard stands before the coordinator's port and before `muster web`.
+//!
+//! A link has a code that works once. The page swaps it for a session, which it sends as a bearer token: a cookie would also go
+//! to every other port of this machine. Both are signed, so a session outlives a restart, and both count only on a socket of
+//! this process' user, so a link from the list of processes is worth nothing to others.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::request::Parts;
+use http::{HeaderMap, Method, header};
+use muster_apimachinery::{ApiStatus, StatusReason};
+use muster_apiserver::{UntrustedOrigin, check_host, name_suffix, own_socket};
+use muster_driver::Clock;
+use muster_model::{Millis, Timestamp};
+use muster_trust::{Seed, exists, read_private, write_private};
+use parking_lot::Mutex;
+use ring::hmac;
+
+const KEY_FILE: &str = "web.key";
+
+/// What a signed text is good for.
+#[derive(Clone, Copy)]
+struct Purpose {
+    name: &'static str,
+    lasts: Millis,
+}
+
+const CODE: Purpose = Purpose { name: "code", lasts: Millis(10 * 60 * 1000) };
+const SESSION: Purpose = Purpose { name: "session", lasts: Millis(24 * 60 * 60 * 1000) };
+
+/// The calls that pages make. A session is good for no other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    Stream,
+    Log,
+    Manifest,
+    Submit,
+    Action,
+}
+
+impl Call {
+    pub(crate) fn of(method: &Method, path: &str) -> Result<Self, ApiStatus> {
+        match (method.as_str(), path) {
+            ("GET", "/web/stream") => Ok(Self::Stream),
+            ("GET", "/web/log") => Ok(Self::Log),
+            ("GET", "/web/manifest") => Ok(Self::Manifest),
+            ("POST", "/web/submit") => Ok(Self::Submit),
+            ("POST", "/web/action") => Ok(Self::Action),
+            _ => Err(forbidden("is none that the page makes")),
+        }
+    }
+}
+
+/// What a request may have.
+pub(crate) enum Admitted {
+    /// A file of the page. They are the same for everybody.
+    File,
+    /// This new session.
+    Session(String),
+    /// The answer to a [`Call`].
+    Call,
+}
+
+/// Admits the browser of this process' user to one listener on loopback.
+#[derive(Debug)]
+pub struct BrowserGuard {
+    key: hmac::Key,
+    address: SocketAddr,
+    /// Nobody knows whether a code from before was used.
+    started: Timestamp,
+    used: Mutex<BTreeSet<String>>,
+}
+
+impl BrowserGuard {
+    /// The guard of the listener at `address`, with the key in `folder`, which is created the first time.
+    ///
+    /// # Errors
+    /// When the key cannot be written.
+    pub fn open(folder: &Path, address: SocketAddr) -> io::Result<Self> {
+        let (path, new) = (folder.join(KEY_FILE), BASE64.encode(Seed::random().expose()));
+        // One that is damaged or that others could read is replaced, which only ends sessions.
+        if let Some(key) = read_private(&path).ok().filter(|key| key.len() == new.len()) {
+            return Ok(Self::new(&key, address));
+        }
+        write_private(&path, &new).map_err(io::Error::other)?;
+        Ok(Self::new(&new, address))
+    }
+
+    fn new(key: &str, address: SocketAddr) -> Self {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+        Self { key, address, started: Clock.now(), used: Mutex::default() }
+    }
+
+    /// Whether there is a key in `folder`. Coordinators without a web page make none.
+    #[must_use]
+    pub fn has_key(folder: &Path) -> bool {
+        exists(&folder.join(KEY_FILE))
+    }
+
+    /// A link that logs in once and goes on to the route `page`.
+    #[must_use]
+    pub fn link(&self, page: &str) -> String {
+        format!("http://{}/#/login/{}{page}", self.address, self.sign(CODE, Clock.now()))
+    }
+
+    /// Judges a request that came from the socket at `from`.
+    pub(crate) async fn admit(
+        &self,
+        from: SocketAddr,
+        request: &Parts,
+    ) -> Result<Admitted, ApiStatus> {
+        let path = request.uri.path();
+        let is_get = request.method == Method::GET;
+        check_site(&request.headers, is_get && path == "/").map_err(forbidden)?;
+        if is_get && (path == "/" || path.starts_with("/assets/")) {
+            return Ok(Admitted::File);
+        }
+        let bearer = request.headers.get(header::AUTHORIZATION);
+        let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let (bearer, now) = (bearer.unwrap_or_default(), Clock.now());
+        if request.method == Method::POST && path == "/web/login" {
+            // First, so that another user cannot use a code up.
+            self.check_user(from).await?;
+            let session = self.redeem(bearer, now).map(Admitted::Session);
+            return session
+                .ok_or_else(|| unauthorized("This link was used already, or is too old"));
+        }
+        Call::of(&request.method, path)?;
+        self.verify(SESSION, bearer, now).ok_or_else(|| unauthorized("Your session has ended"))?;
+        self.check_user(from).await?;
+        Ok(Admitted::Call)
+    }
+
+    /// Only the user counts here, not the program: browsers run in sandboxes that look like containers.
+    async fn check_user(&self, from: SocketAddr) -> Result<(), ApiStatus> {
+        let ours = self.address;
+        let socket = tokio::task::spawn_blocking(move || own_socket(from, ours)).await;
+        socket
+            .unwrap_or_else(|error| Err(io::Error::other(error).into()))
+            .map(drop)
+            .map_err(forbidden)
+    }
+
+    fn redeem(&self, code: &str, now: Timestamp) -> Option<String> {
+        self.verify(CODE, code, now).filter(|issued| *issued >= self.started)?;
+        let mut used = self.used.lock();
+        used.retain(|old| self.verify(CODE, old, now).is_some());
+        used.insert(code.to_owned()).then(|| self.sign(SESSION, now))
+    }
+
+    fn sign(&self, purpose: Purpose, now: Timestamp) -> String {
+        let claim = format!("{:x}.{}", now.0, name_suffix());
+        let signature = hmac::sign(&self.key, self.message(purpose, &claim).as_bytes());
+        format!("{claim}.{}", BASE64.encode(signature))
+    }
+
+    /// When a text was signed, if it still counts.
+    fn verify(&self, purpose: Purpose, text: &str, now: Timestamp) -> Option<Timestamp> {
+        let (claim, signature) = text.rsplit_once('.')?;
+        let signature = BASE64.decode(signature).ok()?;
+        hmac::verify(&self.key, self.message(purpose, claim).as_bytes(), &signature).ok()?;
+        let issued = Timestamp(u64::from_str_radix(claim.split_once('.')?.0, 16).ok()?);
+        (now.since(issued) < purpose.lasts).then_some(issued)
+    }
+
+    fn message(&self, purpose: Purpose, claim: &str) -> String {
+        format!("{} {} {claim}", purpose.name, self.address)
+    }
+}
+
+/// Refuses what another page makes a browser send. Links to the start page may stand anywhere, as in a notebook.
+fn check_site(headers: &HeaderMap, is_start_page: bool) -> Result<(), UntrustedOrigin> {
+    let own = format!("http://{}", check_host(headers)?);
+    let is_link = is_start_page && headers.get("sec-fetch-dest").is_some_and(|to| to == "document");
+    let is_own = headers.get(header::ORIGIN).is_none_or(|origin| *origin == own)
+        && headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin" || site == "none");
+    if is_own || is_link { Ok(()) } else { Err(UntrustedOrigin::OtherPage) }
+}
+
+fn forbidden(why: impl Display) -> ApiStatus {
+    let message = format!(
+        "This request {why}. Run `muster web` as the user of your browser, and open its link."
+    );
+    ApiStatus::new(StatusReason::Forbidden, message)
+}
+
+fn unauthorized(what: &str) -> ApiStatus {
+    ApiStatus::new(StatusReason::Unauthorized, format!("{what}. Run `muster web` for a new link."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn guard(key: &str, port: u16) -> BrowserGuard {
+        BrowserGuard {
+            started: Timestamp(0),
+            ..BrowserGuard::new(key, ([127, 0, 0, 1], port).into())
+        }
+    }
+
+    #[test]
+    fn a_code_works_once_in_time_and_not_after_a_restart() {
+        let (ours, now) = (guard("a", 1), Timestamp(5));
+        let code = ours.sign(CODE, now);
+        assert_eq!(ours.verify(SESSION, &code, now), None);
+        assert_eq!(ours.redeem(&code, now.plus(CODE.lasts)), None);
+        assert!(ours.redeem(&code, now).is_some());
+        assert_eq!(ours.redeem(&code, now), None);
+        let restarted = BrowserGuard { started: Timestamp(6), ..guard("a", 1) };
+        assert_eq!(restarted.redeem(&code, Timestamp(7)), None);
+    }
+
+    #[test]
+    fn a_session_counts_for_a_day_with_its_key_and_port() {
+        let now = Timestamp(5);
+        let session = guard("a", 1).sign(SESSION, now);
+        assert_eq!(guard("a", 1).verify(SESSION, &session, now.plus(CODE.lasts)), Some(now));
+        assert_eq!(guard("a", 1).verify(SESSION, &session, now.plus(SESSION.lasts)), None);
+        assert_eq!(guard("a", 1).verify(SESSION, &format!("f{session}"), now), None);
+        assert_eq!(guard("b", 1).verify(SESSION, &session, now), None);
+        assert_eq!(guard("a", 2).verify(SESSION, &session, now), None);
+        assert_eq!(guard("a", 1).redeem(&session, now), None, "it cannot renew itself");
+    }
+}

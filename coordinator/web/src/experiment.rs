@@ -1,0 +1,118 @@
+//! Experiments: what is best, and whether it is worth going on.
+
+use std::cmp::Reverse;
+
+use muster_controllers::{ExperimentResults, Trial};
+use muster_kinds::experiment::TRIALS;
+use muster_model::ObjectKey;
+use muster_state::{Object, Owned, Possessions};
+use serde_json::{Value, json};
+
+use super::subject::{Result, Subject, may};
+use super::view::{View, is_visible, shortened};
+
+/// Of more trials, the charts show an even sample and each that was the best so far.
+const MOST_POINTS: usize = 500;
+
+fn parsed(object: &Object) -> Value {
+    let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
+    value["metadata"]["uid"] = json!(object.uid);
+    value["status"] = object
+        .status
+        .as_deref()
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+    value
+}
+
+fn last_condition(object: &Value) -> &Value {
+    object["status"]["conditions"].as_array().and_then(|all| all.last()).unwrap_or(&Value::Null)
+}
+
+fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    let experiment = parsed(object);
+    let (spec, condition) = (&experiment["spec"], last_condition(&experiment));
+    Some(json!({
+        "kind": "Experiment",
+        "namespace": key.namespace,
+        "name": key.name,
+        "uid": object.uid,
+        "created": object.created,
+        "phase": condition["type"].as_str().unwrap_or("Created"),
+        "detail": condition["message"].as_str().map(shortened),
+        "budget": spec["maxTrialCount"],
+        "resumes": spec["resumePolicy"].as_str().is_some_and(|policy| policy != "Never"),
+        "verbs": Subject::new("Experiment", &key.namespace, &key.name).ok()?.verbs(view.caller),
+    }))
+}
+
+pub(super) fn list(view: View<'_>) -> Value {
+    let matches = view.filter();
+    let mut all: Vec<_> = view
+        .objects("Experiment")
+        .filter(|(key, _)| matches(&[&key.name, &key.namespace]))
+        .collect();
+    all.sort_by_key(|(_, object)| Reverse(object.created));
+    json!({"objects": view.rows(&all, |(key, object)| row(view, key, object))})
+}
+
+pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
+    let object = subject.object(view.state)?;
+    let owned = view
+        .state
+        .possessions(&object.uid)
+        .filter(|_| may(view.caller, "list", "Trial", Some(&subject.namespace)));
+    let keys = owned.into_iter().flat_map(Possessions::objects);
+    let keys =
+        keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
+    let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parsed);
+    let results = ExperimentResults::read(&parsed(object), trials.collect());
+
+    let mut records = results.best_so_far();
+    records.dedup_by_key(|(_, best)| *best);
+    let stride = results.trials.len().div_ceil(MOST_POINTS);
+    let is_record = |number| records.binary_search_by_key(&number, |(number, _)| *number).is_ok();
+    let points = results.measured().filter(|one| one.number % stride == 0 || is_record(one.number));
+    let points = points
+        .map(|one| json!({"number": one.number, "result": one.result, "values": one.trial.values}));
+
+    let matches = view.filter();
+    let mut listed: Vec<_> =
+        (1..).zip(&results.trials).filter(|(_, one)| matches(&[&one.name, &one.state])).collect();
+    listed.reverse();
+    let trial_row = |number, trial| trial_row(view, subject, number, trial);
+    let failed = listed.iter().find(|(_, trial)| trial.state == "Failed");
+    Ok(json!({
+        "experiment": row(view, &subject.key(), object),
+        "objective": {"metric": results.metric, "maximizes": results.maximizes},
+        "parameters": results.parameters,
+        "started": results.trials.len(),
+        "failed": results.trials.iter().filter(|trial| trial.state == "Failed").count(),
+        "lastFailed": failed.and_then(|(number, trial)| trial_row(*number, trial)),
+        "best": records.last().and_then(|(number, _)| trial_row(*number, &results.trials[number - 1])),
+        "points": points.collect::<Vec<_>>(),
+        "records": records,
+        "importance": results.importance(),
+        "trials": view.rows(&listed, |(number, trial)| trial_row(*number, trial)),
+    }))
+}
+
+fn trial_row(view: View<'_>, experiment: &Subject, number: usize, trial: &Trial) -> Option<Value> {
+    let key = ObjectKey { resource: TRIALS.into(), name: trial.name.clone(), ..experiment.key() };
+    let object = view.state.tables().objects.get(&key)?;
+    let job = view.state.owned(&object.uid).find_map(|owned| match owned {
+        Owned::Job(id) => view.state.job(id).filter(|job| is_visible(view.caller, job)),
+        Owned::Object(_) => None,
+    });
+    let has_failed = trial.state == "Failed";
+    Some(json!({
+        "number": number,
+        "name": trial.name,
+        "phase": trial.state,
+        "detail": has_failed.then(|| last_condition(&parsed(object))["message"].as_str().map(shortened)),
+        "values": trial.values,
+        "result": trial.result,
+        "job": job.map(|job| &job.key),
+        "log": job.filter(|_| has_failed).and_then(|job| super::log::of_interest(view, job)),
+    }))
+}

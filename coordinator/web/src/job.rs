@@ -1,0 +1,130 @@
+//! The page of a job: its ranks, and which of them ended which generation.
+
+use muster_model::{Event, EventId, GangPhase, Millis, ReplicaId, Severity, Timestamp};
+use muster_state::{Job, Owned};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::jobs;
+use super::subject::{Result, Subject, may};
+use super::view::{View, shortened};
+
+/// Of a larger job, only the first ranks and those that have failed are shown.
+const MOST_RANKS: u32 = 4096;
+
+#[derive(Serialize)]
+struct RankRow<'s> {
+    rank: u32,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<&'s str>,
+    phase: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<String>,
+}
+
+/// A generation that ended with a failure.
+#[derive(Serialize)]
+struct FailureRow {
+    generation: u32,
+    /// The name of the rank that is blamed.
+    rank: String,
+    cause: String,
+    at: Timestamp,
+    /// Not known if it was never started.
+    lasted: Option<Millis>,
+}
+
+pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
+    let job = subject.job(view.state)?;
+    let gang = view.state.gang(job.id).ok_or_else(|| subject.missing())?;
+    let may_list = |kind| may(view.caller, "list", kind, Some(&subject.namespace));
+    let events =
+        view.state.tables().events.range((job.id, EventId(0))..=(job.id, EventId(u64::MAX)));
+    let events: Vec<&Event> =
+        if may_list("Event") { events.map(|(_, event)| event).collect() } else { Vec::new() };
+    let event_rows = events.iter().map(|event| {
+        json!({
+            "at": event.last,
+            "warns": event.severity == Severity::Warning,
+            "message": shortened(&event.message),
+            "count": event.count,
+        })
+    });
+    let progress = view.state.status(job.id).and_then(|status| status.progress.as_ref());
+    Ok(json!({
+        "job": jobs::row(view, job.id),
+        "generation": gang.generation,
+        "ranks": if may_list("Pod") { ranks(view, job) } else { Vec::new() },
+        "failures": failures(view, job),
+        "events": event_rows.collect::<Vec<_>>(),
+        "progress": progress.and_then(|progress| serde_json::from_str::<Value>(&progress.json).ok()),
+        "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::ahead_of(view, job.id)),
+        "owner": owner(view, job),
+        "seesLogs": subject.require_logs(view.caller).is_ok(),
+    }))
+}
+
+fn ranks<'v>(view: View<'v>, job: &Job) -> Vec<RankRow<'v>> {
+    let rows = job.gang.ranks().filter_map(|(rank, ..)| {
+        let id = ReplicaId { job: job.id, rank };
+        let replica = view.state.replica(id);
+        let node = replica.and_then(|replica| view.state.node(replica.node));
+        let exit = replica.and_then(|replica| replica.phase.exit());
+        let phase = match (replica, exit) {
+            (None, _) => "Unplaced",
+            (_, Some(exit)) if exit.after_stop => "Stopped",
+            (_, None) if node.is_some_and(|node| !node.phase.is_ready()) => "Unreachable",
+            (Some(replica), _) => replica.phase.as_str(),
+        };
+        (rank.0 < MOST_RANKS || phase == "Failed").then(|| RankRow {
+            rank: rank.0,
+            name: job.gang.rank_name(rank),
+            node: node.map(|node| node.name.as_str()),
+            phase,
+            detail: exit
+                .map(|exit| shortened(&exit.status.to_string()))
+                .or_else(|| view.leader.details.get(id, replica?.fence)),
+        })
+    });
+    rows.collect()
+}
+
+fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
+    let judged = view.state.status(job.id).into_iter().flat_map(|status| &status.failures);
+    let rows = judged.map(|one| FailureRow {
+        generation: one.generation.0,
+        rank: job.gang.rank_name(one.rank),
+        cause: shortened(&one.cause),
+        at: one.at,
+        lasted: one.lasted,
+    });
+    let mut rows: Vec<FailureRow> = rows.collect();
+    // While the other ranks stop, only the gang knows of it.
+    if let Some(gang) = view.state.gang(job.id)
+        && let Some(failure) = &gang.failure
+        && rows.last().is_none_or(|last| last.generation != gang.generation.0)
+    {
+        let rank = job.gang.rank_name(failure.rank);
+        rows.push(FailureRow {
+            generation: gang.generation.0,
+            cause: shortened(&format!("{rank}: {}", failure.status)),
+            rank,
+            at: gang.since,
+            lasted: gang.opened.map(|opened| gang.since.since(opened)),
+        });
+    }
+    rows
+}
+
+/// The run of a step, or the experiment of a trial.
+fn owner(view: View<'_>, job: &Job) -> Option<Value> {
+    let owner_of = |owned| view.state.object_by_uid(view.state.owners_of(&owned).first()?);
+    let mut key = owner_of(Owned::Job(job.id))?;
+    if key.resource == muster_kinds::experiment::TRIALS {
+        key = owner_of(Owned::Object(key.clone()))?;
+    }
+    let kind = muster_kinds::Resource::stored_as(&key.resource)?.info().kind;
+    let owner = Subject::new(kind, &key.namespace, &key.name).ok()?;
+    owner.require(view.caller, "get").ok().map(|()| owner.reference())
+}

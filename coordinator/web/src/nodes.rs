@@ -1,0 +1,163 @@
+//! Nodes, and who has their GPUs.
+
+use std::collections::BTreeMap;
+
+use muster_apimachinery::ApiStatus;
+use muster_apiserver::{Caller, Wish};
+use muster_model::{JobId, JobKey, NodeId, ResourceName, RestartPolicy};
+use muster_state::{Node, NodePhase, State};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::subject::{Result, resource};
+use super::view::{ROWS, View, gpus, is_visible};
+
+/// The cluster's page has a bar for each node up to so many, and one for all beyond.
+const MOST_BARS: usize = 256;
+
+#[derive(Default, Serialize)]
+pub(super) struct Totals {
+    nodes: usize,
+    unreachable: usize,
+    cordoned: usize,
+    gpus: u64,
+    used: u64,
+    /// On nodes that take jobs.
+    free: u64,
+}
+
+/// What a job holds.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Share<'s> {
+    /// None: the jobs that the user may not see.
+    job: Option<&'s JobKey>,
+    gpus: u64,
+    ranks: u32,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    never_restarts: bool,
+}
+
+pub(super) fn require(caller: &Caller, verb: &str, name: &str) -> Result<()> {
+    let resource = resource("Node").ok_or_else(ApiStatus::no_such_resource)?;
+    muster_apiserver::require(caller, Wish { resource, name, part: "", verb, namespace: None })
+}
+
+/// Draining evicts the pods of all namespaces.
+pub(super) fn require_eviction(caller: &Caller) -> Result<()> {
+    let resource = resource("Pod").ok_or_else(ApiStatus::no_such_resource)?;
+    muster_apiserver::require(
+        caller,
+        Wish { resource, name: "", part: "eviction", verb: "create", namespace: None },
+    )
+}
+
+fn phase(node: &Node) -> &'static str {
+    match (node.phase.is_ready(), node.cordoned) {
+        (false, _) => "Unreachable",
+        (true, Some(_)) => "Cordoned",
+        (true, None) => "Ready",
+    }
+}
+
+pub(super) fn totals(state: &State) -> Totals {
+    let mut totals = Totals::default();
+    for (id, node) in state.tables().nodes.iter() {
+        let (all, used) = (gpus(&node.capacity), gpus(&state.reserved(*id)));
+        totals.nodes += 1;
+        totals.gpus += all;
+        totals.used += used;
+        match (node.phase.is_ready(), node.cordoned) {
+            (false, _) => totals.unreachable += 1,
+            (true, Some(_)) => totals.cordoned += 1,
+            (true, None) => totals.free += all.saturating_sub(used),
+        }
+    }
+    totals
+}
+
+/// The largest shares of some nodes.
+fn shares<'v>(view: View<'v>, nodes: &[NodeId]) -> Vec<Share<'v>> {
+    let mut counts = BTreeMap::new();
+    for id in nodes.iter().flat_map(|node| view.state.replicas_on(*node)) {
+        if let Some(replica) = view.state.replica(id).filter(|replica| replica.holds) {
+            *counts.entry((id.job, replica.role.0)).or_insert(0_u32) += 1;
+        }
+    }
+    let mut shares: BTreeMap<Option<JobId>, Share<'_>> = BTreeMap::new();
+    for ((id, role), ranks) in counts {
+        let Some(job) = view.state.job(id) else { continue };
+        let visible = is_visible(view.caller, job).then_some(job);
+        let share = shares.entry(visible.map(|job| job.id)).or_default();
+        share.job = visible.map(|job| &job.key);
+        share.gpus += gpus(&job.gang.roles[role].pod.request()) * u64::from(ranks);
+        share.ranks += ranks;
+        share.never_restarts |=
+            job.gang.roles.iter().any(|role| role.restart == RestartPolicy::Never);
+    }
+    let mut shares: Vec<_> = shares.into_values().collect();
+    shares.sort_by_key(|share| std::cmp::Reverse(share.gpus));
+    shares.truncate(ROWS);
+    shares
+}
+
+/// Whoever may not list nodes gets one bar for all of them.
+pub(super) fn bars(view: View<'_>) -> Vec<Value> {
+    let nodes = view.state.tables().nodes.iter();
+    let mut nodes: Vec<_> = nodes.filter(|(_, node)| gpus(&node.capacity) > 0).collect();
+    if nodes.len() > MOST_BARS || require(view.caller, "list", "").is_err() {
+        let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| **id).collect();
+        let Totals { gpus, used, .. } = totals(view.state);
+        return vec![json!({"gpus": gpus, "used": used, "shares": shares(view, &ids)})];
+    }
+    nodes.sort_by_key(|(_, node)| &node.name);
+    nodes.into_iter().map(|(id, node)| bar(view, *id, node)).collect()
+}
+
+fn bar(view: View<'_>, id: NodeId, node: &Node) -> Value {
+    json!({
+        "name": node.name,
+        "phase": phase(node),
+        "gpus": gpus(&node.capacity),
+        "used": gpus(&view.state.reserved(id)),
+        "shares": shares(view, &[id]),
+    })
+}
+
+pub(super) fn page(view: View<'_>) -> Result {
+    require(view.caller, "list", "")?;
+    let (matches, nodes) = (view.filter(), view.state.tables().nodes.iter());
+    let mut nodes: Vec<_> =
+        nodes.filter(|(_, node)| matches(&[node.name.as_str(), phase(node)])).collect();
+    // Those that need attention come first.
+    nodes.sort_by_key(|(_, node)| {
+        (node.phase.is_ready(), node.cordoned.is_none(), node.taints.is_empty(), &node.name)
+    });
+    Ok(
+        json!({"totals": totals(view.state), "nodes": view.rows(&nodes, |(id, node)| Some(row(view, **id, node)))}),
+    )
+}
+
+fn row(view: View<'_>, id: NodeId, node: &Node) -> Value {
+    let reserved = view.state.reserved(id);
+    let amount = |name: ResourceName| {
+        format!("{} of {}", name.show(reserved.get(&name)), name.show(node.capacity.get(&name)))
+    };
+    let may_cordon = require(view.caller, "patch", node.name.as_str()).is_ok();
+    json!({
+        "bar": bar(view, id, node),
+        "since": match node.phase {
+            NodePhase::Ready { since } => node.cordoned.unwrap_or(since),
+            NodePhase::Unreachable { since } => since,
+        },
+        "cordoned": node.cordoned.is_some(),
+        "address": node.address,
+        "version": node.version,
+        "cpu": amount(ResourceName::cpu()),
+        "memory": amount(ResourceName::memory()),
+        "taints": node.taints.iter().map(|mark| mark.taint.to_string()).collect::<Vec<_>>(),
+        "labels": node.all_labels(),
+        "mayCordon": may_cordon,
+        "mayDrain": may_cordon && require_eviction(view.caller).is_ok(),
+    })
+}

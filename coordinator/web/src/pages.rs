@@ -1,0 +1,59 @@
+//! Renders the page that a query names.
+
+use muster_apiserver::{Caller, user};
+use muster_model::{AccessRole, Namespace};
+use serde_json::{Value, json};
+
+use super::subject::{Result, Subject, may, not_found};
+use super::view::{View, shortened};
+use super::{experiment, job, jobs, nodes, run};
+
+impl View<'_> {
+    /// An object of sections. What is missing or forbidden is a view, too: it may change while the page is open.
+    pub(super) fn render(self) -> Value {
+        let mut view = self.page().unwrap_or_else(|status| json!({"problem": {"code": status.code(), "message": shortened(&status.message)}}));
+        view["user"] = json!({
+            "name": (*self.caller != Caller::Owner).then(|| user(self.caller)),
+            "seesNodes": may(self.caller, "list", "Node", None),
+            "submitsTo": self.namespace_to_submit_to(),
+            "seesExperiments": self.objects("Experiment").next().is_some(),
+            "seesRuns": self.objects("PipelineRun").next().is_some(),
+        });
+        view
+    }
+
+    fn page(self) -> Result {
+        match self.text("page") {
+            "cluster" => Ok(jobs::cluster(self)),
+            "queue" => Ok(jobs::queue(self)),
+            "jobs" => Ok(jobs::all(self)),
+            "nodes" => nodes::page(self),
+            "job" => job::page(self, &self.subject()?),
+            "experiments" => Ok(experiment::list(self)),
+            "experiment" => experiment::page(self, &self.subject()?),
+            "runs" => Ok(run::list(self)),
+            "run" => match self.query.get("id") {
+                Some(id) => run::page(self, &run::by_id(self, id)?),
+                None => run::page(self, &self.subject()?),
+            },
+            "submit" => Ok(json!({})),
+            _ => Err(not_found("There is no such page. The link may be cut short.")),
+        }
+    }
+
+    fn subject(self) -> Result<Subject> {
+        let subject = Subject::of(self.query)?;
+        subject.require(self.caller, "get")?;
+        Ok(subject)
+    }
+
+    fn namespace_to_submit_to(self) -> Option<Namespace> {
+        let grants = match self.caller {
+            Caller::User { grants, .. } => &grants[..],
+            _ => &[],
+        };
+        let granted = grants.iter().filter_map(|grant| grant.namespace.clone());
+        let mut namespaces = [Namespace::default_namespace()].into_iter().chain(granted);
+        namespaces.find(|one| self.caller.require(AccessRole::Editor, Some(one), "submit").is_ok())
+    }
+}

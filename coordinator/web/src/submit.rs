@@ -1,0 +1,205 @@
+//! Manifests from the page: checked, tried on the scheduler, and created, all of them or none.
+
+use muster_apimachinery::{ApiStatus, Query};
+use muster_apiserver::answer::driver_status;
+use muster_apiserver::{
+    Caller, Change, Done, MUSTER, Refusal, RestContext, UnknownFields, Wish, Write, WriteError,
+    WriteOptions, name_suffix, user, wait_text,
+};
+use muster_driver::{Clock, DriverError};
+use muster_kinds::{Document, Rejection, Resource, parse_documents};
+use muster_model::Namespace;
+use muster_scheduler::{Policy, plan};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::jobs::anonymous_wait;
+use super::subject::{Result, Subject, has_page};
+use super::view::shortened;
+
+/// Something that is wrong with a manifest.
+#[derive(Serialize)]
+struct Problem {
+    /// Where its document begins.
+    line: Option<usize>,
+    field: String,
+    message: String,
+}
+
+impl Problem {
+    fn new(document: Option<&Document>, field: &str, message: impl ToString) -> Self {
+        let line = document.map(|document| document.place.line);
+        Self { line, field: shortened(field), message: shortened(&message.to_string()) }
+    }
+}
+
+pub(super) fn options(dry_run: bool) -> WriteOptions {
+    WriteOptions {
+        manager: MUSTER.to_owned(),
+        dry_run,
+        unknown_fields: UnknownFields::RefuseTypos,
+        submit_dir: String::new(),
+        virtual_environment: String::new(),
+        folder: String::new(),
+    }
+}
+
+/// Answers with `problems` or with `objects`.
+pub(super) async fn submit(
+    context: &RestContext,
+    caller: &Caller,
+    query: &Query,
+    text: &[u8],
+) -> Result {
+    let only = |message: String| Ok(json!({"problems": [Problem::new(None, "", message)]}));
+    let namespace = match Namespace::new(query.get("namespace").unwrap_or("default")) {
+        Ok(namespace) => namespace,
+        Err(error) => return only(format!("namespace: {error}")),
+    };
+    let documents = match parse_documents(text) {
+        Ok(documents) if documents.is_empty() => return only("the manifest is empty".into()),
+        Ok(documents) => documents,
+        Err(error) => return only(format!("the manifest cannot be read: {error}")),
+    };
+    let (mut writes, mut sources, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    for document in &documents {
+        match write(caller, document, &namespace) {
+            Ok(write) => {
+                writes.push(write);
+                sources.push(document);
+            }
+            Err(problem) => problems.push(problem),
+        }
+    }
+    // After a problem the others are still checked, so that all are reported at once.
+    let dry_run = query.flag("dryRun") || !problems.is_empty();
+    match context.writer.write(None, &writes, &options(dry_run)).await {
+        Ok(done) if problems.is_empty() => {
+            for one in done.written.iter().filter(|_| !dry_run) {
+                let resource = one.resource.info().qualified();
+                tracing::info!(target: "audit", user = user(caller), resource, namespace = one.namespace, name = one.name, "created");
+            }
+            let caller = caller.clone();
+            let outlook = tokio::task::spawn_blocking(move || outlook(&caller, &done)).await;
+            return outlook.map_err(|_| driver_status(&DriverError::Stopping));
+        }
+        Ok(_) => {}
+        Err(WriteError::Refused(refusals)) => {
+            problems.extend(
+                refusals.iter().flat_map(|(at, refusal)| problems_of(sources[*at], refusal)),
+            );
+        }
+        Err(WriteError::Driver(DriverError::Rejected(why))) => {
+            problems.push(Problem::new(None, "", why))
+        }
+        Err(WriteError::Driver(error)) => return Err(driver_status(&error)),
+        Err(WriteError::Contended) => {
+            return only("somebody else keeps changing these objects; try again".into());
+        }
+    }
+    problems.sort_by_key(|problem| problem.line);
+    Ok(json!({"problems": problems}))
+}
+
+fn write(
+    caller: &Caller,
+    document: &Document,
+    namespace: &Namespace,
+) -> std::result::Result<Write, Problem> {
+    let problem = |field, message: &str| Problem::new(Some(document), field, message);
+    let resource = Resource::of_manifest(&document.value)
+        .map_err(|error| problem("kind", &error.to_string()))?;
+    let kind = resource.info().kind;
+    if !has_page(resource) && !matches!(kind, "ConfigMap" | "PersistentVolumeClaim") {
+        return Err(problem(
+            "kind",
+            &format!("the page does not create a {kind}; use `muster apply`"),
+        ));
+    }
+    let named =
+        document.value["metadata"]["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
+    let namespace = named.unwrap_or_else(|| namespace.clone());
+    let wish = Wish { resource, name: "", part: "", verb: "create", namespace: Some(&namespace) };
+    wish.require(caller).map_err(|status| problem("metadata.namespace", status.message()))?;
+    Ok(Write {
+        resource,
+        namespace,
+        name: String::new(),
+        change: Change::Create(document.value.clone()),
+    })
+}
+
+fn problems_of(document: &Document, refusal: &Refusal) -> Vec<Problem> {
+    let problem = |field: &str, message: String| Problem::new(Some(document), field, message);
+    match refusal {
+        Refusal::Rejected(Rejection::Invalid { errors, .. }) => {
+            errors.iter().map(|error| problem(&error.path.to_string(), error.to_string())).collect()
+        }
+        Refusal::Exists { .. } => {
+            vec![problem("metadata.name", "this name is taken; choose another one".into())]
+        }
+        other => vec![problem("", other.to_string())],
+    }
+}
+
+/// The objects, with what the scheduler would do with the jobs among them.
+fn outlook(caller: &Caller, done: &Done) -> Value {
+    let state = &done.state;
+    let plan = plan(&state.view(), &Policy::default(), Clock.now());
+    let objects = done.written.iter().map(|one| {
+        let job = state.job_by_uid(&one.uid);
+        let wait = job.and_then(|job| plan.waits.get(&job));
+        json!({
+            "kind": one.resource.info().kind,
+            "namespace": one.namespace,
+            "name": one.name,
+            "hasPage": has_page(one.resource),
+            "warnings": one.warnings,
+            "starts": plan.placements.iter().any(|placement| Some(placement.job) == job),
+            "waits": wait.map(|wait| anonymous_wait(state, caller, wait).unwrap_or_else(|| wait_text(state, wait))),
+        })
+    });
+    json!({"objects": objects.collect::<Vec<_>>()})
+}
+
+/// A manifest that runs the same again under a new name. That of a trial is its job's.
+pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Query) -> Result {
+    let subject = Subject::of(query)?;
+    subject.require(caller, "get")?;
+    let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
+    let stored = match subject.resource.is_job() {
+        true => &subject.job(&state)?.manifest,
+        false => &subject.object(&state)?.json,
+    };
+    let mut old: Value = serde_json::from_str(stored).unwrap_or_default();
+    if subject.kind() == "Trial" {
+        old = old["spec"]["runSpec"].clone();
+    }
+    let of_the_old_run = [
+        (
+            "/spec",
+            &["suspend", "terminate", "retries", "archived", "recurringRun", "scheduledTime"][..],
+        ),
+        ("/spec/runPolicy", &["suspend"]),
+        (
+            "/metadata/annotations",
+            &["kubectl.kubernetes.io/last-applied-configuration", muster_kinds::RUN],
+        ),
+    ];
+    for (place, fields) in of_the_old_run {
+        if let Some(object) = old.pointer_mut(place).and_then(Value::as_object_mut) {
+            object.retain(|field, _| !fields.contains(&field.as_str()));
+        }
+    }
+    let name = format!("{:.32}-{}", subject.name, name_suffix());
+    let mut metadata = json!({"name": name, "namespace": subject.namespace});
+    for field in ["labels", "annotations"] {
+        if let Some(kept) = old["metadata"].get(field) {
+            metadata[field] = kept.clone();
+        }
+    }
+    let new = json!({"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": metadata, "spec": old["spec"]});
+    let text =
+        serde_saphyr::to_string(&new).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
+    Ok(json!({"text": text}))
+}
