@@ -1,9 +1,8 @@
 //! `muster pipeline artifacts` and `muster pipeline lineage`
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use muster_client::api;
+use muster_pipelines::{Artifact, ArtifactHistory, Lineage, TaskArtifacts};
 use serde_json::{Value, json};
 
 use super::progress;
@@ -12,93 +11,45 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{Rows, line, print_rows, print_value, say};
 
-/// An artifact of a run.
-#[derive(Debug, Default)]
-struct Known {
-    /// As it stands in the run.
-    artifact: Value,
-    /// The task that made it, and what it is there. Empty: an earlier run did, or it was there.
-    maker: String,
-    /// What the maker was given.
-    from: Vec<String>,
-    /// Who takes it.
-    users: Vec<String>,
+async fn fetch_lineage(global: &Global, run: &str) -> Result<Lineage, Failure> {
+    let progress = progress(&connect(global)?, global, run).await?;
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+    let tasks = progress.tasks.iter();
+    Ok(Lineage::new(tasks.map(|task| {
+        TaskArtifacts::from_json(&task.path, &parse(&task.inputs), &parse(&task.outputs))
+    })))
 }
 
-/// All artifacts by their ids.
-fn all(progress: &api::PipelineRunProgress) -> BTreeMap<String, Known> {
-    let mut known: BTreeMap<String, Known> = BTreeMap::new();
-    // Groups hand on what the steps within them take and give.
-    for task in progress.tasks.iter().filter(|task| !task.job.is_empty() || is_leaf(progress, task))
-    {
-        let inputs: Value = serde_json::from_slice(&task.inputs).unwrap_or_default();
-        let outputs: Value = serde_json::from_slice(&task.outputs).unwrap_or_default();
-        let taken = named(&inputs);
-        for (name, artifact) in named(&outputs) {
-            let one = known.entry(id(&artifact)).or_default();
-            one.maker = format!("{}.{name}", task.path);
-            one.from = taken.iter().map(|(_, artifact)| id(artifact)).collect();
-            one.artifact = artifact;
-        }
-        for (_, artifact) in taken {
-            let one = known.entry(id(&artifact)).or_default();
-            one.users.push(task.path.clone());
-            if one.artifact.is_null() {
-                one.artifact = artifact;
-            }
-        }
-    }
-    known
+/// `STEP.OUTPUT`, if a step of this run produced the artifact.
+fn output_name(history: &ArtifactHistory<'_>) -> Option<String> {
+    history.producer.map(|link| format!("{}.{}", link.step.path, link.key))
 }
 
-fn is_leaf(progress: &api::PipelineRunProgress, task: &api::PipelineTask) -> bool {
-    let is_below = |path: &str| {
-        path.strip_prefix(&*task.path).is_some_and(|rest| rest.starts_with(['/', '.']))
-    };
-    !progress.tasks.iter().any(|one| is_below(&one.path))
-}
-
-/// Artifacts with the names of the inputs or outputs that they are.
-fn named(of: &Value) -> Vec<(String, Value)> {
-    let lists = of["artifacts"].as_object().into_iter().flatten();
-    let lists = lists.map(|(name, list)| (name, list.as_array().into_iter().flatten()));
-    lists.flat_map(|(name, list)| list.map(|one| (name.clone(), one.clone()))).collect()
-}
-
-fn id(artifact: &Value) -> String {
-    artifact["id"].as_str().unwrap_or_default().to_owned()
-}
-
-fn kind(artifact: &Value) -> String {
-    let title = artifact["type"]["schemaTitle"].as_str().unwrap_or("system.Artifact");
-    title.trim_start_matches("system.").to_owned()
+fn artifact_row(history: &ArtifactHistory<'_>) -> Vec<String> {
+    let artifact = history.artifact;
+    let title = artifact.r#type["schemaTitle"].as_str().unwrap_or("system.Artifact");
+    let numbers = artifact.metadata.iter().filter(|(_, value)| value.is_number());
+    let numbers: Vec<_> = numbers.map(|(name, value)| format!("{name}={value}")).collect();
+    vec![
+        output_name(history).unwrap_or_default(),
+        title.trim_start_matches("system.").to_owned(),
+        numbers.join(" "),
+        if artifact.no_file { "-".into() } else { artifact.uri.clone() },
+    ]
 }
 
 pub(super) async fn list(global: &Global, args: &ArtifactsOfPipeline) -> Result<ExitCode, Failure> {
-    let client = connect(global)?;
-    let known = all(&progress(&client, global, &args.run).await?);
+    let lineage = fetch_lineage(global, &args.run).await?;
+    let artifacts = lineage.artifacts();
     match args.output.output {
-        Format::Table | Format::Wide if known.is_empty() => say("no artifacts"),
+        Format::Table | Format::Wide if artifacts.is_empty() => say("no artifacts"),
         Format::Table | Format::Wide => {
-            let row = |one: &Known| {
-                let uri = one.artifact["uri"].as_str().filter(|_| one.artifact["no_file"] != true);
-                let metadata = one.artifact["metadata"].as_object().into_iter().flatten();
-                let numbers = metadata.filter(|(_, value)| value.is_number());
-                let numbers: Vec<_> =
-                    numbers.map(|(name, value)| format!("{name}={value}")).collect();
-                vec![
-                    one.maker.clone(),
-                    kind(&one.artifact),
-                    numbers.join(" "),
-                    uri.unwrap_or("-").to_owned(),
-                ]
-            };
             let header = vec!["artifact", "type", "metrics", "place"];
-            print_rows(&Rows { header, rows: sorted(known.values().map(row)) });
+            print_rows(&Rows { header, rows: sorted(artifacts.values().map(artifact_row)) });
         }
-        Format::Name => known.keys().for_each(line),
+        Format::Name => artifacts.keys().for_each(line),
         format => {
-            let items: Vec<Value> = known.into_values().map(|one| one.artifact).collect();
+            let items: Vec<_> = artifacts.values().map(|history| history.artifact).collect();
             print_value(&json!({"kind": "List", "items": items}), format)?;
         }
     }
@@ -109,27 +60,36 @@ pub(super) async fn lineage(
     global: &Global,
     args: &ArtifactsOfPipeline,
 ) -> Result<ExitCode, Failure> {
-    let client = connect(global)?;
-    let known = all(&progress(&client, global, &args.run).await?);
-    let called = |id: &String| match known.get(id) {
-        Some(one) if !one.maker.is_empty() => one.maker.clone(),
-        Some(one) => one.artifact["uri"].as_str().unwrap_or_default().to_owned(),
-        None => id.clone(),
-    };
+    let lineage = fetch_lineage(global, &args.run).await?;
+    let artifacts = lineage.artifacts();
     match args.output.output {
         Format::Json | Format::Yaml => {
-            let one = |(id, one): (&String, &Known)| json!({"id": id, "artifact": one.artifact, "maker": one.maker, "from": one.from, "users": one.users});
-            let items: Vec<Value> = known.iter().map(one).collect();
+            let item = |history: &ArtifactHistory<'_>| {
+                json!({
+                    "id": history.artifact.id,
+                    "artifact": history.artifact,
+                    "maker": output_name(history).unwrap_or_default(),
+                    "from": history.sources().map(|source| &source.id).collect::<Vec<_>>(),
+                    "users": history.consumers,
+                })
+            };
+            let items: Vec<Value> = artifacts.values().map(item).collect();
             print_value(&json!({"kind": "List", "items": items}), args.output.output)?;
         }
-        _ if known.is_empty() => say("no artifacts"),
+        _ if artifacts.is_empty() => say("no artifacts"),
         _ => {
-            let row = |(id, one): (&String, &Known)| {
-                let from: Vec<String> = one.from.iter().map(called).collect();
-                vec![called(id), from.join(", "), one.users.join(", ")]
+            let label = |artifact: &Artifact| {
+                artifacts
+                    .get(&*artifact.id)
+                    .and_then(output_name)
+                    .unwrap_or_else(|| artifact.uri.clone())
+            };
+            let row = |history: &ArtifactHistory<'_>| {
+                let sources: Vec<String> = history.sources().map(label).collect();
+                vec![label(history.artifact), sources.join(", "), history.consumers.join(", ")]
             };
             let header = vec!["artifact", "made from", "used by"];
-            print_rows(&Rows { header, rows: sorted(known.iter().map(row)) });
+            print_rows(&Rows { header, rows: sorted(artifacts.values().map(row)) });
         }
     }
     Ok(ExitCode::SUCCESS)
