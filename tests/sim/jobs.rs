@@ -1,9 +1,10 @@
 //! What clients submit.
 
+use muster_model::annotations::SPREAD;
 use muster_model::{
     CleanPodPolicy, ContainerSpec, Elastic, GangSpec, JobKey, JobKind, JobName, Millis, Namespace,
     Naming, PodSpec, Rendezvous, Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec,
-    RunPolicy, SPREAD, SchedulingPolicy, SuccessRule,
+    RunPolicy, SchedulingPolicy, SuccessRule,
 };
 
 use crate::dice::Dice;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use muster_agent::agent::{gpu_of, images_folder};
 use muster_agent::machine::{self, Overrides};
 use muster_environments::{
-    ANNOTATION_PACKAGES, BuildContext, EnvironmentStore, Error, Gpu, ImageMap, PruneRule, Stored,
-    Target, Wishes, human_size,
+    BuildContext, EnvironmentStore, Error, Gpu, ImageMap, PruneRule, Stored, Target, Wishes,
+    human_size,
 };
 use muster_model::ErrorCode;
+use muster_model::annotations::PACKAGES;
 use serde_json::{Value, json};
 
 use super::images;
@@ -138,7 +139,7 @@ fn build(
 ) -> Result<(), Failure> {
     let mut annotations = BTreeMap::new();
     if !packages.is_empty() {
-        annotations.insert(ANNOTATION_PACKAGES.to_owned(), packages.to_owned());
+        annotations.insert(PACKAGES.to_owned(), packages.to_owned());
     }
     let wishes =
         Wishes::from_annotations(&annotations, Some(&std::env::current_dir()?)).map_err(failed)?;

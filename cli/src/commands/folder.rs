@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use muster_client::{Client, Error as ClientError, api};
-use muster_environments::ANNOTATION_PACKAGES;
 use muster_folders::{Digest, Error, Limits, Scan};
-use muster_kinds::SUBMIT_DIR;
-use muster_model::{ErrorCode, FOLDER};
+use muster_model::ErrorCode;
+use muster_model::annotations::{Folder, JobOptions, PACKAGES};
 use muster_shim::names_file_in;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -69,9 +68,6 @@ pub(super) async fn is_seen(
     }
 }
 
-/// The value of [`FOLDER`] by which a manifest asks for it.
-const SEND: &str = "send";
-
 /// Sends the directories of manifests that ask for it, and of those that name files which nodes do not see, if `finds_out`.
 pub(super) async fn attach(
     client: &Client,
@@ -85,14 +81,10 @@ pub(super) async fn attach(
         // What cannot be read is refused when it is submitted.
         let documents = muster_kinds::parse_documents(&manifest.bytes).unwrap_or_default();
         let directory = manifest.directory.clone();
-        let asks = |name: &str| {
-            let annotation = |value: &Value| value["metadata"]["annotations"][name].clone();
-            documents.iter().map(|one| annotation(&one.value)).find(|value| !value.is_null())
-        };
-        let is_asked = asks(FOLDER).is_some_and(|value| value == SEND);
+        let options: Vec<_> = documents.iter().map(|doc| JobOptions::of(&doc.value)).collect();
+        let is_asked = options.iter().find_map(|job| job.folder) == Some(Folder::ToSend);
         let is_needed = finds_out
-            && asks(FOLDER).is_none()
-            && asks(SUBMIT_DIR).is_none()
+            && options.iter().all(|job| job.folder.is_none() && job.submit_dir.is_none())
             && documents.iter().any(|one| names_files(&one.value, &directory));
         if !is_asked && !is_needed {
             continue;
@@ -123,7 +115,7 @@ fn names_files(manifest: &Value, directory: &Path) -> bool {
             ("command" | "args", Value::Array(words)) => {
                 words.iter().filter_map(Value::as_str).any(is_file)
             }
-            (ANNOTATION_PACKAGES, Value::String(list)) => is_file(list),
+            (PACKAGES, Value::String(list)) => is_file(list),
             _ => names_files(value, directory),
         }),
         Value::Array(items) => items.iter().any(|item| names_files(item, directory)),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use muster_client::{Client, Error, api};
 use muster_kinds::{Resource, Source};
 use muster_model::ErrorCode;
+use muster_model::annotations::RANK;
 use serde_json::Value;
 
 use super::printed::Printed;
@@ -170,7 +171,7 @@ async fn of_pod(
     let (owner, rank) = (&pod["metadata"]["ownerReferences"][0], &pod["metadata"]["annotations"]);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let job = Target { kind: text(&owner["kind"]), name: text(&owner["name"]) };
-    let rank = text(&rank["muster.dev/rank"]).parse::<usize>().unwrap_or_default();
+    let rank = text(&rank[RANK]).parse::<usize>().unwrap_or_default();
     let (kind, name) = (job.kind.clone(), job.name.clone());
     let request = api::ExplainRequest { kind, namespace: namespace.to_owned(), name };
     let replica = client.explain(request).await?.replicas.into_iter().nth(rank);

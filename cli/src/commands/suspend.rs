@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 
 use muster_client::Client;
+use muster_kinds::Resource;
+use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::edit::edit;
@@ -34,10 +36,17 @@ pub(super) async fn set(
     suspend: bool,
 ) -> Result<bool, Failure> {
     let change = |job: &mut Value| {
-        let of_spec = matches!(job["kind"].as_str(), Some("Job" | "TrainJob"));
-        let spec = &mut job["spec"];
-        let old = if of_spec { &mut spec["suspend"] } else { &mut spec["runPolicy"]["suspend"] };
-        Ok(std::mem::replace(old, suspend.into()).as_bool().unwrap_or(false) != suspend)
+        let resource = Resource::of_manifest(job).ok();
+        let name = if suspend { "suspend" } else { "resume" };
+        match resource.and_then(|resource| resource.action(name)) {
+            Some(action) => Ok(action.apply(job, None)),
+            None if suspend => {
+                let kind = job["kind"].as_str().unwrap_or_default();
+                let message = format!("{kind} {} cannot be suspended; only jobs can", target.name);
+                Err(Failure::refused(ErrorCode::IMMUTABLE_FIELD, message))
+            }
+            None => Ok(false),
+        }
     };
     edit(client, namespace, target, change).await
 }

@@ -4,6 +4,7 @@ use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use muster_apimachinery::Column;
 use muster_client::api;
 use muster_kinds::Resource;
+use muster_model::annotations::CONTAINERS;
 use serde_json::Value;
 
 use super::age::age;
@@ -232,7 +233,7 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
     if node["spec"]["unschedulable"] == true {
         status.push_str(",SchedulingDisabled");
     }
-    if node["metadata"]["labels"]["muster.dev/containers"] == "false" {
+    if node["metadata"]["labels"][CONTAINERS] == "false" {
         status.push_str(",NoContainers");
     }
     let (capacity, free) = (&node["status"]["capacity"], &node["status"]["free"]);

@@ -11,7 +11,8 @@ mod suggestion;
 mod trial;
 
 use muster_kinds::experiment::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
-use muster_model::{FOLDER, Millis, ObjectKey};
+use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
+use muster_model::{Millis, ObjectKey};
 use muster_state::{Owned, State, Step};
 use muster_tuning::Search;
 use serde_json::Value;
@@ -27,9 +28,6 @@ const SOON: Millis = Millis(2_000);
 /// The most trials that begin with one step, so that it fits into an entry.
 const TOGETHER: usize = 500;
 
-/// The annotation of experiments whose running trials are stopped when the goal is reached: `true`.
-const STOP: &str = "muster.dev/stop-at-goal";
-
 /// See the module.
 #[derive(Debug)]
 pub struct Experiments;
@@ -41,7 +39,7 @@ impl Experiments {
         let open = all.filter(|(_, one)| one.phase != COMPLETED && one.json.contains(FOLDER));
         open.filter_map(|(_, experiment)| {
             let object: Value = serde_json::from_str(&experiment.json).ok()?;
-            Some(object["metadata"]["annotations"][FOLDER].as_str()?.to_owned())
+            Some(JobOptions::of(&object).sent_folder()?.to_owned())
         })
     }
 }
@@ -101,7 +99,7 @@ impl Experiment<'_> {
         let mut outcome = Outcome::default();
         if !status.is_completed() {
             self.conclude(&mut status, &tally);
-            if status.is_completed() && self.object["metadata"]["annotations"][STOP] == "true" {
+            if status.is_completed() && ExperimentOptions::of(self.object).stop_at_goal {
                 outcome.step.delete = self.active_jobs();
             }
         }

@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{JobId, Uid};
 use crate::time::Millis;
 
-/// The annotation of a pod template that asks for a check of a gang's nodes before it starts on them: `"true"`.
-pub const PREFLIGHT: &str = "muster.dev/preflight";
-
 /// How long NCCL may take to load, and again to connect and run.
 pub const NCCL_WITHIN: Millis = Millis(60_000);
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::annotations::PodOptions;
 use crate::content::SourceRef;
 use crate::node_rules::{NodeRules, NodeTerm};
 use crate::probe::Probes;
@@ -12,20 +13,6 @@ use crate::resources::{ResourceName, Resources};
 use crate::security::SecurityContext;
 use crate::taint::Toleration;
 use crate::time::Millis;
-
-/// The annotation of a pod template with the virtual environment that was active where the job was submitted. Pods that run the
-/// machine's own programs use it.
-pub const VIRTUAL_ENVIRONMENT: &str = "muster.dev/virtual-environment";
-
-/// The annotation of a job, and of the pods that it means, with the folder that its ranks start in where nodes do not see the
-/// one that it was submitted from: `sha256:` and the digest of the folder's list.
-pub const FOLDER: &str = "muster.dev/folder";
-
-/// The annotation of a pod template whose replicas shall run on different nodes, if there are enough: `true`.
-pub const SPREAD: &str = "muster.dev/spread";
-
-/// The annotation of a pod with the modules that its Python has imported when it starts; or `true` or `false`.
-pub const WARM: &str = "muster.dev/warm";
 
 /// The pod template of a role.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -309,10 +296,10 @@ impl PodSpec {
         self.containers.iter().any(|container| container.probes.decide_readiness())
     }
 
-    /// Whether replicas share a node only if there is no other.
+    /// The options that its annotations set.
     #[must_use]
-    pub fn is_spread(&self) -> bool {
-        self.annotations.get(SPREAD).is_some_and(|value| value == "true")
+    pub fn options(&self) -> PodOptions<'_> {
+        PodOptions::new(&self.annotations)
     }
 
     /// The replica's scheduling constraints.

@@ -7,9 +7,6 @@ use thiserror::Error;
 
 use crate::time::Millis;
 
-/// The annotation of a pod template that asks for it: `USR1@60`.
-pub const SIGNAL: &str = "muster.dev/signal";
-
 /// How long before the end it comes if that is not said, as in Slurm.
 const DEFAULT: u64 = 60;
 

@@ -75,6 +75,12 @@ impl RoleSpec {
         self.naming.replica_name(job, &self.name, index)
     }
 
+    /// Whether the role's only replica has the name and the uid of its job, as a bare `Pod` has.
+    #[must_use]
+    pub fn has_job_identity(&self) -> bool {
+        self.naming == Naming::Job
+    }
+
     /// All templates of the role.
     fn templates(&self) -> impl Iterator<Item = &Template> {
         let env = self.env.iter().chain(&self.main_env).map(|variable| &variable.value);
@@ -186,6 +192,18 @@ pub struct GangSpec {
 }
 
 impl GangSpec {
+    /// Whether the job is itself the pod of its only replica, so that no separate pod is shown beside it.
+    #[must_use]
+    pub fn is_own_replica(&self) -> bool {
+        self.roles.iter().any(RoleSpec::has_job_identity)
+    }
+
+    /// Whether time in the queue counts against `activeDeadlineSeconds`. In Kubernetes it does for jobs, but not for pods.
+    #[must_use]
+    pub fn deadline_includes_queueing(&self) -> bool {
+        !self.is_own_replica()
+    }
+
     /// How many places the gang needs when so many of its replicas have succeeded.
     #[must_use]
     pub fn places(&self, succeeded: u32) -> u32 {

@@ -5,6 +5,7 @@
 
 mod access;
 pub mod all_reduce;
+pub mod annotations;
 mod checkpoint;
 mod condition;
 mod container;
@@ -44,15 +45,15 @@ mod view;
 mod wait;
 
 pub use access::{AccessRole, Grant, JoinRole, TokenFault, TokenId};
+pub use annotations::{FOLDER, VIRTUAL_ENVIRONMENT, WARM};
 pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
 pub use container::{
-    ContainerSpec, EnvFrom, EnvSource, EnvVar, FOLDER, FieldFile, HostPathKind, KeyPath, PodSpec,
-    PortSpec, Projection, PullPolicy, SPREAD, VIRTUAL_ENVIRONMENT, Volume, VolumeMount,
-    VolumeSource, WARM,
+    ContainerSpec, EnvFrom, EnvSource, EnvVar, FieldFile, HostPathKind, KeyPath, PodSpec, PortSpec,
+    Projection, PullPolicy, Volume, VolumeMount, VolumeSource,
 };
 pub use content::{Content, Datum, LOGIN_KEYS, Lack, Reference, SourceKind, SourceRef};
-pub use early_signal::{EarlySignal, EarlySignalError, SIGNAL};
+pub use early_signal::{EarlySignal, EarlySignalError};
 pub use elastic::Elastic;
 pub use error_code::ErrorCode;
 pub use event::{Event, EventReason, Severity};
@@ -67,7 +68,7 @@ pub use ids::{
 };
 pub use labels::{LABEL_KEY, LABEL_VALUE, LabelChange, LabelError, is_label_key, is_label_value};
 pub use launch::{GenerationContext, LaunchSpec};
-pub use lighthouse::{BadAnnotation, LighthouseSettings, LighthouseSpec};
+pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, is_dns1035_label,

@@ -13,20 +13,32 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// Not a DNS-1035 label.
-    #[error(
-        "{0:?} must be at most 63 lower-case letters, digits or '-', start with a letter and end with a letter or digit"
-    )]
+    #[error("{0:?} {rule}", rule = self.rule())]
     Label(String),
     /// Not a DNS-1123 label.
-    #[error(
-        "{0:?} must be at most 63 lower-case letters, digits or '-', starting and ending with a letter or digit"
-    )]
+    #[error("{0:?} {rule}", rule = self.rule())]
     Namespace(String),
     /// Not a DNS-1123 subdomain.
-    #[error(
-        "{0:?} must be at most 253 lower-case letters, digits, '-' or '.', each part starting and ending with a letter or digit"
-    )]
+    #[error("{0:?} {rule}", rule = self.rule())]
     Subdomain(String),
+}
+
+impl NameError {
+    /// The rule that the name breaks, for messages that already show the name.
+    #[must_use]
+    pub fn rule(&self) -> &'static str {
+        match self {
+            Self::Label(_) => {
+                "must be at most 63 lower-case letters, digits or '-', start with a letter and end with a letter or digit"
+            }
+            Self::Namespace(_) => {
+                "must be at most 63 lower-case letters, digits or '-', starting and ending with a letter or digit"
+            }
+            Self::Subdomain(_) => {
+                "must be at most 253 lower-case letters, digits, '-' or '.', each part starting and ending with a letter or digit"
+            }
+        }
+    }
 }
 
 /// Whether a text is a DNS-1035 label.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use muster_controllers::Experiments;
 use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, Store, fetch};
-use muster_model::FOLDER;
 use muster_sessions::Dial;
 use muster_state::State;
 use tracing::warn;
@@ -20,7 +19,7 @@ pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
     let jobs = state.tables().jobs.iter();
     let open = jobs.filter(|(id, _)| state.status(**id).is_some_and(|one| !one.phase.is_final()));
     let pods = open.flat_map(|(_, job)| &job.gang.roles).map(|role| &role.pod);
-    let of_jobs = pods.filter_map(|pod| pod.annotations.get(FOLDER)?.parse().ok());
+    let of_jobs = pods.filter_map(|pod| pod.options().folder()?.parse().ok());
     of_jobs.chain(Experiments::folders(state).filter_map(|folder| folder.parse().ok())).collect()
 }
 

@@ -92,7 +92,7 @@ impl Lighthouses {
         }
         let job = state.job(host.id.job)?;
         let LighthouseSpec { name, settings } =
-            LighthouseSpec::of(&job.gang.role(replica.role).pod.annotations).ok()??;
+            job.gang.role(replica.role).pod.options().lighthouse().ok()??;
         let key = format!("{}/{name}", job.key.namespace);
         let mut running = self.running.lock();
         running.retain(|_, one| one.latest.has_changed().is_ok());

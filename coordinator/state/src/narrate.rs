@@ -68,7 +68,7 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
     };
     draft.event(job, Severity::Normal, "Scheduled".into(), message);
     let replicas = places.len();
-    if draft.the_job(job).gang.roles.iter().any(|role| role.pod.is_spread())
+    if draft.the_job(job).gang.roles.iter().any(|role| role.pod.options().spread())
         && counts.len() < replicas
     {
         let nodes = if counts.len() == 1 { "1 node" } else { &*format!("{} nodes", counts.len()) };

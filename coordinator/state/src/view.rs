@@ -36,7 +36,7 @@ impl State {
                 },
                 request: role.pod.request(),
                 rules: role.pod.node_rules(),
-                spread: role.pod.is_spread(),
+                spread: role.pod.options().spread(),
             });
             Some(GangView {
                 job: *id,

@@ -6,7 +6,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{FOLDER, FieldError, FieldPath, GangSpec, JobKey, JobName, Namespace};
+use muster_model::annotations::{FOLDER, Folder, JobOptions, LAUNCHER, Scope};
+use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName, Namespace};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -20,12 +21,6 @@ use crate::schema::{self, Type, used};
 use crate::trainjob::Runtimes;
 use crate::unknown_kind::UnknownKind;
 use crate::update;
-
-/// The annotation with the directory that a manifest was submitted from. Relative paths of its
-/// containers start there, as with Slurm's submission directory.
-pub const SUBMIT_DIR: &str = "muster.dev/submit-dir";
-/// On a job that was made from a command line: the name of its program, whatever the job's own name has become.
-pub const RUN: &str = "muster.dev/run";
 
 /// What admission needs to know besides the manifest.
 #[derive(Debug, Clone)]
@@ -56,7 +51,7 @@ pub struct Admitted {
     pub labels: BTreeMap<String, String>,
     /// The job's annotations.
     pub annotations: BTreeMap<String, String>,
-    /// See [`SUBMIT_DIR`].
+    /// The directory that the manifest was submitted from.
     pub submit_dir: Option<String>,
     /// Whether another controller manages the job: it is stored and never acted on.
     pub managed_by_other: bool,
@@ -231,8 +226,12 @@ fn admit_job(
         runtimes: &context.runtimes,
     };
     let mut gang = kind.expand(&job, &mut to);
-    if let Some(folder) = metadata.annotations.get(FOLDER) {
+    let options = JobOptions::of(manifest);
+    if let Some(folder) = options.folder {
         sent(folder, gang.as_mut(), &mut to);
+    }
+    if let Some(gang) = &gang {
+        check_launcher(kind, gang, &mut to);
     }
     if let (Some(gang), Some(name)) = (&gang, &name) {
         check_replica_names(gang, name, &mut to);
@@ -253,7 +252,7 @@ fn admit_job(
         key: JobKey { namespace, kind: facts.job_kind(), name },
         gang,
         warnings,
-        submit_dir: metadata.annotations.get(SUBMIT_DIR).cloned(),
+        submit_dir: options.submit_dir.map(str::to_owned),
         labels: metadata.labels.clone(),
         annotations: metadata.annotations.clone(),
         managed_by_other: policies.managed_by_other,
@@ -262,16 +261,26 @@ fn admit_job(
 }
 
 /// Notes the folder that was sent for a job in all of its pods.
-fn sent(folder: &str, gang: Option<&mut GangSpec>, to: &mut Findings) {
-    if !folder.starts_with("sha256:") {
+fn sent(folder: Folder<'_>, gang: Option<&mut GangSpec>, to: &mut Findings) {
+    let Folder::Sent(digest) = folder else {
         let path = FieldPath::root().field("metadata").field("annotations").field(FOLDER);
         return to.note(
             &path,
             "no folder was sent: `muster apply` and `muster run` do that, kubectl cannot",
         );
-    }
+    };
     for role in gang.into_iter().flat_map(|gang| &mut gang.roles) {
-        role.pod.annotations.insert(FOLDER.to_owned(), folder.to_owned());
+        role.pod.annotations.insert(FOLDER.to_owned(), digest.to_owned());
+    }
+}
+
+/// Pod templates are read without regard to their kind, and only one kind has a choice of launchers.
+fn check_launcher(kind: &dyn Kind, gang: &GangSpec, to: &mut Findings) {
+    if !kind.scopes().contains(&Scope::PyTorchJob)
+        && gang.roles.iter().any(|role| role.pod.annotations.contains_key(LAUNCHER))
+    {
+        let warning = format!("the annotation {LAUNCHER} has an effect only in a PyTorchJob");
+        to.note(&FieldPath::root().field("spec"), warning);
     }
 }
 

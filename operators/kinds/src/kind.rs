@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use muster_apimachinery::{Column, Subresource};
+use muster_model::annotations::Scope;
 use muster_model::{GangSpec, JobKey, JobKind, RoleIndex};
 use serde_json::{Map, Value};
 
@@ -13,6 +14,7 @@ use crate::findings::Findings;
 use crate::node::Node;
 use crate::register::Resource;
 use crate::replica::{self, Replica};
+use crate::resource::Source;
 use crate::run_policy::{self, Places, Policies};
 use crate::schema::Object;
 use crate::status::{self, JobView};
@@ -87,6 +89,21 @@ pub(crate) trait Kind: Sync {
         if self.is_master(replica.gang, replica.role, replica.index) {
             replica::set_label(labels, "job-role", "master");
         }
+    }
+
+    /// What the objects of its resource are made from.
+    fn source(&self) -> Source {
+        Source::Jobs
+    }
+
+    /// Which of Muster's annotations have an effect on the job itself.
+    fn scopes(&self) -> &'static [Scope] {
+        &[Scope::Job]
+    }
+
+    /// The JSON pointer of the field that suspends a job; `None` if the kind cannot be suspended.
+    fn suspend_path(&self) -> Option<&'static str> {
+        Some("/spec/runPolicy/suspend")
     }
 
     /// The fields that may change after the creation of a job.

@@ -4,7 +4,9 @@
 //! means, and [`show`] and [`ObjectView`] write the object that clients see. Nothing here knows where manifests come from or
 //! where gangs run.
 
+mod action;
 mod admit;
+mod annotations;
 mod document;
 pub mod experiment;
 mod findings;
@@ -41,15 +43,16 @@ mod unknown_kind;
 mod update;
 mod xgboost;
 
-pub use admit::{Admission, AdmitContext, Admitted, RUN, Rejection, SUBMIT_DIR};
+pub use action::Action;
+pub use admit::{Admission, AdmitContext, Admitted, Rejection};
 pub use document::{
     Document, Error as ManifestError, MAX_BYTES, MAX_DEPTH, Place, parse_documents,
 };
 pub use findings::{Warning, WarningKind};
 pub use kind::api_version_of;
 pub use launcher::is_launcher;
+pub use muster_model::annotations::{RUN, SUBMIT_DIR};
 pub use object::{AdmittedObject, ObjectView, OwnedObject};
-pub use pytorch::LAUNCHER;
 pub use register::Resource;
 pub use replica::{replica_labels, selector};
 pub use resource::{Access, Limited, Source};

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use muster_apimachinery::ResourceInfo;
-use muster_model::{BadAnnotation, LighthouseSpec, NameError, Namespace, Problem};
+use muster_model::annotations::{InvalidAnnotation, PodOptions, Scope, canonical};
+use muster_model::{Namespace, Problem};
 use serde_json::{Map, Value};
 
 use crate::admit::AdmitContext;
+use crate::annotations;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::resource::Definition;
@@ -58,19 +60,19 @@ pub(crate) fn read(
     }
     let name = name_of(node, context, to).unwrap_or_default();
     if !name.is_empty()
-        && let Err(advice) = definition.check_name(&name)
+        && let Err(error) = definition.check_name(&name)
     {
-        to.invalid(node.field("name").path(), name.as_str(), advice);
+        to.invalid(node.field("name").path(), name.as_str(), error.to_string());
     }
     let namespace = match node.field("namespace").nonempty() {
         _ if !definition.info().namespaced => None,
         None => Some(context.namespace.clone()),
         Some(given) => Namespace::new(given)
-            .map_err(|error| to.invalid(node.field("namespace").path(), given, rule(&error)))
+            .map_err(|error| to.invalid(node.field("namespace").path(), given, error.rule()))
             .ok(),
     };
     check_labels(&node.field("labels"), to);
-    check_annotations(&node.field("annotations"), to);
+    check_annotations(node, definition.annotation_scopes(), to);
     check_owners(&node.field("ownerReferences"), to);
     Metadata {
         stored: stored(node, &name, namespace.as_ref()),
@@ -89,12 +91,6 @@ pub(crate) fn describe(stored: &Value) -> String {
         Some(namespace) => format!("{kind} {namespace}/{}", text(&metadata["name"])),
         None => format!("{kind} {}", text(&metadata["name"])),
     }
-}
-
-/// What a name has to be like. The error begins with the name, which its reader sees anyway.
-pub(crate) fn rule(error: &NameError) -> String {
-    let error = error.to_string();
-    error.split_once("\" ").map_or(error.as_str(), |(_, rule)| rule).to_owned()
 }
 
 fn name_of(node: &Node<'_>, context: &AdmitContext, to: &mut Findings) -> Option<String> {
@@ -177,8 +173,10 @@ pub(crate) fn check_labels(labels: &Node<'_>, to: &mut Findings) {
     }
 }
 
-/// Checks keys of annotations, those about a lighthouse, and the size of all of them.
-pub(crate) fn check_annotations(annotations: &Node<'_>, to: &mut Findings) {
+/// Checks the annotations in `metadata`: their keys, their size, and those that Muster defines.
+pub(crate) fn check_annotations(metadata: &Node<'_>, scopes: &[Scope], to: &mut Findings) {
+    annotations::check(metadata, scopes, to);
+    let annotations = metadata.field("annotations");
     let mut size = 0;
     for (key, value) in annotations.entries() {
         size += key.len() + value.text().map_or(0, str::len);
@@ -186,9 +184,9 @@ pub(crate) fn check_annotations(annotations: &Node<'_>, to: &mut Findings) {
             to.invalid(value.path(), key, LABEL_KEY);
         }
     }
-    if let Err(BadAnnotation { key, advice }) = LighthouseSpec::of(&annotations.text_map()) {
-        let value = annotations.field(&key);
-        to.invalid(value.path(), value.text().unwrap_or_default(), advice);
+    let lighthouse = PodOptions::new(&canonical(annotations.text_map())).lighthouse();
+    if let Err(InvalidAnnotation { key, value, problem }) = lighthouse {
+        to.invalid(annotations.field(&key).path(), value, problem.to_string());
     }
     if size > ANNOTATIONS_BYTES {
         let limit = ANNOTATIONS_BYTES as u64;

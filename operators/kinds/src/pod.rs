@@ -13,10 +13,12 @@ mod volumes;
 
 use std::collections::BTreeSet;
 
+use muster_model::annotations::canonical;
 use muster_model::{
     ContainerSpec, Millis, PodSpec, PortSpec, Problem, SecurityContext, SourceKind,
 };
 
+use crate::annotations::POD_TEMPLATE;
 use crate::findings::Findings;
 use crate::metadata::{check_annotations, check_labels};
 use crate::node::Node;
@@ -54,7 +56,7 @@ impl PodRules {
 pub(crate) fn read(template: &Node<'_>, rules: PodRules, to: &mut Findings) -> PodSpec {
     let metadata = template.field("metadata");
     check_labels(&metadata.field("labels"), to);
-    check_annotations(&metadata.field("annotations"), to);
+    check_annotations(&metadata, POD_TEMPLATE, to);
     let spec = template.field("spec");
     let volumes = volumes::read(&spec, to);
     check_container_names(&spec, to);
@@ -96,7 +98,7 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, to: &mut Findings) -> P
     check_labels(&spec.field("nodeSelector"), to);
     PodSpec {
         labels: metadata.field("labels").text_map(),
-        annotations: metadata.field("annotations").text_map(),
+        annotations: canonical(metadata.field("annotations").text_map()),
         init_containers,
         containers,
         main,

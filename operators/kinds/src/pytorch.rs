@@ -12,14 +12,12 @@ mod rendezvous;
 mod tests;
 
 use muster_apimachinery::Subresource;
-use muster_model::{
-    EnvSource, GangSpec, LighthouseSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule,
-};
+use muster_model::annotations::Scope;
+use muster_model::{EnvSource, GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule};
 
 use self::elastic::Elastic;
 pub(crate) use self::elastic::{WORKERS, check_scale, scales};
 use self::env::EnvPlan;
-pub use self::launch::LAUNCHER;
 use crate::findings::Findings;
 use crate::injection::Injection;
 use crate::kind::{Facts, Job, Kind};
@@ -95,7 +93,7 @@ impl Kind for PyTorchJob {
             backoff_limit: job.policies.run.backoff_limit,
             has_lighthouse: all
                 .iter()
-                .any(|one| matches!(LighthouseSpec::of(&one.pod.annotations), Ok(Some(_)))),
+                .any(|one| matches!(one.pod.options().lighthouse(), Ok(Some(_)))),
         };
         let rendezvous = rendezvous::plan(job, elastic.as_ref(), &all, to);
         let env = env::variables(&plan, rendezvous);
@@ -112,6 +110,10 @@ impl Kind for PyTorchJob {
             injection: |_: &_| injection.clone(),
         };
         Some(GangSpec { elastic, ..roles::assemble(job, all, plan, to)? })
+    }
+
+    fn scopes(&self) -> &'static [Scope] {
+        &[Scope::Job, Scope::PyTorchJob]
     }
 
     fn subresources(&self) -> &'static [Subresource] {

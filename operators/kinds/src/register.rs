@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use muster_apimachinery::{Column, ResourceInfo, Verb, message_schemas};
 use serde_json::{Map, Value};
 
+use crate::action::Action;
 use crate::kind::Kind;
 use crate::resource::{Access, Definition, Limited, Source};
 use crate::resources::REGISTER;
@@ -161,6 +162,18 @@ impl Resource {
     #[must_use]
     pub fn starts_jobs(self) -> bool {
         self.definition().starts_jobs()
+    }
+
+    /// The action of this name, if its objects have one.
+    #[must_use]
+    pub fn action(self, name: &str) -> Option<Action> {
+        self.definition().actions().into_iter().find(|action| action.name == name)
+    }
+
+    /// The JSON pointer of the field that suspends one of its objects; `None` if they cannot be suspended.
+    #[must_use]
+    pub fn suspend_path(self) -> Option<&'static str> {
+        self.job()?.suspend_path()
     }
 
     /// Who may look at its objects and change them.

@@ -4,15 +4,17 @@
 //! kind of job implements [`Kind`] instead, which makes it a resource, too.
 
 use muster_apimachinery::{Column, ResourceInfo};
+use muster_model::annotations::Scope;
 use muster_model::{
     JobKind, JobName, NameError, ResourceName, is_dns1035_label, is_dns1123_subdomain,
 };
 use serde_json::Value;
+use thiserror::Error;
 
+use crate::action::Action;
 use crate::admit::AdmitContext;
 use crate::findings::Findings;
 use crate::kind::Kind;
-use crate::metadata::rule;
 use crate::node::Node;
 use crate::object::ObjectView;
 use crate::schema::{Field, Object};
@@ -56,10 +58,8 @@ pub(crate) trait Definition: Sync {
     ///
     /// # Errors
     /// What a name has to be like.
-    fn check_name(&self, name: &str) -> Result<(), String> {
-        let advice =
-            "use lower-case letters, digits, '-' or '.', with a letter or digit at both ends";
-        if is_dns1123_subdomain(name) { Ok(()) } else { Err(advice.into()) }
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        if is_dns1123_subdomain(name) { Ok(()) } else { Err(InvalidName::Subdomain) }
     }
 
     /// Checks what the types of the fields do not say.
@@ -73,6 +73,16 @@ pub(crate) trait Definition: Sync {
     /// Whether it is a job, or starts some: then these begin where it was submitted.
     fn starts_jobs(&self) -> bool {
         self.job().is_some()
+    }
+
+    /// Which of Muster's annotations have an effect on its objects.
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        if self.starts_jobs() { &[Scope::Job] } else { &[] }
+    }
+
+    /// What users can do to an object besides editing and deleting it.
+    fn actions(&self) -> Vec<Action> {
+        Vec::new()
     }
 
     /// Checks that a change leaves alone what cannot change. Both objects are as they are stored; the old one has its status.
@@ -98,6 +108,25 @@ pub(crate) trait Definition: Sync {
     fn keeps_shipped(&self) -> bool {
         false
     }
+}
+
+/// Why an object cannot have a name. The message states the rule, without the name.
+#[derive(Debug, Error)]
+pub(crate) enum InvalidName {
+    #[error("{}", .0.rule())]
+    Dns(NameError),
+    #[error("use lower-case letters, digits, '-' or '.', with a letter or digit at both ends")]
+    Subdomain,
+    #[error("must not be '.' or '..', nor contain '/' or '%'")]
+    PathSegment,
+    /// In Katib's words.
+    #[error(
+        "name must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end \
+         with an alphanumeric character (e.g. 'my-name', or 'abc-123')"
+    )]
+    Experiment,
+    #[error("name must have at most {limit} characters")]
+    TooLong { limit: usize },
 }
 
 /// What the objects of a resource are made from.
@@ -161,11 +190,20 @@ impl<K: Kind> Definition for K {
     }
 
     fn source(&self) -> Source {
-        if self.facts().kind == "Pod" { Source::Pods } else { Source::Jobs }
+        Kind::source(self)
     }
 
     fn job(&self) -> Option<&dyn Kind> {
         Some(self)
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        self.scopes()
+    }
+
+    fn actions(&self) -> Vec<Action> {
+        let Some(path) = self.suspend_path() else { return Vec::new() };
+        vec![Action::new("suspend").setting(path, true), Action::new("resume").setting(path, false)]
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -176,13 +214,15 @@ impl<K: Kind> Definition for K {
         Some(Kind::spec(self))
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
-        // What Kubernetes runs itself may have any object's name.
-        let is_valid = match self.facts().kind {
-            "Job" | "Pod" => JobName::new(name).map(drop),
-            _ if is_dns1035_label(name) => Ok(()),
-            _ => Err(NameError::Label(name.to_owned())),
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        // The kinds that are built into Kubernetes accept any object's name.
+        let is_valid = if self.info().is_builtin() {
+            JobName::new(name).map(drop)
+        } else if is_dns1035_label(name) {
+            Ok(())
+        } else {
+            Err(NameError::Label(name.to_owned()))
         };
-        is_valid.map_err(|error| rule(&error))
+        is_valid.map_err(InvalidName::Dns)
     }
 }

@@ -12,7 +12,7 @@ pub(crate) mod training;
 
 pub(crate) use openapi::schemas;
 
-use muster_model::{FieldPath, Quantity};
+use muster_model::{FieldPath, Quantity, QuantityError};
 use serde_json::Value;
 
 use crate::findings::Findings;
@@ -220,7 +220,8 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
         },
         Type::Quantity => match value {
             Value::String(_) | Value::Number(_) => {
-                if let Err(sentence) = quantity(value) {
+                if let Err(error) = quantity(value) {
+                    let sentence = format!("the quantity {error}");
                     to.invalid(path, value.clone(), sentence);
                 }
                 return;
@@ -243,13 +244,13 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
     to.wrong_type(path, expected, value);
 }
 
-/// A quantity from a text or a number, or the sentence that says what is wrong with it.
-pub(crate) fn quantity(value: &Value) -> Result<Quantity, String> {
+/// A quantity from a text or a number.
+pub(crate) fn quantity(value: &Value) -> Result<Quantity, QuantityError> {
     let text = match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    text.parse().map_err(|error| format!("the quantity {error}"))
+    text.parse()
 }
 
 #[cfg(test)]

@@ -148,6 +148,10 @@ impl Kind for TrainJob {
         }
     }
 
+    fn suspend_path(&self) -> Option<&'static str> {
+        Some("/spec/suspend")
+    }
+
     fn mutable(&self) -> &'static [&'static str] {
         &["spec.suspend"]
     }

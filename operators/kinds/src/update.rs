@@ -8,11 +8,12 @@
 #[cfg(test)]
 mod tests;
 
-use muster_model::{FOLDER, FieldError, FieldPath, Problem};
+use muster_model::annotations::{FOLDER, LAUNCHER};
+use muster_model::{FieldError, FieldPath, Problem};
 use serde_json::Value;
 
 use crate::kind::Kind;
-use crate::pytorch::{LAUNCHER, WORKERS, scales};
+use crate::pytorch::{WORKERS, scales};
 
 /// What may change below `spec` of the v1 training kinds. The last three have no effect in Muster.
 pub(crate) const TRAINING: [&str; 8] = [
@@ -44,10 +45,8 @@ const OPTIONAL: [&str; 2] = ["spec.runPolicy", "spec.runPolicy.schedulingPolicy"
 const FOLDER_PATH: &str = "metadata.annotations[muster.dev/folder]";
 
 /// Whether a job is suspended as it is stored.
-fn is_suspended(stored: &Value) -> bool {
-    ["/spec/suspend", "/spec/runPolicy/suspend"]
-        .iter()
-        .any(|path| stored.pointer(path).is_some_and(|suspend| *suspend == true))
+fn is_suspended(stored: &Value, kind: &dyn Kind) -> bool {
+    kind.suspend_path().and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
 }
 
 /// Whether a job that may be changed so keeps the gang that it has.
@@ -62,7 +61,7 @@ fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
 /// The places where a job differs from the stored one and may not.
 pub(crate) fn immutable(stored: &Value, new: &Value, kind: &dyn Kind) -> Vec<FieldError> {
     let more = kind.mutable_suspended();
-    if is_suspended(stored) {
+    if is_suspended(stored, kind) {
         return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
     }
     let mut errors = differences(stored, new, &mutable(stored, kind));

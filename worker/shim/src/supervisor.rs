@@ -329,8 +329,7 @@ impl Supervisor {
 
     /// Whether processes of a warm start are left, which are no descendants of the shim.
     fn has_forks(&self) -> bool {
-        self.launch.spec.role.pod.annotations.contains_key(muster_model::WARM)
-            && !self.launch.groups.is_empty()
+        self.launch.spec.role.pod.options().warm_start().is_some() && !self.launch.groups.is_empty()
     }
 
     fn order(&mut self, order: Order) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_client::api;
 use muster_model::ErrorCode;
+use muster_model::annotations::PACKAGES;
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -74,7 +75,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         "spec": {
             "backoffLimit": 1_000_000,
             "template": {
-                "metadata": {"annotations": {"muster.dev/packages": "mlflow"}},
+                "metadata": {"annotations": {PACKAGES: "mlflow"}},
                 "spec": {
                     "restartPolicy": "OnFailure",
                     "containers": [container],

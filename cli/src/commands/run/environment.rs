@@ -4,10 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_environments::{
-    ANNOTATION_ENVIRONMENT, ANNOTATION_IMAGE, ANNOTATION_PACKAGES, PythonMinor, Requirement,
-};
-use muster_model::VIRTUAL_ENVIRONMENT;
+use muster_environments::{PythonMinor, Requirement};
+use muster_model::annotations::{ENVIRONMENT, IMAGE, PACKAGES, VIRTUAL_ENVIRONMENT};
 
 use super::manifest::Environment;
 use super::uv;
@@ -133,7 +131,7 @@ fn by_options(
     let mut found = built(image.as_deref().unwrap_or(PYTORCH), &list);
     if image.is_some() {
         // Nothing else will do than what was named.
-        found.environment.annotations.push((ANNOTATION_IMAGE, "required".to_owned()));
+        found.environment.annotations.push((IMAGE, "required".to_owned()));
     }
     found
 }
@@ -209,7 +207,7 @@ fn probe<'a>(
 /// The machine's own programs, those of a virtual environment first.
 fn host(prefix: &Path, what: &str) -> Found {
     let text = prefix.display().to_string();
-    let mut annotations = vec![(ANNOTATION_ENVIRONMENT, "host".to_owned())];
+    let mut annotations = vec![(ENVIRONMENT, "host".to_owned())];
     if !SYSTEM.contains(&&*text) {
         annotations.push((VIRTUAL_ENVIRONMENT, text.clone()));
     }
@@ -223,7 +221,7 @@ pub(super) fn built(image: &str, packages: &str) -> Found {
     let mut annotations = Vec::new();
     let mut said = format!("that of the image {image}");
     if !packages.is_empty() {
-        annotations.push((ANNOTATION_PACKAGES, packages.to_owned()));
+        annotations.push((PACKAGES, packages.to_owned()));
         said = format!("{said} with {packages}");
     }
     let environment = Environment { image: image.to_owned(), annotations };

@@ -1,8 +1,7 @@
 //! The manifest that a command line stands for: a PyTorchJob with one replica for each node, in which the agent starts the
 //! processes.
 
-use muster_kinds::{LAUNCHER, RUN, SUBMIT_DIR};
-use muster_model::{FOLDER, SIGNAL, SPREAD};
+use muster_model::annotations::{FOLDER, LAUNCHER, RUN, SIGNAL, SPREAD, SUBMIT_DIR};
 use serde_json::{Map, Value, json};
 
 use super::limits::Limits;
@@ -19,7 +18,7 @@ pub(super) struct Environment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Training {
     pub(super) name: String,
-    /// See [`muster_kinds::RUN`].
+    /// See [`RUN`].
     pub(super) run: String,
     /// The working directory.
     pub(super) directory: String,

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_client::api;
-use muster_kinds::{RUN, SUBMIT_DIR};
+use muster_model::annotations::JobOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -33,8 +33,8 @@ impl Record {
     pub(in crate::commands) fn of(object: &api::Object) -> Option<Self> {
         let summary = object.summary.as_ref()?;
         let job: Value = serde_json::from_slice(&object.json).ok()?;
-        let annotations = &job["metadata"]["annotations"];
-        let program = annotations[RUN].as_str()?;
+        let options = JobOptions::of(&job);
+        let program = options.run?;
         let worker = &job["spec"]["pytorchReplicaSpecs"]["Worker"];
         let words = worker["template"]["spec"]["containers"][0]["command"].as_array()?;
         let mut command: Vec<String> = words.iter().filter_map(Value::as_str).map(typed).collect();
@@ -55,7 +55,7 @@ impl Record {
         Some(Self {
             name: object.r#ref.as_ref()?.name.clone(),
             command,
-            directory: annotations[SUBMIT_DIR].as_str().unwrap_or_default().to_owned(),
+            directory: options.submit_dir.unwrap_or_default().to_owned(),
             phase: if is_interrupted { "Interrupted".to_owned() } else { summary.phase.clone() },
             detail: if summary.phase == "Failed" {
                 by_options(&summary.detail)
@@ -98,6 +98,7 @@ fn quoted(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use muster_model::annotations::{RUN, SUBMIT_DIR};
     use serde_json::json;
 
     use super::*;

@@ -36,7 +36,7 @@ pub fn job_object(state: &State, id: JobId) -> Option<Value> {
                 object["status"]["completedIndexes"] = completed_indexes(state, id).into();
             }
         }
-        "Pod" => put_place(&mut object, state, id),
+        _ if job.gang.is_own_replica() => put_place(&mut object, state, id),
         _ => {}
     }
     Some(object)

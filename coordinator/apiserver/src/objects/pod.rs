@@ -1,6 +1,7 @@
 //! A replica as the pod that an operator on Kubernetes would have made for it.
 
 use muster_kinds::{replica_labels, rfc3339};
+use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
     Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, Lack, Rank, ReplicaId,
     ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration, Wait,
@@ -50,7 +51,7 @@ fn owner(job: &Job) -> Value {
 
 /// Whether a job's replicas are shown beside it: one that is a pod is its own replica.
 pub fn has_pods(job: &Job) -> bool {
-    job.key.kind.0 != "Pod" && !job.external
+    !job.gang.is_own_replica() && !job.external
 }
 
 /// A replica's pod as every API shows it. Before it has a place it waits for one.
@@ -79,7 +80,7 @@ fn pending_pod(
         return None;
     }
     let mut annotations = job.gang.role(role).pod.annotations.clone();
-    annotations.insert("muster.dev/rank".into(), id.rank.to_string());
+    annotations.insert(RANK.into(), id.rank.to_string());
     let metadata = json!({
         "name": pod_name(job, id.rank),
         "namespace": job.key.namespace,
@@ -254,10 +255,10 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let labels = replica_labels(&job.key, &job.gang, id.rank);
     let mut annotations = role.pod.annotations.clone();
     annotations.extend([
-        ("muster.dev/attempt".into(), replica.fence.attempt.to_string()),
-        ("muster.dev/generation".into(), replica.fence.generation.to_string()),
-        ("muster.dev/rank".into(), id.rank.to_string()),
-        ("muster.dev/role-index".into(), index.to_string()),
+        (ATTEMPT.into(), replica.fence.attempt.to_string()),
+        (GENERATION.into(), replica.fence.generation.to_string()),
+        (RANK.into(), id.rank.to_string()),
+        (ROLE_INDEX.into(), index.to_string()),
     ]);
     let node = state.node(replica.node);
     let phase = match &replica.phase {

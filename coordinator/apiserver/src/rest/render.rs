@@ -51,7 +51,7 @@ pub(super) fn job(state: &State, id: JobId) -> Option<Shown> {
 
 /// Whether a job is a pod that is no part of another job.
 pub(super) fn is_pod(state: &State, id: JobId) -> bool {
-    state.job(id).is_some_and(|job| job.key.kind.0 == "Pod")
+    state.job(id).is_some_and(|job| job.gang.is_own_replica())
 }
 
 /// What a job's pods look like apart from their own records: when this is another, all look another way.

@@ -1,12 +1,8 @@
 //! Pods that want the submitter's own programs get the virtual environment that is active there, not the one of whoever started
 //! the agent.
 
-use muster_model::VIRTUAL_ENVIRONMENT;
+use muster_model::annotations::{ENVIRONMENT, VIRTUAL_ENVIRONMENT, ValueType};
 use serde_json::Value;
-
-/// The annotation by which a pod template asks for the machine's own programs, and its value.
-const ENVIRONMENT: &str = "muster.dev/environment";
-const HOST: &str = "host";
 
 /// Notes an environment in each pod template that wants it and names none itself. A changed manifest keeps what the `old` one
 /// has, because templates cannot change.
@@ -14,7 +10,8 @@ pub(super) fn note(new: &mut Value, old: Option<&Value>, environment: &str) {
     match new {
         Value::Object(fields) => {
             if let Some(Value::Object(annotations)) = fields.get_mut("annotations")
-                && annotations.get(ENVIRONMENT).and_then(Value::as_str).map(str::trim) == Some(HOST)
+                && let Some(Value::String(wanted)) = annotations.get(ENVIRONMENT)
+                && ValueType::Environment.canonical(wanted) == Ok("host")
                 && !annotations.contains_key(VIRTUAL_ENVIRONMENT)
             {
                 let noted = match old {

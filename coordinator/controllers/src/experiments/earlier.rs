@@ -1,23 +1,20 @@
 //! Warm starts: an experiment learns from the trials of earlier ones, too.
 
 use muster_model::ObjectKey;
+use muster_model::annotations::{ExperimentOptions, LEARN_FROM};
 use muster_state::Object;
 use muster_tuning::{Outcome, Trial};
 
 use super::Experiment;
 use super::trial::Trouble;
 
-/// The annotation with the names of earlier experiments, separated by commas.
-const LEARN_FROM: &str = "muster.dev/learn-from";
 /// The algorithms for which a result is a result, whoever asked for it.
 pub(super) const LEARNERS: [&str; 3] = ["tpe", "multivariate-tpe", "bayesianoptimization"];
 
 impl Experiment<'_> {
     /// The names of the earlier experiments, each with what there is of that name.
     fn earlier(&self) -> impl Iterator<Item = (&str, Option<&Object>)> {
-        let names = self.object["metadata"]["annotations"][LEARN_FROM].as_str().unwrap_or_default();
-        let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-        names.map(|name| {
+        ExperimentOptions::of(self.object).learn_from.into_iter().map(|name| {
             let key = ObjectKey { name: name.to_owned(), ..self.view.key.clone() };
             (name, self.view.state.tables().objects.get(&key))
         })

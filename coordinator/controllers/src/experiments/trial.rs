@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use muster_kinds::experiment::{
     Assignment, ConfigMapSource, Setting, TemplateError, TemplateText, TrialName, TrialSpec,
 };
-use muster_model::{FOLDER, ObjectKey, Uid};
+use muster_model::annotations::{FOLDER, SUBMIT_DIR};
+use muster_model::{ObjectKey, Uid};
 use muster_state::{PutObject, PutOwned};
 use muster_tuning::{Outcome, Suggestion, Trial};
 use serde::Deserialize;
@@ -27,7 +28,7 @@ const SHARED: (&str, &str) = ("katib.kubeflow.org/component", "trial-templates")
 /// The letters that names of trials end in.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// What of the experiment's annotations says where its jobs start.
-const ORIGIN: [&str; 2] = [muster_kinds::SUBMIT_DIR, FOLDER];
+const ORIGIN: [&str; 2] = [SUBMIT_DIR, FOLDER];
 
 /// Why there are no new trials.
 pub(super) enum Trouble {

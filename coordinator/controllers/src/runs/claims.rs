@@ -2,6 +2,7 @@
 //!
 //! A claim is a directory on the nodes, so a job has to empty it.
 
+use muster_model::annotations::ENVIRONMENT;
 use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{CREATE_CLAIM, Step};
 use muster_state::{Owned, PutObject, PutOwned};
@@ -35,7 +36,7 @@ fn key(view: &View<'_>, name: String) -> ObjectKey {
 
 /// Gives such a step a program.
 pub(super) fn fill_in(template: &mut Value, step: &Step) {
-    template["metadata"]["annotations"]["muster.dev/environment"] = "none".into();
+    template["metadata"]["annotations"][ENVIRONMENT] = "none".into();
     let pod = &mut template["spec"];
     pod["containers"][0]["command"] = if step.program.image == CREATE_CLAIM {
         json!(["sh", "-c", r#"printf %s "$0" > "$1""#, name(step), step.files.get("name")])

@@ -1,20 +1,20 @@
 //! Steps that are distributed: one program on several ranks, as a PyTorchJob.
 
+use muster_model::annotations::{self, PodOptions, WORLD_SIZE, WorldSize};
 use muster_pipelines::Step;
 use serde_json::{Value, json};
-
-/// The annotation with the number of ranks, or with the input that says it. `kfp-kubernetes` adds it to a task.
-const WORLD_SIZE: &str = "muster.dev/world-size";
 
 /// Turns the job of a step into one with several ranks, if that is wanted.
 pub(super) fn spread(job: &mut Value, step: &Step) -> Result<(), String> {
     let template = &job["spec"]["template"];
-    let Some(wanted) = template["metadata"]["annotations"][WORLD_SIZE].as_str() else {
-        return Ok(());
+    let annotations = annotations::of_manifest(template);
+    let size = match PodOptions::new(&annotations).world_size() {
+        None => return Ok(()),
+        Some(WorldSize::Ranks(ranks)) => Some(u64::from(ranks)),
+        Some(WorldSize::Input(name)) => step.parameters.get(name).and_then(Value::as_u64),
     };
-    let given = step.parameters.get(wanted).and_then(Value::as_u64);
-    let size = given.or_else(|| wanted.parse().ok()).filter(|size| (1..=100_000).contains(size));
-    let Some(size) = size else {
+    let Some(size) = size.filter(|size| (1..=100_000).contains(size)) else {
+        let wanted = &annotations[WORLD_SIZE];
         return Err(format!(
             "its annotation {WORLD_SIZE} is {wanted:?}, which is neither a number of ranks nor an input that has one"
         ));

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use muster_model::{PodSpec, WARM};
+use muster_model::PodSpec;
+use muster_model::annotations::WARM;
 
 /// The file to which the SDK's shell script writes the function.
 const SCRIPTS: [&str; 2] = ["/ephemeral_script.py", "/ephemeral_objective.py"];

@@ -121,7 +121,7 @@ impl ApiContext {
 
     /// The pods of a job by rank; a job that is a pod is its own.
     fn pods(&self, state: &State, id: JobId, job: &Job) -> Vec<wire::Object> {
-        if job.key.kind.0 == "Pod" {
+        if job.gang.is_own_replica() {
             return self.job(state, id).into_iter().collect();
         }
         let pod = |rank| shown_pod(state, &self.waits, ReplicaId { job: id, rank });

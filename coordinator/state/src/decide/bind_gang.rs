@@ -16,7 +16,6 @@ use crate::record::{Replica, replica_id};
 pub(super) fn decide(draft: &mut Draft<'_>, bind: &BindGang) -> Result<Accepted, Reason> {
     let placement = &bind.placement;
     let id = placement.job;
-    let stale = |why: String| Reason::StalePlan { why };
     let Some(gang) = draft.gang(id) else {
         return Err(stale(format!("job {id} is gone")));
     };
@@ -34,7 +33,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, bind: &BindGang) -> Result<Accepted,
     if placement.nodes.len() != places as usize {
         return Err(stale(format!("{} places for {places} ranks", placement.nodes.len())));
     }
-    check_room(draft, &spec, placement).map_err(stale)?;
+    check_room(draft, &spec, placement)?;
     let contents = lifecycle::next_contents(draft, id);
     let contents = contents.map_err(|lacks| stale(Wait::Lacks { lacks }.to_string()))?;
 
@@ -54,8 +53,12 @@ pub(super) fn decide(draft: &mut Draft<'_>, bind: &BindGang) -> Result<Accepted,
     Ok(Accepted::Bound(id))
 }
 
+fn stale(why: String) -> Reason {
+    Reason::StalePlan { why }
+}
+
 /// Whether every node is usable and has room for all the ranks that it would get.
-fn check_room(draft: &Draft<'_>, spec: &GangSpec, placement: &Placement) -> Result<(), String> {
+fn check_room(draft: &Draft<'_>, spec: &GangSpec, placement: &Placement) -> Result<(), Reason> {
     let mut wanted: BTreeMap<NodeId, (BTreeSet<RoleIndex>, Resources)> = BTreeMap::new();
     for ((_, role, _), node) in spec.ranks().zip(&placement.nodes) {
         let (roles, sum) = wanted.entry(*node).or_default();
@@ -63,15 +66,15 @@ fn check_room(draft: &Draft<'_>, spec: &GangSpec, placement: &Placement) -> Resu
         sum.add(&spec.role(role).pod.request());
     }
     for (id, (roles, wanted)) in wanted {
-        let node = draft.node(id).ok_or_else(|| format!("node {id} is gone"))?;
+        let node = draft.node(id).ok_or_else(|| stale(format!("node {id} is gone")))?;
         if let Some(why) =
             roles.iter().find_map(|role| node.obstacle(&spec.role(*role).pod.node_rules()))
         {
-            return Err(format!("node {} cannot be used any more: {why}", node.name));
+            return Err(stale(format!("node {} cannot be used any more: {why}", node.name)));
         }
         let free = node.capacity.saturating_sub(&draft.base.reserved(id));
         if !free.covers(&wanted) {
-            return Err(format!("node {} has {free} free, {wanted} is needed", node.name));
+            return Err(stale(format!("node {} has {free} free, {wanted} is needed", node.name)));
         }
     }
     Ok(())

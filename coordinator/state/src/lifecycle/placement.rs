@@ -1,6 +1,6 @@
 //! A gang's placement: whether it can be used again, and giving it up.
 
-use muster_model::all_reduce::PREFLIGHT;
+use muster_model::annotations::SPARE;
 use muster_model::{
     Fence, GangPhase, GangSpec, JobId, JobPhase, NodeId, NodeRules, Rank, ReplicaId, RoleSpec,
     TaintEffect, Tolerated, Toleration,
@@ -12,9 +12,6 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::narrate;
 use crate::record::{Job, Replica, RoleTally, replica_id};
-
-/// The key of the taint that keeps a node free to replace others.
-pub(super) const SPARE: &str = "muster.dev/spare";
 
 /// The rules of a role whose gang has a place already.
 pub(super) fn rules_with_spares(role: &RoleSpec) -> NodeRules {
@@ -47,8 +44,7 @@ pub(super) fn is_usable(draft: &Draft<'_>, job: JobId) -> bool {
 pub(crate) fn next_attempt(draft: &mut Draft<'_>, job: JobId, spec: GangSpec) -> Fence {
     let mut gang = draft.the_gang(job).clone();
     gang.attempt = gang.attempt.next();
-    let asks =
-        |role: &RoleSpec| role.pod.annotations.get(PREFLIGHT).is_some_and(|value| value == "true");
+    let asks = |role: &RoleSpec| role.pod.options().preflight();
     gang.unchecked = spec.roles.iter().any(asks) && draft.supports_or_warn(job, Feature::Preflight);
     let fence = gang.fence();
     draft.set_gang(job, Some(gang));

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::annotations::SPARE;
 use muster_model::{JobId, NodeId, Resources, RoleIndex, RoleSpec, Taint};
 
-use super::placement::{self, SPARE};
+use super::placement;
 use crate::draft::Draft;
 use crate::record::{Job, Node, Replica, Survivor};
 use crate::{contents, training};
@@ -56,7 +57,7 @@ pub(super) fn next_nodes(draft: &Draft<'_>, job: JobId) -> Option<Vec<NodeId>> {
                 break;
             }
             let replaces = index < role.replicas as usize;
-            let may_share = !role.pod.is_spread() || count < least;
+            let may_share = !role.pod.options().spread() || count < least;
             candidates.retain(|one| {
                 (may_share || one.replicas == 0)
                     && if one.is_spare { replaces } else { !only_spares }
@@ -154,7 +155,7 @@ impl<'d, 'a> Room<'d, 'a> {
 
     /// Reserves the best place for one replica.
     fn take(&mut self, role: &RoleSpec, candidates: &mut Vec<Candidate>) -> Option<NodeId> {
-        let (request, is_spread) = (role.pod.request(), role.pod.is_spread());
+        let (request, is_spread) = (role.pod.request(), role.pod.options().spread());
         candidates.retain(|one| one.free.covers(&request));
         let best = candidates.iter_mut().min_by_key(|one| {
             let crowd = if is_spread { one.replicas } else { 0 };

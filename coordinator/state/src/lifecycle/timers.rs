@@ -8,7 +8,7 @@ use crate::record::TimerKind;
 /// The job is active from now on, whether its gang has a place or not. Only a pod's time begins with its place, as in
 /// Kubernetes.
 pub(crate) fn activate(draft: &mut Draft<'_>, job: JobId) {
-    if draft.the_job(job).key.kind.0 == "Pod" {
+    if !draft.the_job(job).gang.deadline_includes_queueing() {
         return;
     }
     let mut status = draft.the_status(job).clone();

@@ -1,5 +1,6 @@
 //! The specifications of an experiment and of a trial, as they are stored: checked, and with defaults.
 
+use muster_model::annotations::ExperimentOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -264,15 +265,11 @@ impl ObjectiveType {
 /// The metrics that an experiment wants less or more of besides its objective, as its annotations name them.
 #[must_use]
 pub fn further_objectives(experiment: &Value) -> Vec<Objective> {
-    let ways = [
-        ("muster.dev/minimize", ObjectiveType::Minimize),
-        ("muster.dev/maximize", ObjectiveType::Maximize),
-    ];
+    let ExperimentOptions { minimize, maximize, .. } = ExperimentOptions::of(experiment);
+    let ways = [(minimize, ObjectiveType::Minimize), (maximize, ObjectiveType::Maximize)];
     let objective = &experiment["spec"]["objective"];
-    let named = ways.into_iter().flat_map(|(annotation, way)| {
-        let names = experiment["metadata"]["annotations"][annotation].as_str().unwrap_or_default();
-        let names = names.split(',').map(str::trim);
-        names.filter(|name| !name.is_empty() && objective["objectiveMetricName"] != *name).map(
+    let named = ways.into_iter().flat_map(|(names, way)| {
+        names.into_iter().filter(|name| objective["objectiveMetricName"] != *name).map(
             move |name| Objective {
                 r#type: way,
                 goal: None,

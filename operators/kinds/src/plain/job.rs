@@ -149,6 +149,10 @@ impl Kind for BatchJob {
         }
     }
 
+    fn suspend_path(&self) -> Option<&'static str> {
+        Some("/spec/suspend")
+    }
+
     fn mutable(&self) -> &'static [&'static str] {
         &[
             "spec.suspend",

@@ -9,6 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use muster_apimachinery::{Column, Subresource, Verb};
+use muster_model::annotations::{Scope, canonical};
 use muster_model::{
     ConditionType, GangSpec, JobKey, Millis, Naming, Rendezvous, RestartPolicy, RoleIndex,
     RunPolicy, SchedulingPolicy, SuccessRule,
@@ -22,6 +23,7 @@ use crate::node::Node;
 use crate::plain::defaults;
 use crate::pod::{self, PodRules};
 use crate::replica::Replica;
+use crate::resource::Source;
 use crate::roles::{self, Plan, Replicas};
 use crate::run_policy::Policies;
 use crate::schema::{Object, core::BARE_POD};
@@ -105,7 +107,7 @@ impl Kind for BarePod {
         };
         let mut pod = pod::read(&template, PodRules::PLAIN, to);
         pod.labels = job.metadata.field("labels").text_map();
-        pod.annotations = job.metadata.field("annotations").text_map();
+        pod.annotations = canonical(job.metadata.field("annotations").text_map());
         let one = Replicas {
             role: "Pod",
             node: template,
@@ -127,6 +129,18 @@ impl Kind for BarePod {
     }
 
     fn label(&self, _: &JobKey, _: Replica<'_>, _: &mut BTreeMap<String, String>) {}
+
+    fn source(&self) -> Source {
+        Source::Pods
+    }
+
+    fn scopes(&self) -> &'static [Scope] {
+        &[Scope::Job, Scope::PodTemplate, Scope::Replica]
+    }
+
+    fn suspend_path(&self) -> Option<&'static str> {
+        None
+    }
 
     fn mutable(&self) -> &'static [&'static str] {
         &["spec.activeDeadlineSeconds"]

@@ -4,6 +4,7 @@
 //! command, such as torchrun, starts more. The annotation [`LAUNCHER`] lets Muster do it instead.
 
 use muster_model::ResourceName;
+use muster_model::annotations::{LAUNCHER, LauncherChoice};
 use serde_json::Value;
 
 use super::elastic::Elastic;
@@ -13,11 +14,6 @@ use crate::kind::Job;
 use crate::launcher::Launcher;
 use crate::node::Node;
 use crate::roles::Replicas;
-
-/// On a job or on one of its pod templates, for the whole gang. `agent`: the command is started
-/// `nprocPerNode` times per replica, with the variables of torchrun. `command`: the command is or
-/// hides a launcher, although it does not look like one.
-pub const LAUNCHER: &str = "muster.dev/launcher";
 
 /// The most processes that one replica may have.
 const MAX_PROCESSES: i64 = 4096;
@@ -154,8 +150,8 @@ pub(super) fn decide(
         };
     };
     match (wish, launcher) {
-        (Wish::Command, _) => Launch::Launcher { world_factor },
-        (Wish::Agent, Some(launcher)) => {
+        (LauncherChoice::Command, _) => Launch::Launcher { world_factor },
+        (LauncherChoice::Agent, Some(launcher)) => {
             to.invalid(
                 node.path(),
                 "agent",
@@ -166,7 +162,7 @@ pub(super) fn decide(
             );
             Launch::Launcher { world_factor }
         }
-        (Wish::Agent, None) => {
+        (LauncherChoice::Agent, None) => {
             let mut counts = all.iter().map(|one| processes(nproc, one));
             let first = counts.next().unwrap_or(1);
             if let Some(other) = counts.find(|count| *count != first) {
@@ -183,31 +179,25 @@ pub(super) fn decide(
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Wish {
-    Agent,
-    Command,
-}
-
 /// What the annotation asks for, and where it stands.
-fn wish<'m>(job: &Job<'m>, all: &[Replicas<'m>], to: &mut Findings) -> Option<(Wish, Node<'m>)> {
-    let mut found: Option<(Wish, Node<'m>)> = None;
+fn wish<'m>(
+    job: &Job<'m>,
+    all: &[Replicas<'m>],
+    to: &mut Findings,
+) -> Option<(LauncherChoice, Node<'m>)> {
+    let mut found: Option<(LauncherChoice, Node<'m>)> = None;
     let templates = all.iter().map(|one| one.node.field("template").field("metadata"));
     for metadata in std::iter::once(job.metadata.clone()).chain(templates) {
         let node = metadata.field("annotations").field(LAUNCHER);
-        let wish = match node.text() {
-            None => continue,
-            Some("agent") => Wish::Agent,
-            Some("command") => Wish::Command,
-            Some(other) => {
-                to.not_supported(node.path(), other, &["agent", "command"]);
-                continue;
-            }
+        let Some(text) = node.text() else { continue };
+        let Ok(wish) = text.parse::<LauncherChoice>() else {
+            to.not_supported(node.path(), text, LauncherChoice::NAMES);
+            continue;
         };
         match &found {
             Some((first, place)) if *first != wish => {
                 let advice = format!("must be the same as in {}", place.path());
-                to.invalid(node.path(), node.text().unwrap_or_default(), advice);
+                to.invalid(node.path(), text, advice);
             }
             Some(_) => {}
             None => found = Some((wish, node)),

@@ -9,7 +9,7 @@ use super::role;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::register::Resource;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Field, Object, used};
 
@@ -42,7 +42,7 @@ impl Definition for ClusterRole {
         FIELDS
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
         role::check_name(name)
     }
 

@@ -7,7 +7,7 @@ use super::{role, role_binding};
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Field;
 
 pub(super) struct ClusterRoleBinding;
@@ -35,7 +35,7 @@ impl Definition for ClusterRoleBinding {
         role_binding::FIELDS
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
         role::check_name(name)
     }
 

@@ -11,17 +11,19 @@ mod template;
 mod tests;
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_model::annotations::Scope;
 use muster_model::is_dns1035_label;
 use serde_json::{Value, json};
 
 pub(super) use fields::{ALGORITHM, OBJECTIVE};
 
+use crate::action::Action;
 use crate::admit::AdmitContext;
 use crate::experiment::TRIALS;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
-use crate::resource::Definition;
+use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;
 
 /// The group and the version of experiments, trials and suggestions.
@@ -77,16 +79,20 @@ impl Definition for Experiment {
         true
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::Experiment]
+    }
+
+    fn actions(&self) -> Vec<Action> {
+        vec![Action::new("budget").with_count("/spec/maxTrialCount")]
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
         if !is_dns1035_label(name) {
-            return Err(
-                "name must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end \
-                 with an alphanumeric character (e.g. 'my-name', or 'abc-123')"
-                    .into(),
-            );
+            return Err(InvalidName::Experiment);
         }
         if name.len() > LONGEST {
-            return Err(format!("name must have at most {LONGEST} characters"));
+            return Err(InvalidName::TooLong { limit: LONGEST });
         }
         Ok(())
     }

@@ -4,9 +4,8 @@ use muster_apimachinery::{Column, ResourceInfo, Verb};
 use muster_model::Namespace as Name;
 use serde_json::{Value, json};
 
-use crate::metadata::rule;
 use crate::object::ObjectView;
-use crate::resource::{Definition, Source};
+use crate::resource::{Definition, InvalidName, Source};
 use crate::schema::{Field, Type::Any, quiet};
 
 pub(super) struct Namespace;
@@ -44,8 +43,8 @@ impl Definition for Namespace {
         const { &[quiet("spec", Any)] }
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
-        Name::new(name).map(drop).map_err(|error| rule(&error))
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        Name::new(name).map(drop).map_err(InvalidName::Dns)
     }
 
     fn normalize(&self, namespace: &mut Value) {

@@ -3,6 +3,8 @@
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_pipelines::{Pipeline, Problems};
 
+use crate::action::Action;
+use crate::annotations::check_pipeline_steps;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::resource::Definition;
@@ -74,9 +76,16 @@ impl Definition for PipelineRun {
         Some(&SPEC)
     }
 
+    fn actions(&self) -> Vec<Action> {
+        vec![
+            Action::new("terminate").setting("/spec/terminate", true),
+            Action::new("retry").setting("/spec/terminate", false).with_count("/spec/retries"),
+        ]
+    }
+
     fn check(&self, run: &Node<'_>, to: &mut Findings) {
         let spec = run.field("spec");
-        if let Some(pipeline) = check_pipeline(&spec.field("pipelineSpec"), to) {
+        if let Some(pipeline) = check_pipeline(&spec, to) {
             let given = spec.field("parameters");
             let none = serde_json::Map::new();
             let parameters = given.value().and_then(|value| value.as_object()).unwrap_or(&none);
@@ -96,8 +105,10 @@ impl Definition for PipelineRun {
     }
 }
 
-/// Checks a compiled pipeline.
-pub(super) fn check_pipeline(spec: &Node<'_>, to: &mut Findings) -> Option<Pipeline> {
+/// Checks the compiled pipeline in the `pipelineSpec` and the `platformSpec` of a node.
+pub(super) fn check_pipeline(parent: &Node<'_>, to: &mut Findings) -> Option<Pipeline> {
+    check_pipeline_steps(&parent.field("platformSpec"), to);
+    let spec = &parent.field("pipelineSpec");
     let Some(value) = spec.value().filter(|value| !value.is_null()) else {
         to.required(spec.path(), "this is what the KFP SDK compiles");
         return None;

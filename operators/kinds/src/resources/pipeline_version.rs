@@ -57,7 +57,7 @@ impl Definition for PipelineVersion {
         if pipeline.nonempty().is_none() {
             to.required(pipeline.path(), "the name of the Pipeline that it is a version of");
         }
-        check_pipeline(&spec.field("pipelineSpec"), to);
+        check_pipeline(&spec, to);
     }
 
     fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {

@@ -62,7 +62,7 @@ impl Definition for RecurringRun {
     fn check(&self, recurring: &Node<'_>, to: &mut Findings) {
         let spec = recurring.field("spec");
         if !spec.field("pipelineVersion").is_set() {
-            check_pipeline(&spec.field("pipelineSpec"), to);
+            check_pipeline(&spec, to);
         }
         let (cron, interval) = (spec.field("cron"), spec.field("intervalSeconds"));
         match (cron.nonempty(), interval.int()) {

@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 
 use crate::findings::Findings;
 use crate::node::Node;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{self, List, Object as Obj, Text};
 use crate::schema::{Field, Object, used};
 
@@ -54,7 +54,7 @@ impl Definition for Role {
         FIELDS
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
         check_name(name)
     }
 
@@ -64,9 +64,9 @@ impl Definition for Role {
 }
 
 /// Names of roles and bindings may be those of users, such as `system:node`.
-pub(super) fn check_name(name: &str) -> Result<(), String> {
+pub(super) fn check_name(name: &str) -> Result<(), InvalidName> {
     let is_segment = ![".", ".."].contains(&name) && !name.contains(['/', '%']);
-    if is_segment { Ok(()) } else { Err("must not be '.' or '..', nor contain '/' or '%'".into()) }
+    if is_segment { Ok(()) } else { Err(InvalidName::PathSegment) }
 }
 
 pub(super) fn check_rules(role: &Node<'_>, to: &mut Findings) {

@@ -7,7 +7,7 @@ use super::role;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{List, Object as Obj, Text};
 use crate::schema::{Field, Object, used};
 
@@ -65,7 +65,7 @@ impl Definition for RoleBinding {
         FIELDS
     }
 
-    fn check_name(&self, name: &str) -> Result<(), String> {
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
         role::check_name(name)
     }
 

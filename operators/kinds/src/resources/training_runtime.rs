@@ -2,6 +2,7 @@
 
 use muster_apimachinery::ResourceInfo;
 
+use crate::annotations::{self, POD_TEMPLATE};
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::plain::JOB_SPEC;
@@ -42,6 +43,10 @@ pub(super) fn check(runtime: &Node<'_>, to: &mut Findings) {
         Some(value) if !value.is_object() => to.wrong_type(spec.path(), "an object", value),
         Some(value) => check_names(value, Obj(&SPEC), spec.path(), to),
         None => to.required(spec.path(), "describe the runtime"),
+    }
+    for job in spec.field("template").field("spec").field("replicatedJobs").items() {
+        let pod = job.field("template").field("spec").field("template");
+        annotations::check(&pod.field("metadata"), POD_TEMPLATE, to);
     }
 }
 

@@ -17,7 +17,7 @@ pub fn field_value(path: &str, spec: &LaunchSpec, node: &NodeFacts) -> Option<St
     Some(match path {
         "metadata.name" => spec.name.clone(),
         "metadata.namespace" => spec.job.namespace.to_string(),
-        "metadata.uid" if spec.job.kind.0 == "Pod" => spec.job_uid.to_string(),
+        "metadata.uid" if spec.role.has_job_identity() => spec.job_uid.to_string(),
         "metadata.uid" => format!("{}-{}-{}", spec.job_uid, spec.id.rank, spec.fence.attempt),
         "spec.nodeName" => node.name.clone(),
         "spec.serviceAccountName" => "default".into(),

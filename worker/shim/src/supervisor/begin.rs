@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use muster_agent_core::launch;
-use muster_model::{GenerationContext, LighthouseSpec, Variable};
+use muster_model::{GenerationContext, Variable};
 
 use super::{Phase, Supervisor};
 use crate::children::Role;
@@ -90,7 +90,7 @@ impl Supervisor {
     }
 
     fn serve_lighthouse(&mut self) -> io::Result<()> {
-        if let Ok(Some(spec)) = LighthouseSpec::of(&self.launch.spec.role.pod.annotations) {
+        if let Ok(Some(spec)) = self.launch.spec.role.pod.options().lighthouse() {
             let address = self.network.serve_lighthouse(&self.launch, spec.settings)?;
             self.launch.node.agent.push(("TORCHFT_LIGHTHOUSE".into(), format!("http://{address}")));
         }

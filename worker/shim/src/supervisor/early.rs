@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use muster_model::{EarlySignal, SIGNAL};
 use rustix::process::Signal;
 
 use super::{Phase, Supervisor};
@@ -18,17 +17,16 @@ impl Supervisor {
     /// Finds out when the signal is due. Nothing is sent if that is over: the program could not handle it yet.
     pub(super) fn plan_early_signal(&mut self) {
         let spec = &self.launch.spec;
-        let (Some(text), Some(ends)) = (spec.role.pod.annotations.get(SIGNAL), spec.ends) else {
-            return;
-        };
-        match text.parse::<EarlySignal>() {
-            Ok(early) => {
+        let Some(ends) = spec.ends else { return };
+        match spec.role.pod.options().signal() {
+            Ok(None) => {}
+            Ok(Some(early)) => {
                 let due = Duration::from_millis(ends.0.saturating_sub(early.before.0));
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let at = due.checked_sub(now).and_then(|left| Instant::now().checked_add(left));
                 self.early = named(early.name).zip(at).map(|(signal, at)| Early { signal, at });
             }
-            Err(error) => self.control.notice(format!("annotation {SIGNAL}: {error}")),
+            Err(error) => self.control.notice(error.to_string()),
         }
     }
 

@@ -72,7 +72,9 @@ pub(super) fn check(spec: &Node<'_>, to: &mut Findings) {
     for format in source.field("filter").field("metricsFormat").items() {
         let Some(text) = format.text() else { continue };
         match groups(text) {
-            Err(why) => to.invalid(format.path(), text, format!("invalid filter: {why}")),
+            Err(error) => {
+                to.invalid(format.path(), text, format!("invalid filter: {}", describe(&error)));
+            }
             Ok(groups) if groups < 2 => {
                 let advice = "two top subexpressions are required: one for the metric's name, one for its value";
                 to.invalid(format.path(), text, advice);
@@ -90,11 +92,15 @@ fn one_of(node: &Node<'_>, known: &[&str], to: &mut Findings) {
 }
 
 /// How many groups a regular expression captures.
-fn groups(text: &str) -> Result<usize, String> {
-    let parsed = regex_syntax::parse(&filter(text)).map_err(|error| {
-        // The first lines of the error repeat the expression.
-        let text = error.to_string();
-        text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
-    })?;
-    Ok(parsed.properties().explicit_captures_len())
+fn groups(text: &str) -> Result<usize, Box<regex_syntax::Error>> {
+    Ok(regex_syntax::parse(&filter(text))?.properties().explicit_captures_len())
+}
+
+/// What is wrong with a regular expression. The error's own message repeats the expression over several lines.
+fn describe(error: &regex_syntax::Error) -> String {
+    match error {
+        regex_syntax::Error::Parse(error) => error.kind().to_string(),
+        regex_syntax::Error::Translate(error) => error.kind().to_string(),
+        other => other.to_string(),
+    }
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_model::{FOLDER, Generation, LaunchSpec};
+use muster_model::{Generation, LaunchSpec};
 use muster_shim::Failure;
 
 use super::directory;
@@ -23,7 +23,7 @@ pub(super) async fn bring(
     key: Key,
     mut spec: LaunchSpec,
 ) -> Result<LaunchSpec, Failure> {
-    let Some(name) = spec.role.pod.annotations.get(FOLDER).cloned() else { return Ok(spec) };
+    let Some(name) = spec.role.pod.options().folder().map(str::to_owned) else { return Ok(spec) };
     let folder = shared.data.folder_of(&spec.job_uid);
     let copy = copy(&folder, spec.submit_dir.as_deref());
     let turn = shared.turns.of(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;

@@ -12,7 +12,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use muster_agent_core::launch;
-use muster_environments::{ANNOTATION_ENVIRONMENT, ANNOTATION_IMAGE, ANNOTATION_PACKAGES};
 use muster_model::{ContainerSpec, Generation, LaunchSpec, PodSpec, ResourceName};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::machine::cgroup::Limits;
@@ -102,8 +101,7 @@ async fn environment(
     let users: Vec<_> = containers(pod).filter(|container| container.image == image).collect();
     let pull = users.iter().find_map(|container| container.pull);
     let has_command = users.iter().all(|container| !container.command.is_empty());
-    let is_chosen = [ANNOTATION_ENVIRONMENT, ANNOTATION_PACKAGES];
-    let is_chosen = is_chosen.iter().any(|name| pod.annotations.contains_key(*name));
+    let is_chosen = pod.options().environment().is_some() || pod.options().packages().is_some();
     let needs_its_script =
         |container: &&ContainerSpec| needs_its_script(container, directory.as_deref());
     let has_script = !is_chosen && users.iter().any(needs_its_script);
@@ -135,7 +133,7 @@ async fn environment(
         Ok(Ok(environment)) => Ok(environment),
         Ok(Err(error)) => {
             // Whoever has just named it wants to hear of it. A job that has run already waits for its image.
-            let is_named = pod.annotations.contains_key(ANNOTATION_IMAGE);
+            let is_named = pod.options().requires_image() == Ok(true);
             let permanent = error.permanent || is_named && spec.fence.generation == Generation(1);
             Err(Failure { why: error.why, permanent })
         }

@@ -11,7 +11,8 @@ use std::process::{Child, Command, Stdio};
 
 use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
-use muster_model::{Namespace, WARM};
+use muster_model::Namespace;
+use muster_model::annotations::WarmStart;
 use muster_shim::BINARY;
 use muster_shim::machine::{random, socket};
 use muster_shim::record::{LAYERS, Launch};
@@ -64,10 +65,10 @@ impl ForkServers {
         data: &DataDirectory,
     ) -> io::Result<()> {
         let pod = &launch.spec.role.pod;
-        let modules = match pod.annotations.get(WARM).map(|value| value.trim()) {
-            None | Some("" | "false") => return Ok(()),
-            Some("true") => USUAL,
-            Some(modules) => modules,
+        let modules = match pod.options().warm_start() {
+            None => return Ok(()),
+            Some(WarmStart::DefaultModules) => USUAL,
+            Some(WarmStart::Modules(modules)) => modules,
         };
         let source = &environments[&pod.main_container().image].source;
         let (Source::Shared(environment), Some(binary)) =

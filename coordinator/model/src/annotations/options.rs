@@ -1,0 +1,268 @@
+//! Typed access to the annotations of pods, jobs and experiments.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::InvalidAnnotation;
+use super::registry::{self as keys, Key};
+use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, count};
+use crate::early_signal::EarlySignal;
+use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
+use crate::time::Millis;
+
+/// The options of a pod.
+///
+/// Only the canonical spellings count here. Admission has already rewritten the others, and a job that an earlier
+/// version admitted must keep the meaning that it had then, on agents of both versions.
+#[derive(Debug, Clone, Copy)]
+pub struct PodOptions<'a>(&'a BTreeMap<String, String>);
+
+/// The modules that a pod's Python has imported when it starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WarmStart<'a> {
+    /// The modules that most training programs need.
+    DefaultModules,
+    /// These modules, separated by commas or blanks.
+    Modules(&'a str),
+}
+
+/// The number of ranks of a pipeline's step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WorldSize<'a> {
+    /// This many.
+    Ranks(u32),
+    /// As many as the step's input of this name says.
+    Input(&'a str),
+}
+
+impl<'a> PodOptions<'a> {
+    /// Reads annotations that are in their [canonical](super::canonical) spelling.
+    #[must_use]
+    pub fn new(annotations: &'a BTreeMap<String, String>) -> Self {
+        Self(annotations)
+    }
+
+    /// Whether replicas share a node only if there is no other.
+    #[must_use]
+    pub fn spread(self) -> bool {
+        self.text(keys::SPREAD) == Some("true")
+    }
+
+    /// Whether the gang's nodes are checked before it starts.
+    #[must_use]
+    pub fn preflight(self) -> bool {
+        self.text(keys::PREFLIGHT) == Some("true")
+    }
+
+    /// What Python has imported when it starts; `None` for a cold start.
+    #[must_use]
+    pub fn warm_start(self) -> Option<WarmStart<'a>> {
+        match self.text(keys::WARM)?.trim() {
+            "" | "false" => None,
+            "true" => Some(WarmStart::DefaultModules),
+            modules => Some(WarmStart::Modules(modules)),
+        }
+    }
+
+    /// The environment that replaces the image's.
+    #[must_use]
+    pub fn environment(self) -> Option<EnvironmentChoice> {
+        match self.text(keys::ENVIRONMENT)?.trim() {
+            "" => None,
+            "host" => Some(EnvironmentChoice::Host),
+            "none" => Some(EnvironmentChoice::None),
+            name => Some(EnvironmentChoice::Rule(name.to_owned())),
+        }
+    }
+
+    /// The virtual environment to use with [`EnvironmentChoice::Host`].
+    #[must_use]
+    pub fn virtual_environment(self) -> Option<&'a str> {
+        self.text(keys::VIRTUAL_ENVIRONMENT)
+    }
+
+    /// The requirements to add to the environment. The node parses them, because they may name its files.
+    #[must_use]
+    pub fn packages(self) -> Option<&'a str> {
+        self.text(keys::PACKAGES)
+    }
+
+    /// Like [`Self::packages`], but ignored if the pod does not run in an environment.
+    #[must_use]
+    pub fn process_packages(self) -> Option<&'a str> {
+        self.text(keys::PROCESS_PACKAGES)
+    }
+
+    /// The digest of the folder that was sent for the job.
+    #[must_use]
+    pub fn folder(self) -> Option<&'a str> {
+        self.text(keys::FOLDER)
+    }
+
+    /// The number of ranks, if the pod is a step of a pipeline.
+    #[must_use]
+    pub fn world_size(self) -> Option<WorldSize<'a>> {
+        let text = self.text(keys::WORLD_SIZE)?;
+        Some(count(text).map_or(WorldSize::Input(text), WorldSize::Ranks))
+    }
+
+    /// Whether the pod fails instead of running a substitute for its image.
+    ///
+    /// # Errors
+    /// The value is unusable.
+    pub fn requires_image(self) -> Result<bool, InvalidAnnotation> {
+        match self.text(keys::IMAGE).map(str::trim) {
+            None => Ok(false),
+            Some("required") => Ok(true),
+            Some(_) => Err(self.wrong_type(keys::IMAGE)),
+        }
+    }
+
+    /// The runtime that overrides the node's.
+    ///
+    /// # Errors
+    /// The value is unusable.
+    pub fn runtime(self) -> Result<Option<RuntimeChoice>, InvalidAnnotation> {
+        let runtime = self.text(keys::RUNTIME).map(str::parse).transpose();
+        runtime.map_err(|problem| self.invalid(keys::RUNTIME, problem))
+    }
+
+    /// The signal that the program gets before the job's deadline.
+    ///
+    /// # Errors
+    /// The value is unusable.
+    pub fn signal(self) -> Result<Option<EarlySignal>, InvalidAnnotation> {
+        let signal = self.text(keys::SIGNAL).map(str::parse::<EarlySignal>).transpose();
+        signal.map_err(|problem| self.invalid(keys::SIGNAL, problem.into()))
+    }
+
+    /// The pod's torchft lighthouse.
+    ///
+    /// # Errors
+    /// The first annotation about the lighthouse that is unknown or unusable.
+    pub fn lighthouse(self) -> Result<Option<LighthouseSpec>, InvalidAnnotation> {
+        let mut given = self.0.keys().filter(|key| key.starts_with(keys::LIGHTHOUSE));
+        let Some(name) = self.text(keys::LIGHTHOUSE) else {
+            let missing = |key: &String| Err(self.invalid(key, ValueError::MissingLighthouse));
+            return given.next().map_or(Ok(None), missing);
+        };
+        if let Some(key) = given.find(|key| Key::find(key).is_none()) {
+            return Err(self.invalid(key, ValueError::UnknownLighthouseSetting));
+        }
+        ValueType::Name
+            .canonical(name)
+            .map_err(|problem| self.invalid(keys::LIGHTHOUSE, problem))?;
+        let seconds = |key| self.count(key).map(|seconds| Millis::from_secs(seconds.into()));
+        let settings = LighthouseSettings {
+            min_replicas: self.count(keys::LIGHTHOUSE_MIN_REPLICAS)? as usize,
+            join_timeout: seconds(keys::LIGHTHOUSE_JOIN_TIMEOUT)?,
+            heartbeat_timeout: seconds(keys::LIGHTHOUSE_HEARTBEAT_TIMEOUT)?,
+        };
+        Ok(Some(LighthouseSpec { name: name.to_owned(), settings }))
+    }
+
+    fn text(self, key: &str) -> Option<&'a str> {
+        self.0.get(key).map(String::as_str)
+    }
+
+    /// The value of a [`ValueType::Count`], or its default.
+    fn count(self, key: &str) -> Result<u32, InvalidAnnotation> {
+        let text = self.text(key).unwrap_or(registered(key).default);
+        count(text).ok_or_else(|| self.wrong_type(key))
+    }
+
+    fn wrong_type(self, key: &str) -> InvalidAnnotation {
+        self.invalid(key, ValueError::Expected(registered(key).value_type))
+    }
+
+    fn invalid(self, key: &str, problem: ValueError) -> InvalidAnnotation {
+        let value = self.text(key).unwrap_or_default().to_owned();
+        InvalidAnnotation { key: key.to_owned(), value, problem }
+    }
+}
+
+/// What a manifest says about the folder that its job runs in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Folder<'a> {
+    /// The client is asked to send it.
+    ToSend,
+    /// It was sent, and has this digest (`sha256:...`).
+    Sent(&'a str),
+}
+
+/// The options in the manifest of a job, or of an experiment, whose trials inherit them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JobOptions<'a> {
+    /// The folder that the job runs in, where nodes do not see the directory that it was submitted from.
+    pub folder: Option<Folder<'a>>,
+    /// The directory that the job was submitted from.
+    pub submit_dir: Option<&'a str>,
+    /// The name of the program, if `muster run` made the job from a command line.
+    pub run: Option<&'a str>,
+}
+
+impl<'a> JobOptions<'a> {
+    /// Reads the annotations of a manifest.
+    #[must_use]
+    pub fn of(manifest: &'a Value) -> Self {
+        let folder = usable(manifest, keys::FOLDER)
+            .map(|text| if text == "send" { Folder::ToSend } else { Folder::Sent(text) });
+        // A relative directory only gets a warning.
+        let submit_dir =
+            usable(manifest, keys::SUBMIT_DIR).or_else(|| written(manifest, keys::SUBMIT_DIR));
+        Self { folder, submit_dir, run: usable(manifest, keys::RUN) }
+    }
+
+    /// The digest of the folder, if one was sent.
+    #[must_use]
+    pub fn sent_folder(self) -> Option<&'a str> {
+        match self.folder? {
+            Folder::Sent(digest) => Some(digest),
+            Folder::ToSend => None,
+        }
+    }
+}
+
+/// The options in the manifest of an experiment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExperimentOptions<'a> {
+    /// Whether running trials are stopped when the experiment ends.
+    pub stop_at_goal: bool,
+    /// Further metrics to minimize.
+    pub minimize: Vec<&'a str>,
+    /// Further metrics to maximize.
+    pub maximize: Vec<&'a str>,
+    /// The names of the earlier experiments to learn from.
+    pub learn_from: Vec<&'a str>,
+}
+
+impl<'a> ExperimentOptions<'a> {
+    /// Reads the annotations of a manifest.
+    #[must_use]
+    pub fn of(manifest: &'a Value) -> Self {
+        let list = |key: &str| -> Vec<&'a str> {
+            let items = usable(manifest, key).unwrap_or_default().split(',');
+            items.map(str::trim).filter(|item| !item.is_empty()).collect()
+        };
+        Self {
+            stop_at_goal: usable(manifest, keys::STOP_AT_GOAL) == Some("true"),
+            minimize: list(keys::MINIMIZE),
+            maximize: list(keys::MAXIMIZE),
+            learn_from: list(keys::LEARN_FROM),
+        }
+    }
+}
+
+fn registered(key: &str) -> &'static Key {
+    Key::find(key).expect("each constant is defined together with its entry")
+}
+
+fn written<'a>(manifest: &'a Value, key: &str) -> Option<&'a str> {
+    manifest["metadata"]["annotations"][key].as_str()
+}
+
+/// The canonical value of an annotation; `None` if it is absent or unusable. Manifests are stored as they were written.
+fn usable<'a>(manifest: &'a Value, key: &str) -> Option<&'a str> {
+    registered(key).value_type.canonical(written(manifest, key)?).ok()
+}

@@ -1,0 +1,293 @@
+//! The list of all keys. After a change, regenerate `docs/annotations.md`; a test says how.
+
+use std::fmt;
+
+use super::value::{LauncherChoice, RuntimeChoice, ValueType};
+
+/// Where a key has an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// An annotation of a pod template, or of a `Pod`.
+    PodTemplate,
+    /// An annotation of a job of any kind.
+    Job,
+    /// An annotation of a `PyTorchJob`.
+    PyTorchJob,
+    /// An annotation of an `Experiment`.
+    Experiment,
+    /// An annotation that Muster sets on the pod of a replica.
+    Replica,
+    /// A label that Muster sets on a `Trial`.
+    TrialLabel,
+    /// A label of a node.
+    NodeLabel,
+    /// A taint of a node.
+    NodeTaint,
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::PodTemplate => "an annotation of a pod template",
+            Self::Job => "an annotation of a job",
+            Self::PyTorchJob => "an annotation of a PyTorchJob",
+            Self::Experiment => "an annotation of an Experiment",
+            Self::Replica => "an annotation that Muster sets on a pod",
+            Self::TrialLabel => "a label that Muster sets on a Trial",
+            Self::NodeLabel => "a label of a node",
+            Self::NodeTaint => "a taint of a node",
+        })
+    }
+}
+
+/// The description of a key.
+#[derive(Debug, Clone, Copy)]
+pub struct Key {
+    /// The whole key, with its prefix.
+    pub name: &'static str,
+    /// Where it has an effect. The reference lists it under the first scope.
+    pub scopes: &'static [Scope],
+    /// The values that it takes.
+    pub value_type: ValueType,
+    /// What applies without it, in Markdown; empty if nothing does.
+    pub default: &'static str,
+    /// What it does, in Markdown.
+    pub description: &'static str,
+}
+
+impl Key {
+    /// The key with this exact name.
+    #[must_use]
+    pub fn find(name: &str) -> Option<&'static Self> {
+        KEYS.iter().find(|key| key.name == name)
+    }
+}
+
+const POD: &[Scope] = &[Scope::PodTemplate];
+const SUBMITTED: &[Scope] = &[Scope::Job, Scope::Experiment];
+const EXPERIMENT: &[Scope] = &[Scope::Experiment];
+const REPLICA: &[Scope] = &[Scope::Replica];
+const TRIAL: &[Scope] = &[Scope::TrialLabel];
+
+/// Defines a constant with the name of each key, and [`KEYS`].
+macro_rules! keys {
+    ($($constant:ident = $name:literal { $($field:ident: $value:expr,)* })*) => {
+        $(
+            #[doc = concat!("The key `", $name, "`; [`KEYS`] describes it.")]
+            pub const $constant: &str = $name;
+        )*
+
+        /// Every key that Muster reads from or writes to an object.
+        pub static KEYS: &[Key] = &[$(Key { name: $constant, $($field: $value,)* }),*];
+    };
+}
+
+keys! {
+    ENVIRONMENT = "muster.dev/environment" {
+        scopes: POD,
+        value_type: ValueType::Environment,
+        default: "the rule for the image",
+        description: "The [environment](images.md) to run in, whatever the image: `host` (the node's own programs), \
+            `none`, or a rule of the node's image map.",
+    }
+    VIRTUAL_ENVIRONMENT = "muster.dev/virtual-environment" {
+        scopes: POD,
+        value_type: ValueType::Path,
+        default: "",
+        description: "With the environment `host`: the virtual environment to use. `muster run` and `muster apply` set it \
+            to the active one.",
+    }
+    PACKAGES = "muster.dev/packages" {
+        scopes: POD,
+        value_type: ValueType::List("Python requirements"),
+        default: "",
+        description: "Packages to add to the environment, such as `scikit-learn, pandas==2.2, -r requirements.txt`. The \
+            node checks them.",
+    }
+    PROCESS_PACKAGES = "muster.dev/process-packages" {
+        scopes: POD,
+        value_type: ValueType::List("Python requirements"),
+        default: "",
+        description: "Packages to add only if the image is mapped to an environment. Pipelines set it to a step's \
+            `packages_to_install`.",
+    }
+    IMAGE = "muster.dev/image" {
+        scopes: POD,
+        value_type: ValueType::Choice(&["required"]),
+        default: "",
+        description: "Fail unless this image, or the version of Python that it names, is available. Otherwise a substitute \
+            may run, with a warning.",
+    }
+    RUNTIME = "muster.dev/runtime" {
+        scopes: POD,
+        value_type: ValueType::Choice(RuntimeChoice::NAMES),
+        default: "the agent's `--runtime`",
+        description: "Whether containers run from their images or as processes of the node.",
+    }
+    WARM = "muster.dev/warm" {
+        scopes: POD,
+        value_type: ValueType::FlagOrModules,
+        default: "`false`",
+        description: "[Start Python warm](warm-starts.md), with these modules imported. `true` stands for numpy, torch and \
+            `torch._dynamo`.",
+    }
+    SPREAD = "muster.dev/spread" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "Place the replicas on different nodes, as long as there are enough.",
+    }
+    PREFLIGHT = "muster.dev/preflight" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "[Check the nodes](fault-tolerance.md) of the gang whenever it is placed.",
+    }
+    SIGNAL = "muster.dev/signal" {
+        scopes: POD,
+        value_type: ValueType::Signal,
+        default: "",
+        description: "Send the program a signal this many seconds (60 if omitted) before `activeDeadlineSeconds` ends, \
+            such as `USR1@60`.",
+    }
+    LIGHTHOUSE = "muster.dev/lighthouse" {
+        scopes: POD,
+        value_type: ValueType::Name,
+        default: "",
+        description: "The [torchft lighthouse](torchft.md) to use. Jobs of a namespace with the same name form one quorum.",
+    }
+    LIGHTHOUSE_MIN_REPLICAS = "muster.dev/lighthouse-min-replicas" {
+        scopes: POD,
+        value_type: ValueType::Count("replica groups"),
+        default: "1",
+        description: "The minimum size of a new quorum.",
+    }
+    LIGHTHOUSE_JOIN_TIMEOUT = "muster.dev/lighthouse-join-timeout" {
+        scopes: POD,
+        value_type: ValueType::Count("seconds"),
+        default: "60",
+        description: "How long a quorum waits for a live group that has not asked to join.",
+    }
+    LIGHTHOUSE_HEARTBEAT_TIMEOUT = "muster.dev/lighthouse-heartbeat-timeout" {
+        scopes: POD,
+        value_type: ValueType::Count("seconds"),
+        default: "5",
+        description: "How long this job's group may be silent before it counts as dead.",
+    }
+    WORLD_SIZE = "muster.dev/world-size" {
+        scopes: POD,
+        value_type: ValueType::CountOrInput,
+        default: "1",
+        description: "Only in a step of a [pipeline](pipelines.md): run the step as a `PyTorchJob` with this many ranks.",
+    }
+    LAUNCHER = "muster.dev/launcher" {
+        scopes: &[Scope::PyTorchJob, Scope::PodTemplate],
+        value_type: ValueType::Choice(LauncherChoice::NAMES),
+        default: "detected from the command",
+        description: "Only in a `PyTorchJob`. `agent`: Muster starts `nprocPerNode` processes per replica, as torchrun \
+            would. `command`: the command starts a launcher itself.",
+    }
+    FOLDER = "muster.dev/folder" {
+        scopes: &[Scope::Job, Scope::Experiment, Scope::PodTemplate],
+        value_type: ValueType::Folder,
+        default: "",
+        description: "On a job or an experiment, `send` makes `muster apply` [send the manifest's directory](running.md) \
+            to the nodes. Muster replaces the value with the digest of what was sent.",
+    }
+    SUBMIT_DIR = "muster.dev/submit-dir" {
+        scopes: SUBMITTED,
+        value_type: ValueType::Path,
+        default: "the directory of the manifest",
+        description: "The directory in which containers start, and against which relative paths are resolved.",
+    }
+    RUN = "muster.dev/run" {
+        scopes: SUBMITTED,
+        value_type: ValueType::Text,
+        default: "",
+        description: "Set by `muster run`: the name of the program.",
+    }
+    STOP_AT_GOAL = "muster.dev/stop-at-goal" {
+        scopes: EXPERIMENT,
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "Stop the running trials when the [experiment](experiments.md) ends.",
+    }
+    MINIMIZE = "muster.dev/minimize" {
+        scopes: EXPERIMENT,
+        value_type: ValueType::List("metrics"),
+        default: "",
+        description: "Further objectives to minimize.",
+    }
+    MAXIMIZE = "muster.dev/maximize" {
+        scopes: EXPERIMENT,
+        value_type: ValueType::List("metrics"),
+        default: "",
+        description: "Further objectives to maximize.",
+    }
+    LEARN_FROM = "muster.dev/learn-from" {
+        scopes: EXPERIMENT,
+        value_type: ValueType::List("experiments"),
+        default: "",
+        description: "Earlier experiments of the namespace whose trials the algorithm learns from.",
+    }
+    RANK = "muster.dev/rank" {
+        scopes: REPLICA,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The replica's rank in its gang.",
+    }
+    ROLE_INDEX = "muster.dev/role-index" {
+        scopes: REPLICA,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The replica's index within its role.",
+    }
+    ATTEMPT = "muster.dev/attempt" {
+        scopes: REPLICA,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The placement of the gang for which the replica was started.",
+    }
+    GENERATION = "muster.dev/generation" {
+        scopes: REPLICA,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The generation in which the replica was started.",
+    }
+    BRACKET = "muster.dev/bracket" {
+        scopes: TRIAL,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The hyperband bracket of the trial.",
+    }
+    RUNG = "muster.dev/rung" {
+        scopes: TRIAL,
+        value_type: ValueType::Text,
+        default: "",
+        description: "How often the trial's parameters have been promoted.",
+    }
+    PARENT = "muster.dev/parent" {
+        scopes: TRIAL,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The trial whose parameters were promoted.",
+    }
+    MEMBER = "muster.dev/member" {
+        scopes: TRIAL,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The trial's place in the population, in population-based training.",
+    }
+    CONTAINERS = "muster.dev/containers" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "The agent sets it to `false` if the node cannot run containers from their images.",
+    }
+    SPARE = "muster.dev/spare" {
+        scopes: &[Scope::NodeTaint],
+        value_type: ValueType::Text,
+        default: "",
+        description: "Keeps the node free as a [hot spare](restarts.md): it only replaces failed nodes.",
+    }
+}

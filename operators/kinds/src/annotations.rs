@@ -1,0 +1,83 @@
+//! Warnings about `muster.dev/` annotations that would have no effect.
+//!
+//! They are never errors, not even with strict field validation: other tools may add annotations, and earlier versions
+//! accepted them.
+
+#[cfg(test)]
+mod tests;
+
+use muster_model::annotations::{KEYS, Key, PREFIX, Scope};
+
+use crate::document::shorten;
+use crate::findings::Findings;
+use crate::node::Node;
+use crate::suggest::nearest;
+
+/// The scopes of a pod template.
+pub(crate) const POD_TEMPLATE: &[Scope] = &[Scope::PodTemplate, Scope::Replica];
+
+/// The longest part of a value that a warning repeats.
+const MAX_SHOWN_CHARS: usize = 80;
+
+/// Checks the `muster.dev/` keys in the `metadata` of an object or a template that has these scopes.
+pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], to: &mut Findings) {
+    for (name, value) in metadata.field("annotations").entries() {
+        let warning = match Key::find(name) {
+            Some(key) if !key.scopes.iter().any(|scope| scopes.contains(scope)) => {
+                Some(misplaced(key))
+            }
+            Some(key) => value.text().and_then(|text| unusable(key, text)),
+            None => unknown(name),
+        };
+        if let Some(warning) = warning {
+            to.note(value.path(), warning);
+        }
+    }
+    for (name, value) in metadata.field("labels").entries() {
+        if let Some(key) = Key::find(name).filter(|key| !key.scopes.contains(&Scope::TrialLabel)) {
+            to.note(value.path(), misplaced(key));
+        }
+    }
+}
+
+/// Checks what `kfp-kubernetes` adds to the pods of a pipeline's steps, anywhere below a platform spec.
+pub(crate) fn check_pipeline_steps(platform: &Node<'_>, to: &mut Findings) {
+    for (name, value) in platform.entries() {
+        match name {
+            "podMetadata" | "pod_metadata" => check(&value, POD_TEMPLATE, to),
+            _ => check_pipeline_steps(&value, to),
+        }
+    }
+}
+
+fn misplaced(key: &Key) -> String {
+    let places: Vec<String> = key.scopes.iter().map(Scope::to_string).collect();
+    format!("has no effect here; it is {}", places.join(" or "))
+}
+
+fn unusable(key: &Key, value: &str) -> Option<String> {
+    let problem = key.value_type.canonical(value).err()?;
+    let shown = shorten(value, MAX_SHOWN_CHARS);
+    Some(match nearest(value.trim(), key.value_type.keywords().iter().copied()) {
+        Some(keyword) => format!("{shown:?} cannot be used; did you mean {keyword:?}?"),
+        None => format!("{shown:?} cannot be used; {problem}"),
+    })
+}
+
+/// The warning for an unknown key that has Muster's prefix, or that is a known key with a mistyped prefix.
+fn unknown(name: &str) -> Option<String> {
+    let (prefix, short_name) = name.split_once('/')?;
+    let short_names = || KEYS.iter().filter_map(|key| key.name.strip_prefix(PREFIX));
+    let suggestion = if name.starts_with(PREFIX) {
+        // A part of a name, such as `env`, is not near it.
+        nearest(short_name, short_names())
+            .or_else(|| short_names().find(|known| known.starts_with(short_name)))
+    } else {
+        let is_mistyped = prefix == "muster" || nearest(prefix, ["muster.dev"]).is_some();
+        Some(short_names().find(|known| is_mistyped && *known == short_name)?)
+    };
+    Some(match suggestion {
+        Some(known) => format!("unknown annotation; did you mean \"{PREFIX}{known}\"?"),
+        None => "unknown annotation; docs/annotations.md lists the known ones".to_owned(),
+    })
+}

@@ -1,0 +1,117 @@
+use muster_model::RoleIndex;
+use serde_json::{Value, json};
+
+use crate::testing::{admitted, context, job, training_job, warnings, with};
+use crate::{Resource, WarningKind};
+
+const TEMPLATE: &str = "spec.pytorchReplicaSpecs.Worker.template.metadata";
+
+fn annotated(annotations: Value) -> Value {
+    with(job(), &[(&format!("{TEMPLATE}.annotations"), annotations)])
+}
+
+/// The warnings of any resource that are about `muster.dev/` keys.
+fn key_warnings(manifest: &Value) -> Vec<String> {
+    let admission = Resource::of_manifest(manifest).unwrap().admit(manifest, &context()).unwrap();
+    let texts = admission.warnings().iter().map(ToString::to_string);
+    texts.filter(|text| text.contains("muster.dev/")).collect()
+}
+
+#[test]
+fn other_spellings_are_stored_canonically_in_the_gang_and_as_written_in_the_manifest() {
+    let written = json!({
+        "muster.dev/preflight": "True",
+        "muster.dev/spread": " yes",
+        "muster.dev/launcher": "Command",
+        "muster.dev/lighthouse": " demo ",
+    });
+    let job = admitted(&annotated(written.clone()));
+    assert_eq!(job.warnings, []);
+    let options = job.gang.role(RoleIndex(1)).pod.options();
+    assert!(options.preflight() && options.spread());
+    assert_eq!(options.lighthouse().unwrap().unwrap().name, "demo");
+    let template = &job.manifest["spec"]["pytorchReplicaSpecs"]["Worker"]["template"];
+    assert_eq!(template["metadata"]["annotations"], written);
+
+    let pod = admitted(&json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "a", "annotations": {"muster.dev/warm": "ON", "muster.dev/run": "a"}},
+        "spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a", "command": ["a"]}]},
+    }));
+    assert_eq!(pod.warnings, []);
+    assert_eq!(pod.gang.role(RoleIndex(0)).pod.annotations["muster.dev/warm"], "true");
+}
+
+#[test]
+fn mistakes_are_accepted_with_a_suggestion() {
+    for (key, value, expected) in [
+        (
+            "muster.dev/prefligth",
+            "true",
+            r#"unknown annotation; did you mean "muster.dev/preflight"?"#,
+        ),
+        ("muster.dev/env", "host", r#"unknown annotation; did you mean "muster.dev/environment"?"#),
+        ("muster.io/warm", "true", r#"unknown annotation; did you mean "muster.dev/warm"?"#),
+        (
+            "muster.dev/colour",
+            "red",
+            "unknown annotation; docs/annotations.md lists the known ones",
+        ),
+        ("muster.dev/spread", "ture", r#""ture" cannot be used; did you mean "true"?"#),
+        (
+            "muster.dev/runtime",
+            "docker",
+            r#""docker" cannot be used; use auto, process or container"#,
+        ),
+        ("muster.dev/signal", "KILL@5", r#""KILL@5" cannot be used; there is no signal KILL"#),
+        ("muster.dev/minimize", "loss", "has no effect here; it is an annotation of an Experiment"),
+        ("muster.dev/spare", "true", "has no effect here; it is a taint of a node"),
+    ] {
+        let found = admitted(&annotated(json!({key: value, "example.com/warm": "x"}))).warnings;
+        let [warning] = &found[..] else { panic!("{key}: {found:?}") };
+        // Strict field validation would refuse an unknown field.
+        assert!(matches!(warning.kind, WarningKind::Note(_)));
+        let expected = format!("{TEMPLATE}.annotations[{key}]: {expected}");
+        assert!(warning.to_string().starts_with(&expected), "{warning}");
+    }
+}
+
+#[test]
+fn an_option_of_pods_has_no_effect_on_the_job_or_as_a_label() {
+    let warm = json!({"muster.dev/warm": "true"});
+    for place in ["metadata.annotations".to_owned(), format!("{TEMPLATE}.labels")] {
+        assert_eq!(
+            warnings(&with(job(), &[(&place, warm.clone())])),
+            [format!(
+                "{place}[muster.dev/warm]: has no effect here; it is an annotation of a pod template"
+            )]
+        );
+    }
+}
+
+#[test]
+fn the_launcher_has_no_effect_in_other_kinds() {
+    let job = training_job("JAXJob", "jaxReplicaSpecs", "jax", &[("Worker", 1)]);
+    for place in ["metadata", "spec.jaxReplicaSpecs.Worker.template.metadata"] {
+        let change = (&*format!("{place}.annotations"), json!({"muster.dev/launcher": "agent"}));
+        let found = key_warnings(&with(job.clone(), &[change]));
+        assert!(matches!(&found[..], [only] if only.contains("PyTorchJob")), "{found:?}");
+    }
+}
+
+#[test]
+fn other_resources_and_the_templates_of_runtimes_are_checked() {
+    let metadata = json!({"name": "a", "annotations": {"muster.dev/wram": "true"}});
+    let pod = json!({"metadata": metadata});
+    let jobs = json!([{"name": "node", "template": {"spec": {"template": pod}}}]);
+    for manifest in [
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),
+        json!({
+            "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainingRuntime",
+            "metadata": {"name": "a"}, "spec": {"template": {"spec": {"replicatedJobs": jobs}}},
+        }),
+    ] {
+        let found = key_warnings(&manifest);
+        assert!(matches!(&found[..], [only] if only.ends_with("muster.dev/warm\"?")), "{found:?}");
+    }
+}
