@@ -1,4 +1,5 @@
-//! One agent: its process around the shipped core, its link to the coordinator, and the machine beneath.
+//! A simulated agent: the process around the real agent core, its session with the coordinator, and
+//! its machine.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,50 +9,50 @@ use muster_agent_core::{
 use muster_model::{JobId, Millis, NodeName, Resources, TrainingReport};
 use muster_state::{RegisterNode, ReplicaReport, Reported};
 
-use crate::dice::Dice;
 use crate::machine::to_agent;
 use crate::plan::Plan;
 use crate::processes::{Processes, Timer};
+use crate::rng::Rng;
 use crate::time::{SimTime, Span};
 use crate::wire::{AgentOrder, Key, SessionId, ToAgent, ToMember};
 
-/// Pauses between attempts to connect.
-const PAUSES: (Span, Span) = (Span::millis(50), Span::seconds(3));
-/// An attempt that hears nothing for so long has failed.
-const CONNECT_WITHIN: Span = Span::seconds(2);
+/// The minimum and maximum backoff between connection attempts.
+const RECONNECT_BACKOFF: (Span, Span) = (Span::millis(50), Span::seconds(3));
+/// A connection attempt fails if there is no reply within this time.
+const CONNECT_TIMEOUT: Span = Span::seconds(2);
 
 /// The link to the coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Link {
-    Down { again_at: SimTime },
+    Down { retry_at: SimTime },
     Opening { session: SessionId, to: u64, since: SimTime },
     Up { session: SessionId, to: u64, heard: SimTime },
 }
 
-/// What an agent wants done.
+/// An effect that the agent asks the simulator to perform.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum AgentEffect {
     Tell(u64, SessionId, ToMember),
     Plan(Timer),
     /// A program is about to start.
     Starts(Key),
-    /// A replica is killed then, unless that is put off.
+    /// A replica is killed at this time, unless its deadline is extended.
     Deadline(Key, SimTime),
-    /// It asks a member or another agent whether there is a leader.
+    /// The agent asks a member or another agent whether there is a leader.
     Ask(u64, String),
 }
 
-/// What kills is given so much time before the end of the promise.
-const KILLING: Span = Span::seconds(1);
+/// Replicas are killed this long before the self-fencing deadline, to leave time for the kill.
+const KILL_MARGIN: Span = Span::seconds(1);
 
-/// Something that reached the agent while it stood still.
+/// An input that arrived while the agent was paused.
 #[derive(Debug)]
 enum Missed {
     Message(SessionId, ToAgent),
     Seen(Key, Observation),
 }
 
-/// See the module.
+/// One simulated agent and its machine.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) index: usize,
@@ -60,50 +61,51 @@ pub(crate) struct Agent {
     pub(crate) processes: Processes,
     /// `None` while its process is down.
     replicas: Option<Replicas>,
-    /// Counts its starts.
-    pub(crate) life: u64,
-    /// Its machine is gone for good.
+    /// Incremented at every start and crash, to invalidate earlier events.
+    pub(crate) incarnation: u64,
+    /// Whether its machine is permanently gone.
     pub(crate) destroyed: bool,
     pub(crate) paused_until: SimTime,
     missed: VecDeque<Missed>,
     link: Link,
-    pause: Span,
+    backoff: Span,
     /// The member to try next.
     next: usize,
     leader: Option<u64>,
     lease: Span,
-    /// What it promises, and how its clock runs: from where, and in thousandths of the true speed.
+    /// Its self-fencing promise. `clock` holds its clock's offset and its speed in thousandths of
+    /// real time.
     promise: Promise,
     clock: (u64, u64),
-    /// What its disk keeps of what was agreed.
+    /// The promise and member addresses that it has persisted.
     agreed: (Promise, Vec<String>),
     standing: Standing,
     sessions: u64,
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Agent {
     pub(crate) fn new(index: usize, plan: &Plan) -> Self {
-        let mut dice = Dice::new(plan.seed, &format!("agent {index}"));
+        let mut rng = Rng::new(plan.seed, &format!("agent {index}"));
         let name = NodeName::new(format!("node-{index}")).expect("a label");
-        let capacity = Resources::new().with("cpu", 1000 * dice.between(4, 8));
-        let programs = Dice::new(plan.seed, &format!("programs of agent {index}"));
-        let mut own = Dice::new(plan.seed, &format!("promise of agent {index}"));
+        let capacity = Resources::new().with("cpu", 1000 * rng.between(4, 8));
+        let programs = Rng::new(plan.seed, &format!("programs of agent {index}"));
+        let mut promise_rng = Rng::new(plan.seed, &format!("promise of agent {index}"));
         let promise =
             plan.cut_off.map_or(Promise::Nothing, |after| Promise::Stops(Millis(after.0 / 1000)));
-        let clock = (own.between(0, 1_000_000), own.between(995, 1005));
+        let clock = (promise_rng.between(0, 1_000_000), promise_rng.between(995, 1005));
         Self {
             index,
             name,
             capacity,
             processes: Processes::new(plan.programs, programs),
             replicas: None,
-            life: 0,
+            incarnation: 0,
             destroyed: false,
             paused_until: SimTime::default(),
             missed: VecDeque::new(),
-            link: Link::Down { again_at: SimTime::default() },
-            pause: PAUSES.0,
+            link: Link::Down { retry_at: SimTime::default() },
+            backoff: RECONNECT_BACKOFF.0,
             next: index,
             leader: None,
             lease: plan.lease,
@@ -112,7 +114,7 @@ impl Agent {
             agreed: (Promise::Unknown, Vec::new()),
             standing: Standing::new(Millis(plan.lease.0 / 1000), Promise::Unknown, Vec::new()),
             sessions: 0,
-            dice,
+            rng,
         }
     }
 
@@ -120,7 +122,7 @@ impl Agent {
         self.replicas.is_some()
     }
 
-    /// Whether it knows of nothing.
+    /// Returns whether it has no replicas and no shims.
     pub(crate) fn is_empty(&self) -> bool {
         self.processes.shims.is_empty()
             && self.replicas.as_ref().is_none_or(|replicas| *replicas == Replicas::new())
@@ -134,29 +136,29 @@ impl Agent {
         self.replicas = Some(replicas);
         let (promise, members) = self.agreed.clone();
         self.standing = Standing::new(Millis(self.lease.0 / 1000), promise, members);
-        self.life += 1;
-        self.link = Link::Down { again_at: now };
-        self.pause = PAUSES.0;
+        self.incarnation += 1;
+        self.link = Link::Down { retry_at: now };
+        self.backoff = RECONNECT_BACKOFF.0;
     }
 
     pub(crate) fn crash(&mut self) {
         self.replicas = None;
-        self.life += 1;
+        self.incarnation += 1;
         self.missed.clear();
         self.processes.agent_died();
     }
 
-    /// What its clock shows.
+    /// Returns the reading of its local clock.
     fn clock(&self, now: SimTime) -> Millis {
         Millis(self.clock.0 + now.as_millis() * self.clock.1 / 1000)
     }
 
-    /// When its clock will show that.
-    fn when(&self, shown: Millis) -> SimTime {
-        SimTime(shown.0.saturating_sub(self.clock.0) * 1_000_000 / self.clock.1)
+    /// Returns the simulated time at which its local clock reaches a reading.
+    fn to_sim_time(&self, local_now: Millis) -> SimTime {
+        SimTime(local_now.0.saturating_sub(self.clock.0) * 1_000_000 / self.clock.1)
     }
 
-    /// Somebody asks whether there is a leader; nobody answers for a process that stands still.
+    /// Answers another agent's query for a leader. A paused process does not answer.
     pub(crate) fn witness(&self, now: SimTime) -> Option<Answer> {
         match (self.destroyed, self.is_up()) {
             (true, _) => None,
@@ -165,24 +167,25 @@ impl Agent {
         }
     }
 
-    /// Somebody who was asked has answered.
-    pub(crate) fn told(
+    /// Handles the answer to a query for a leader.
+    pub(crate) fn on_leader_answer(
         &mut self,
         round: u64,
         address: &str,
         answer: Answer,
         now: SimTime,
-    ) -> Vec<Wish> {
+    ) -> Vec<AgentEffect> {
         if self.replicas.is_none() || self.paused_until > now {
             return Vec::new();
         }
         self.standing.told(round, address, answer);
-        self.stand(now)
+        self.update_deadlines(now)
     }
 
-    /// Asks, if the lease is lost, and puts deadlines off as far as that is known to be right.
-    fn stand(&mut self, now: SimTime) -> Vec<Wish> {
-        let shown = self.clock(now);
+    /// Queries for a leader if the lease is lost, and extends the replicas' deadlines as far as is
+    /// safe.
+    fn update_deadlines(&mut self, now: SimTime) -> Vec<AgentEffect> {
+        let local_now = self.clock(now);
         let live = self.processes.shims.iter().filter(|(_, shim)| !shim.has_ended());
         let jobs: Vec<(JobId, &[String])> = live
             .clone()
@@ -190,54 +193,58 @@ impl Agent {
                 Some((id.job, self.replicas.as_ref()?.witnesses(*id, *fence)))
             })
             .collect();
-        let questions = self.standing.look(shown, jobs);
+        let questions = self.standing.look(local_now, jobs);
         let due: Vec<_> = live.map(|(key, _)| (*key, self.standing.deadline(key.0.job))).collect();
-        let mut wishes = Vec::new();
+        let mut effects = Vec::new();
         for (key, deadline) in due {
             let deadline = match deadline {
                 Deadline::AsBefore => continue,
                 Deadline::Never => None,
-                Deadline::At(at) => Some(SimTime(self.when(at).0.saturating_sub(KILLING.0))),
+                Deadline::At(at) => {
+                    Some(SimTime(self.to_sim_time(at).0.saturating_sub(KILL_MARGIN.0)))
+                }
             };
-            if self.processes.put_off(key, deadline)
+            if self.processes.set_deadline(key, deadline)
                 && let Some(at) = deadline
             {
-                wishes.push(Wish::Deadline(key, at));
+                effects.push(AgentEffect::Deadline(key, at));
             }
         }
         if let Some(questions) = questions {
-            let asked = questions.members.into_iter().chain(questions.witnesses);
-            wishes.extend(asked.map(|address| Wish::Ask(questions.round, address)));
+            let addresses = questions.members.into_iter().chain(questions.witnesses);
+            effects.extend(addresses.map(|address| AgentEffect::Ask(questions.round, address)));
         }
-        wishes
+        effects
     }
 
-    /// Time passes: heartbeats, and a link that is looked after.
-    pub(crate) fn beat(&mut self, members: &[u64], now: SimTime) -> Vec<Wish> {
+    /// Sends heartbeats and maintains the session.
+    pub(crate) fn beat(&mut self, members: &[u64], now: SimTime) -> Vec<AgentEffect> {
         if self.replicas.is_none() || self.paused_until > now {
             return Vec::new();
         }
-        let mut wishes = self.catch_up(now);
+        let mut effects = self.catch_up(now);
         match self.link {
             Link::Up { session, to, heard } if heard + self.lease >= now => {
                 let beat = self.standing.beat(self.clock(now));
-                wishes.push(Wish::Tell(to, session, ToMember::Beat(beat)));
+                effects.push(AgentEffect::Tell(to, session, ToMember::Beat(beat)));
             }
-            Link::Opening { since, .. } if since + CONNECT_WITHIN >= now => {}
-            Link::Up { .. } | Link::Opening { .. } => self.down(None, now),
-            Link::Down { again_at } if again_at <= now => wishes.extend(self.connect(members, now)),
+            Link::Opening { since, .. } if since + CONNECT_TIMEOUT >= now => {}
+            Link::Up { .. } | Link::Opening { .. } => self.disconnect(None, now),
+            Link::Down { retry_at } if retry_at <= now => {
+                effects.extend(self.connect(members, now))
+            }
             Link::Down { .. } => {}
         }
-        wishes.extend(self.stand(now));
-        wishes
+        effects.extend(self.update_deadlines(now));
+        effects
     }
 
-    fn connect(&mut self, members: &[u64], now: SimTime) -> Option<Wish> {
+    fn connect(&mut self, members: &[u64], now: SimTime) -> Option<AgentEffect> {
         let named = self.leader.take().filter(|leader| members.contains(leader));
         self.next += usize::from(named.is_none());
         let to = named.or_else(|| members.get(self.next % members.len().max(1)).copied())?;
         self.sessions += 1;
-        // The number of a session names the agent, too, and is never used twice.
+        // The session ID includes the agent's index and is never reused.
         let session = SessionId(self.sessions << 8 | self.index as u64);
         self.link = Link::Opening { session, to, since: now };
         let hello = RegisterNode {
@@ -254,65 +261,75 @@ impl Agent {
             witness: format!("agent {}", self.index),
             members: self.agreed.1.clone(),
         };
-        Some(Wish::Tell(to, session, ToMember::Hello(Box::new(hello))))
+        Some(AgentEffect::Tell(to, session, ToMember::Hello(Box::new(hello))))
     }
 
-    fn down(&mut self, leader: Option<u64>, now: SimTime) {
+    fn disconnect(&mut self, leader: Option<u64>, now: SimTime) {
         self.leader = leader;
         if leader.is_some() {
-            self.pause = PAUSES.0;
+            self.backoff = RECONNECT_BACKOFF.0;
         }
         self.link =
-            Link::Down { again_at: now + self.dice.span(Span(self.pause.0 / 2), self.pause) };
-        self.pause = Span((self.pause.0 * 2).min(PAUSES.1.0));
+            Link::Down { retry_at: now + self.rng.span(Span(self.backoff.0 / 2), self.backoff) };
+        self.backoff = Span((self.backoff.0 * 2).min(RECONNECT_BACKOFF.1.0));
     }
 
-    /// What a process has missed while it stood still, before anything that comes after.
-    fn catch_up(&mut self, now: SimTime) -> Vec<Wish> {
+    /// Handles the inputs that arrived during a pause, before any later ones.
+    fn catch_up(&mut self, now: SimTime) -> Vec<AgentEffect> {
         let missed = std::mem::take(&mut self.missed);
-        let mut wishes = Vec::new();
-        for one in missed {
-            wishes.extend(match one {
-                Missed::Message(session, message) => self.take(session, message, now),
+        let mut effects = Vec::new();
+        for input in missed {
+            effects.extend(match input {
+                Missed::Message(session, message) => self.receive(session, message, now),
                 Missed::Seen(key, seen) => self.saw(key, seen, now),
             });
         }
-        wishes
+        effects
     }
 
-    /// A message of a member.
-    pub(crate) fn take(&mut self, session: SessionId, message: ToAgent, now: SimTime) -> Vec<Wish> {
+    /// Handles a message from a member.
+    pub(crate) fn receive(
+        &mut self,
+        session: SessionId,
+        message: ToAgent,
+        now: SimTime,
+    ) -> Vec<AgentEffect> {
         if self.paused_until > now {
             self.missed.push_back(Missed::Message(session, message));
             return Vec::new();
         }
-        let mut wishes = self.catch_up(now);
-        wishes.extend(self.obey(session, message, now));
-        wishes.extend(self.stand(now));
-        wishes
+        let mut effects = self.catch_up(now);
+        effects.extend(self.handle_message(session, message, now));
+        effects.extend(self.update_deadlines(now));
+        effects
     }
 
-    fn obey(&mut self, session: SessionId, message: ToAgent, now: SimTime) -> Vec<Wish> {
-        let shown = self.clock(now);
+    fn handle_message(
+        &mut self,
+        session: SessionId,
+        message: ToAgent,
+        now: SimTime,
+    ) -> Vec<AgentEffect> {
+        let local_now = self.clock(now);
         let (to, opened) = match self.link {
-            Link::Opening { session: own, to, since } if own == session => {
+            Link::Opening { session: current, to, since } if current == session => {
                 (to, Some(self.clock(since)))
             }
-            Link::Up { session: own, to, .. } if own == session => (to, None),
+            Link::Up { session: current, to, .. } if current == session => (to, None),
             _ => return Vec::new(),
         };
         let Some(replicas) = &mut self.replicas else { return Vec::new() };
         let actions = match message {
             ToAgent::End { leader } => {
-                self.down(leader, now);
+                self.disconnect(leader, now);
                 return Vec::new();
             }
             ToAgent::Welcome => {
-                self.pause = PAUSES.0;
+                self.backoff = RECONNECT_BACKOFF.0;
                 if let Some(sent) = opened {
                     self.agreed.0 = self.promise;
                     let lease = Millis(self.lease.0 / 1000);
-                    self.standing.welcomed(lease, self.promise, sent, shown);
+                    self.standing.welcomed(lease, self.promise, sent, local_now);
                 }
                 replicas.reports()
             }
@@ -320,10 +337,10 @@ impl Agent {
                 self.agreed.1.clone_from(&members);
                 self.standing.members_are(members.clone());
                 self.link = Link::Up { session, to, heard: now };
-                return vec![Wish::Tell(to, session, ToMember::Knows(members))];
+                return vec![AgentEffect::Tell(to, session, ToMember::Knows(members))];
             }
             ToAgent::Heard(number) => {
-                self.standing.answered(number, shown);
+                self.standing.answered(number, local_now);
                 Vec::new()
             }
             ToAgent::Orders { full, orders } => {
@@ -343,49 +360,56 @@ impl Agent {
         self.perform(actions)
     }
 
-    /// The runtime saw something.
-    pub(crate) fn saw(&mut self, (id, fence): Key, seen: Observation, now: SimTime) -> Vec<Wish> {
+    /// Handles an observation from the runtime.
+    pub(crate) fn saw(
+        &mut self,
+        (id, fence): Key,
+        seen: Observation,
+        now: SimTime,
+    ) -> Vec<AgentEffect> {
         if self.paused_until > now && self.replicas.is_some() {
             self.missed.push_back(Missed::Seen((id, fence), seen));
             return Vec::new();
         }
-        let mut wishes = self.catch_up(now);
-        let Some(replicas) = &mut self.replicas else { return wishes };
+        let mut effects = self.catch_up(now);
+        let Some(replicas) = &mut self.replicas else { return effects };
         let actions = replicas.observed(id, fence, seen);
-        wishes.extend(self.perform(actions));
-        wishes.extend(self.stand(now));
-        wishes
+        effects.extend(self.perform(actions));
+        effects.extend(self.update_deadlines(now));
+        effects
     }
 
-    /// A shim has said how its training stands.
+    /// Handles a shim's training report.
     pub(crate) fn trained(
         &mut self,
         (id, fence): Key,
         report: TrainingReport,
         now: SimTime,
-    ) -> Vec<Wish> {
-        let mut wishes = self.catch_up(now);
+    ) -> Vec<AgentEffect> {
+        let mut effects = self.catch_up(now);
         let update = Update::Training(Box::new(report));
         let action =
             self.replicas.as_mut().and_then(|replicas| replicas.updated(id, fence, update));
-        wishes.extend(self.perform(action.into_iter().collect()));
-        wishes
+        effects.extend(self.perform(action.into_iter().collect()));
+        effects
     }
 
-    fn perform(&mut self, actions: Vec<Action>) -> Vec<Wish> {
-        let mut wishes = Vec::new();
+    fn perform(&mut self, actions: Vec<Action>) -> Vec<AgentEffect> {
+        let mut effects = Vec::new();
         let mut reports = Vec::new();
         for action in actions {
             match action {
-                Action::Prepare(spec) => wishes.push(Wish::Plan(self.processes.prepare(*spec))),
+                Action::Prepare(spec) => {
+                    effects.push(AgentEffect::Plan(self.processes.prepare(*spec)))
+                }
                 Action::Start(id, fence, _) => {
                     if let Some(timer) = self.processes.start((id, fence)) {
-                        wishes.push(Wish::Starts((id, fence)));
-                        wishes.push(Wish::Plan(timer));
+                        effects.push(AgentEffect::Starts((id, fence)));
+                        effects.push(AgentEffect::Plan(timer));
                     }
                 }
                 Action::Stop(id, fence, grace) => {
-                    wishes.extend(self.processes.stop((id, fence), grace).map(Wish::Plan));
+                    effects.extend(self.processes.stop((id, fence), grace).map(AgentEffect::Plan));
                 }
                 Action::Remove(id, fence) => self.processes.remove((id, fence)),
                 Action::Update(id, fence, Update::Training(report)) => {
@@ -408,8 +432,8 @@ impl Agent {
         if let Link::Up { session, to, .. } = self.link
             && !reports.is_empty()
         {
-            wishes.push(Wish::Tell(to, session, ToMember::Reports(reports)));
+            effects.push(AgentEffect::Tell(to, session, ToMember::Reports(reports)));
         }
-        wishes
+        effects
     }
 }

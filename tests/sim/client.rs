@@ -1,4 +1,5 @@
-//! A client: one request at a time, tried again with the same id at whichever member may lead until it is answered.
+//! A simulated client. It has one request at a time, and retries it with the same ID until a leader
+//! answers.
 
 use muster_coordinator_core::Refused;
 use muster_model::{GangSpec, JobKey, MemberId, ObjectKey, RequestId, Uid};
@@ -8,64 +9,64 @@ use muster_state::{
 };
 
 use crate::controlling;
-use crate::dice::Dice;
 use crate::jobs;
 use crate::plan::Plan;
+use crate::rng::Rng;
 use crate::time::{SimTime, Span};
 use crate::wire::{Answer, Ask, Read, Ticket};
 
-/// A try that is not answered is given up after this,
-const TRY: Span = Span::millis(1500);
-/// and the whole request after this: whether it was done is not known then.
-const PATIENCE: Span = Span::seconds(20);
+/// The timeout of one attempt.
+const ATTEMPT_TIMEOUT: Span = Span::millis(1500);
+/// The timeout of the whole request, after which its outcome is unknown.
+const REQUEST_TIMEOUT: Span = Span::seconds(20);
 
-/// What is asked for.
+/// An operation that a client requests.
 #[derive(Debug, Clone)]
-pub(crate) enum What {
+pub(crate) enum Operation {
     Create(JobKey, Box<GangSpec>),
     Delete(JobKey),
-    /// Suspend or resume, once it is known what the job looks like.
+    /// Suspends or resumes a job, after reading its current spec.
     Suspend(JobKey, bool, Option<(Index, Box<GangSpec>)>),
     Read(JobKey),
     AddMember(String),
     RemoveMember(MemberId),
     RemoveNode(String),
-    /// Begin a series of jobs.
+    /// Starts a series of jobs.
     Series(ObjectKey),
     EndSeries(ObjectKey),
 }
 
-/// A request under way.
+/// A request in progress.
 #[derive(Debug, Clone)]
 pub(crate) struct Op {
     pub(crate) number: u64,
-    pub(crate) what: What,
+    pub(crate) what: Operation,
     began: SimTime,
     sent: SimTime,
-    /// When it is sent (again), if it waits for that.
-    again_at: Option<SimTime>,
+    /// The time of the next attempt, if one is scheduled.
+    retry_at: Option<SimTime>,
     attempt: u32,
     to: u64,
-    /// For each attempt: what had been told to anybody when it was sent.
+    /// For each attempt, the highest index that any client had seen when it was sent.
     floors: Vec<Index>,
 }
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Debug)]
 pub(crate) enum End {
     Accepted(Op, Accepted, Index),
-    /// It was read, at an attempt that was sent when so much had been told.
+    /// A read's result, and the highest index that any client had seen when the attempt was sent.
     Read(Read, Index),
     Rejected,
-    /// It was given up.
+    /// The request timed out.
     Unknown,
 }
 
-/// See the module.
+/// One simulated client.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) index: usize,
-    dice: Dice,
+    rng: Rng,
     think: Span,
     op: Option<Op>,
     ops: u64,
@@ -75,10 +76,10 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(index: usize, plan: &Plan) -> Self {
-        let dice = Dice::new(plan.seed, &format!("client {index}"));
+        let rng = Rng::new(plan.seed, &format!("client {index}"));
         Self {
             index,
-            dice,
+            rng,
             think: plan.think,
             op: None,
             ops: 0,
@@ -91,35 +92,35 @@ impl Client {
         self.op.is_none()
     }
 
-    /// What a user does next.
-    pub(crate) fn wish(&mut self, one_gang: Option<u32>) -> What {
+    /// Chooses the client's next operation at random.
+    pub(crate) fn random_operation(&mut self, one_gang: Option<u32>) -> Operation {
         if let Some(size) = one_gang {
-            return What::Create(jobs::only_key(), Box::new(jobs::large_gang(size)));
+            return Operation::Create(jobs::only_key(), Box::new(jobs::large_gang(size)));
         }
-        if self.dice.hits(1200) {
-            let series = controlling::series(&mut self.dice);
-            return if self.dice.hits(3000) {
-                What::EndSeries(series)
+        if self.rng.hits(1200) {
+            let series = controlling::series(&mut self.rng);
+            return if self.rng.hits(3000) {
+                Operation::EndSeries(series)
             } else {
-                What::Series(series)
+                Operation::Series(series)
             };
         }
-        let key = jobs::key(&mut self.dice);
-        match self.dice.between(0, 9) {
-            0..=3 => What::Create(key, Box::new(jobs::gang(&mut self.dice))),
-            4 => What::Delete(key),
-            5 => What::Suspend(key, true, None),
-            6 => What::Suspend(key, false, None),
-            _ => What::Read(key),
+        let key = jobs::key(&mut self.rng);
+        match self.rng.between(0, 9) {
+            0..=3 => Operation::Create(key, Box::new(jobs::gang(&mut self.rng))),
+            4 => Operation::Delete(key),
+            5 => Operation::Suspend(key, true, None),
+            6 => Operation::Suspend(key, false, None),
+            _ => Operation::Read(key),
         }
     }
 
-    /// Whether it has thought enough to begin something.
+    /// Returns whether the client is idle and its think time has passed.
     pub(crate) fn is_due(&self, now: SimTime) -> bool {
         self.op.is_none() && self.next_at <= now
     }
 
-    pub(crate) fn begin(&mut self, what: What, now: SimTime) {
+    pub(crate) fn begin(&mut self, what: Operation, now: SimTime) {
         self.ops += 1;
         let to = self.leader;
         self.op = Some(Op {
@@ -127,14 +128,15 @@ impl Client {
             what,
             began: now,
             sent: now,
-            again_at: Some(now),
+            retry_at: Some(now),
             attempt: 0,
             to,
             floors: Vec::new(),
         });
     }
 
-    /// Sends what is due, or gives it up. `known`: what has been told to anybody by now.
+    /// Sends the attempt that is due, or times the request out. `known` is the highest index that
+    /// any client has seen.
     pub(crate) fn beat(
         &mut self,
         members: &[u64],
@@ -142,28 +144,28 @@ impl Client {
         now: SimTime,
     ) -> (Option<(u64, Ticket, Ask)>, Option<End>) {
         let Some(op) = &mut self.op else { return (None, None) };
-        if op.began + PATIENCE < now {
+        if op.began + REQUEST_TIMEOUT < now {
             self.finish(now);
             return (None, Some(End::Unknown));
         }
-        let is_silent = op.again_at.is_none() && op.sent + TRY < now;
-        if is_silent {
-            op.to = self.dice.pick(members).unwrap_or(op.to);
+        let has_timed_out = op.retry_at.is_none() && op.sent + ATTEMPT_TIMEOUT < now;
+        if has_timed_out {
+            op.to = self.rng.pick(members).unwrap_or(op.to);
         }
-        if !is_silent && op.again_at.is_none_or(|at| at > now) {
+        if !has_timed_out && op.retry_at.is_none_or(|at| at > now) {
             return (None, None);
         }
-        op.again_at = None;
+        op.retry_at = None;
         op.sent = now;
         op.attempt += 1;
         op.floors.push(known);
         let ticket = Ticket { client: self.index, op: op.number, attempt: op.attempt };
-        (Some((op.to, ticket, ask(op, ticket))), None)
+        (Some((op.to, ticket, build_request(op, ticket))), None)
     }
 
-    /// An answer has come.
-    pub(crate) fn take(&mut self, ticket: Ticket, answer: Answer, now: SimTime) -> Option<End> {
-        let pause = self.dice.span(Span::millis(5), Span::millis(300));
+    /// Handles an answer.
+    pub(crate) fn receive(&mut self, ticket: Ticket, answer: Answer, now: SimTime) -> Option<End> {
+        let pause = self.rng.span(Span::millis(5), Span::millis(300));
         let op = self.op.as_mut().filter(|op| op.number == ticket.op)?;
         match answer {
             Answer::Outcome(Ok(accepted), index) => {
@@ -177,13 +179,13 @@ impl Client {
             }
             Answer::Read(read) => {
                 let floor = op.floors[ticket.attempt as usize - 1];
-                if let What::Suspend(_, suspend, based @ None) = &mut op.what
+                if let Operation::Suspend(_, suspend, based @ None) = &mut op.what
                     && let Some((_, version, gang)) = &read.job
                 {
                     let mut gang = gang.clone();
                     gang.run_policy.suspend = *suspend;
                     *based = Some((*version, gang));
-                    op.again_at = Some(now);
+                    op.retry_at = Some(now);
                 } else {
                     self.finish(now);
                 }
@@ -193,19 +195,19 @@ impl Client {
                 if let Refused::NotLeader { leader: Some(leader), .. } = refused {
                     op.to = leader.0;
                 }
-                op.again_at = Some(now + pause);
+                op.retry_at = Some(now + pause);
                 None
             }
-            Answer::Elsewhere(leader) => {
+            Answer::NotLeader(leader) => {
                 op.to = leader.unwrap_or(op.to);
-                op.again_at = Some(now + pause);
+                op.retry_at = Some(now + pause);
                 None
             }
         }
     }
 
     fn finish(&mut self, now: SimTime) -> Option<Op> {
-        self.next_at = now + self.dice.span(Span::default(), self.think);
+        self.next_at = now + self.rng.span(Span::default(), self.think);
         self.op.take()
     }
 }
@@ -215,13 +217,13 @@ pub(crate) fn request_id(client: usize, op: u64) -> RequestId {
     RequestId(client as u64 + 1, op)
 }
 
-fn ask(op: &Op, ticket: Ticket) -> Ask {
+fn build_request(op: &Op, ticket: Ticket) -> Ask {
     let request = Some(request_id(ticket.client, op.number));
-    // It tells which request made a change.
+    // The manifest identifies the request that made a change.
     let manifest = format!("{}/{}", ticket.client, op.number);
     let body = match op.what.clone() {
-        What::Read(key) | What::Suspend(key, _, None) => return Ask::Read(Some(key)),
-        What::Create(key, gang) => Body::Apply(vec![Apply::Create(Box::new(CreateJob {
+        Operation::Read(key) | Operation::Suspend(key, _, None) => return Ask::Read(Some(key)),
+        Operation::Create(key, gang) => Body::Apply(vec![Apply::Create(Box::new(CreateJob {
             key,
             uid: Uid(format!("{manifest}/{}", ticket.attempt)),
             manifest,
@@ -232,10 +234,10 @@ fn ask(op: &Op, ticket: Ticket) -> Ask {
             held: false,
             warnings: Vec::new(),
         }))]),
-        What::Delete(key) => {
+        Operation::Delete(key) => {
             Body::DeleteJob(DeleteJob { key, uid: None, unchanged_since: None, grace: None })
         }
-        What::Suspend(key, _, Some((based_on, gang))) => {
+        Operation::Suspend(key, _, Some((based_on, gang))) => {
             let gang = *gang;
             let update = UpdateJob {
                 key,
@@ -248,11 +250,13 @@ fn ask(op: &Op, ticket: Ticket) -> Ask {
             };
             Body::Apply(vec![Apply::Update(Box::new(update))])
         }
-        What::AddMember(address) => Body::AddMember(AddMember { address, version: "0.2".into() }),
-        What::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
-        What::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),
-        What::Series(key) => Body::PutObject(controlling::put(key, manifest)),
-        What::EndSeries(key) => Body::DeleteObject(DeleteObject {
+        Operation::AddMember(address) => {
+            Body::AddMember(AddMember { address, version: "0.2".into() })
+        }
+        Operation::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
+        Operation::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),
+        Operation::Series(key) => Body::PutObject(controlling::put(key, manifest)),
+        Operation::EndSeries(key) => Body::DeleteObject(DeleteObject {
             key,
             uid: None,
             unchanged_since: None,

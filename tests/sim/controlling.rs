@@ -11,21 +11,21 @@ use muster_model::{JobKey, JobKind, JobName, Millis, Namespace, ObjectKey, Times
 use muster_state::{CreateJob, PutObject, State, Step};
 
 use crate::coordinator::Input;
-use crate::dice::Dice;
 use crate::jobs;
-use crate::machine::{Look, Reply};
-use crate::services::Deed;
+use crate::machine::{Query, Reply};
+use crate::rng::Rng;
+use crate::services::ServiceAction;
 use crate::time::SimTime;
 
 /// The resource of the series.
 const SERIES: &str = "series.sim";
 const EXPERIMENTS: &str = "experiments.kubeflow.org";
-/// A series has so many jobs,
-const JOBS: usize = 4;
-/// of which so many are on their way at a time.
-const TOGETHER: usize = 2;
+/// The number of jobs in a series.
+const JOBS_PER_SERIES: usize = 4;
+/// The number of a series' jobs that run at a time.
+const MAX_PARALLEL_JOBS: usize = 2;
 
-/// An experiment as it is stored, with as many trials as a series has jobs. None tells a metric.
+/// An experiment as it is stored, with as many trials as a series has jobs. No trial reports a metric.
 const EXPERIMENT: &str = r#"{
     "metadata": {},
     "spec": {
@@ -54,8 +54,8 @@ const EXPERIMENT: &str = r#"{
 }"#;
 
 const RUNS: &str = "pipelineruns.muster.dev";
-/// A run has so many steps: one, a loop of three, and one that waits for all of them.
-const STEPS: usize = 5;
+/// The number of steps in a run: a first one, a loop of three, and one that waits for the loop.
+const STEPS_PER_RUN: usize = 5;
 const RUN: &str = r#"{
     "metadata": {},
     "spec": {"pipelineSpec": {
@@ -79,20 +79,20 @@ const RUN: &str = r#"{
     }}
 }"#;
 
-/// See the module. What it knows belongs to one leadership.
+/// The controllers' state, which lasts for one term of leadership.
 #[derive(Default)]
-pub(crate) struct Controlling {
+pub(crate) struct Controllers {
     manager: Option<Manager>,
-    /// A look at the state is under way, and whether another one has to follow.
-    looks: bool,
-    again: bool,
+    /// Whether a read of the state is in flight, and whether another one must follow it.
+    is_reading: bool,
+    needs_another_read: bool,
     commands: BTreeMap<u64, Concern>,
     next: u64,
 }
 
-impl std::fmt::Debug for Controlling {
+impl std::fmt::Debug for Controllers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Controlling({} commands)", self.commands.len())
+        write!(f, "Controllers({} commands)", self.commands.len())
     }
 }
 
@@ -100,8 +100,8 @@ fn time(now: SimTime) -> Timestamp {
     Timestamp(now.as_millis())
 }
 
-impl Controlling {
-    pub(crate) fn begin(&mut self) -> Option<Deed> {
+impl Controllers {
+    pub(crate) fn begin(&mut self) -> Option<ServiceAction> {
         let next = self.next;
         let controllers: [Box<dyn Controller>; 5] = [
             Box::new(Namespaces),
@@ -112,46 +112,50 @@ impl Controlling {
         ];
         let manager = Manager::new(controllers.into());
         *self = Self { manager: Some(manager), next, ..Self::default() };
-        self.look()
+        self.query()
     }
 
     pub(crate) fn end(&mut self) {
         *self = Self { next: self.next, ..Self::default() };
     }
 
-    /// The state may be another now.
-    pub(crate) fn look(&mut self) -> Option<Deed> {
-        self.again = self.looks;
-        let begins = self.manager.is_some() && !std::mem::replace(&mut self.looks, true);
-        begins.then(|| Deed::act(Input::Look(Look::State)))
+    /// Requests a read of the state, which may have changed.
+    pub(crate) fn query(&mut self) -> Option<ServiceAction> {
+        self.needs_another_read = self.is_reading;
+        let begins = self.manager.is_some() && !std::mem::replace(&mut self.is_reading, true);
+        begins.then(|| ServiceAction::input(Input::Query(Query::State)))
     }
 
-    /// Whether it is time to look without a reason.
-    pub(crate) fn tick(&mut self, now: SimTime) -> Option<Deed> {
+    /// Requests a read of the state if a controller's timer is due.
+    pub(crate) fn tick(&mut self, now: SimTime) -> Option<ServiceAction> {
         let due = self.manager.as_ref().and_then(Manager::wakes_at);
-        due.filter(|at| *at <= time(now)).and_then(|_| self.look())
+        due.filter(|at| *at <= time(now)).and_then(|_| self.query())
     }
 
-    pub(crate) fn seen(&mut self, state: &State, now: SimTime) -> Vec<Deed> {
-        self.looks = false;
+    pub(crate) fn seen(&mut self, state: &State, now: SimTime) -> Vec<ServiceAction> {
+        self.is_reading = false;
         let Some(manager) = &mut self.manager else { return Vec::new() };
         manager.observe(state);
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         for task in manager.work(state, time(now)) {
             let Task::Submit { concern, body } = task else { continue };
             self.next += 1;
             self.commands.insert(self.next, concern);
-            deeds.push(Deed::act(Input::Command(None, *body, Reply::Controller(self.next))));
+            actions.push(ServiceAction::input(Input::Command(
+                None,
+                *body,
+                Reply::Controller(self.next),
+            )));
         }
-        if self.again {
-            deeds.extend(self.look());
+        if self.needs_another_read {
+            actions.extend(self.query());
         }
-        deeds
+        actions
     }
 
-    pub(crate) fn not_seen(&mut self) -> Option<Deed> {
-        self.looks = false;
-        self.look()
+    pub(crate) fn not_seen(&mut self) -> Option<ServiceAction> {
+        self.is_reading = false;
+        self.query()
     }
 
     pub(crate) fn answered(
@@ -159,7 +163,7 @@ impl Controlling {
         command: u64,
         decided: &Decided,
         now: SimTime,
-    ) -> Option<Deed> {
+    ) -> Option<ServiceAction> {
         let (manager, concern) = (self.manager.as_mut()?, self.commands.remove(&command)?);
         let outcome = match decided {
             Ok(_) => Ok(()),
@@ -167,11 +171,11 @@ impl Controlling {
             Err(_) => Err(None),
         };
         manager.done(concern, outcome, time(now));
-        self.look()
+        self.query()
     }
 }
 
-/// Makes the jobs of a series one after the other, each once.
+/// A controller that creates the jobs of a series in order, each exactly once.
 struct Series;
 
 impl Controller for Series {
@@ -180,28 +184,29 @@ impl Controller for Series {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let made = made(view.object.status.as_deref());
+        let created_count = created_count(view.object.status.as_deref());
         let is_live = |id| view.state.status(id).is_some_and(|status| !status.phase.is_final());
         let owned = view.state.owned(&view.object.uid);
         let live =
             owned.filter(|thing| matches!(thing, muster_state::Owned::Job(id) if is_live(*id)));
-        if made == JOBS || live.count() >= TOGETHER {
+        if created_count == JOBS_PER_SERIES || live.count() >= MAX_PARALLEL_JOBS {
             return Outcome::default();
         }
-        let create = vec![job(view.key, &view.object.uid, made)];
-        let step = Step { create, status: Some((made + 1).to_string()), ..Step::default() };
+        let create = vec![job(view.key, &view.object.uid, created_count)];
+        let step =
+            Step { create, status: Some((created_count + 1).to_string()), ..Step::default() };
         Outcome { step, ..Outcome::default() }
     }
 }
 
-fn made(status: Option<&str>) -> usize {
+fn created_count(status: Option<&str>) -> usize {
     status.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 fn job(series: &ObjectKey, owner: &Uid, number: usize) -> CreateJob {
     let name = format!("{}-{number}", series.name);
-    let mut gang = jobs::gang(&mut Dice::new(number as u64, &owner.0));
-    // They go soon, so that only the status knows that they were there.
+    let mut gang = jobs::gang(&mut Rng::new(number as u64, &owner.0));
+    // The jobs are deleted soon, so that only the status records that they existed.
     gang.run_policy.ttl_after_finished = Some(Millis(500));
     gang.run_policy.suspend = false;
     CreateJob {
@@ -211,7 +216,7 @@ fn job(series: &ObjectKey, owner: &Uid, number: usize) -> CreateJob {
             name: JobName::new(name).expect("a label"),
         },
         uid: Uid(format!("{owner}-{number}")),
-        // It tells which step made the job.
+        // The manifest identifies the step that created the job.
         manifest: format!(
             r#"{{"metadata": {{"ownerReferences": [{{"apiVersion": "v1", "kind": "ConfigMap", "uid": "{owner}"}}]}}, "number": {number}}}"#
         ),
@@ -225,8 +230,8 @@ fn job(series: &ObjectKey, owner: &Uid, number: usize) -> CreateJob {
 }
 
 /// A new series, experiment or run; its name is one of a few.
-pub(crate) fn series(dice: &mut Dice) -> ObjectKey {
-    let number = dice.between(1, 4);
+pub(crate) fn series(rng: &mut Rng) -> ObjectKey {
+    let number = rng.between(1, 4);
     let resource = [SERIES, SERIES, EXPERIMENTS, RUNS][usize::try_from(number - 1).unwrap_or(0)];
     let name = format!("series-{number}");
     ObjectKey { resource: resource.into(), namespace: "default".into(), name }
@@ -242,29 +247,30 @@ pub(crate) fn put(key: ObjectKey, uid: String) -> PutObject {
     PutObject { key, based_on: None, uid, json, held: false, quota: None }
 }
 
-/// A series that has not made all its jobs, an experiment without the end of all its trials, a run that has not ended, or one
-/// with a step too many, or a job whose series is gone.
+/// Describes the first unfinished object: a series with jobs left, an experiment with trials left, a run
+/// that has not ended or has too many steps, or a job whose series is gone.
 pub(crate) fn unsettled(state: &State) -> Option<String> {
     let experiments = state.tables().objects.iter().filter(|(key, _)| key.resource == EXPERIMENTS);
     for (key, experiment) in experiments {
         let trials = state.possessions(&experiment.uid).into_iter().flat_map(|all| all.objects());
         let trials = trials.filter(|key| key.resource == "trials.kubeflow.org").count();
-        if experiment.phase != "Completed" || trials != JOBS {
+        if experiment.phase != "Completed" || trials != JOBS_PER_SERIES {
             let status = &experiment.status;
-            return Some(format!("{key} has {trials} of {JOBS} trials: {status:?}"));
+            return Some(format!("{key} has {trials} of {JOBS_PER_SERIES} trials: {status:?}"));
         }
     }
     for (key, run) in state.tables().objects.iter().filter(|(key, _)| key.resource == RUNS) {
         let steps = state.owned(&run.uid).count();
         let has_ended = ["SUCCEEDED", "FAILED", "CANCELED"].contains(&&*run.phase);
-        if !has_ended || steps > STEPS {
-            return Some(format!("{key} has {steps} of {STEPS} steps: {:?}", run.status));
+        if !has_ended || steps > STEPS_PER_RUN {
+            return Some(format!("{key} has {steps} of {STEPS_PER_RUN} steps: {:?}", run.status));
         }
     }
     let all = state.tables().objects.iter().filter(|(key, _)| key.resource == SERIES);
-    let mut late = all.filter(|(_, series)| made(series.status.as_deref()) < JOBS);
+    let mut late =
+        all.filter(|(_, series)| created_count(series.status.as_deref()) < JOBS_PER_SERIES);
     if let Some((key, series)) = late.next() {
-        return Some(format!("{key} has made {:?} of {JOBS} jobs", series.status));
+        return Some(format!("{key} has made {:?} of {JOBS_PER_SERIES} jobs", series.status));
     }
     let mut lost = state.owners().filter(|owner| state.object_by_uid(owner).is_none());
     lost.next().map(|owner| {

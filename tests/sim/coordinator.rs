@@ -1,4 +1,5 @@
-//! One member's process: inputs that wait, the shipped core, and what a leader does beside it.
+//! A simulated member process: its input queue, the real coordinator core, and the leader's
+//! services.
 
 use std::collections::VecDeque;
 
@@ -8,37 +9,37 @@ use muster_coordinator_core::{MAX_ENTRY_BYTES, Member, Parts};
 use muster_model::{RequestId, Timestamp};
 use muster_state::{Body, Changes, Index, Policy, State};
 
-use crate::dice::Dice;
 use crate::disk::Disk;
-use crate::machine::{Look, Machine, Output, Reply};
+use crate::machine::{Machine, Output, Query, Reply};
 use crate::plan::Plan;
+use crate::rng::Rng;
 use crate::services::Services;
 use crate::time::{SimTime, Span};
 use crate::violation::Violation;
-use crate::wire::Load;
+use crate::wire::SnapshotData;
 
 /// The length of a tick of consensus, and the ticks before an election and between heartbeats, as the daemon has them.
 pub(crate) const TICK: Span = Span::millis(40);
-const TICKS: (u32, u32) = (10, 2);
-/// No clock begins at zero.
-const EPOCH: i64 = 1_000_000_000;
+const ELECTION_AND_HEARTBEAT_TICKS: (u32, u32) = (10, 2);
+/// The offset of all clocks, since a real clock does not start at zero.
+const CLOCK_EPOCH_MILLIS: i64 = 1_000_000_000;
 
-pub(crate) type Core = Member<Reply, Look>;
+pub(crate) type Core = Member<Reply, Query>;
 
-/// Something for the core to take.
+/// An input for the core.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Message(Bytes, Option<Load>),
+    Message(Bytes, Option<SnapshotData>),
     SnapshotSent(u64, SnapshotOutcome),
     Command(Option<RequestId>, Body, Reply),
-    Look(Look),
+    Query(Query),
     Transfer,
     /// The process of another member has died.
     Died(u64),
     Tick,
 }
 
-/// See the module.
+/// One simulated member of the coordinator.
 pub(crate) struct Coordinator {
     pub(crate) id: u64,
     seed: u64,
@@ -46,23 +47,23 @@ pub(crate) struct Coordinator {
     pub(crate) core: Option<Core>,
     pub(crate) machine: Machine,
     pub(crate) services: Services,
-    /// Counts its starts: what was under way in an earlier life means nothing.
-    pub(crate) life: u64,
+    /// Incremented at every start and crash, to invalidate earlier events.
+    pub(crate) incarnation: u64,
     pub(crate) inbox: VecDeque<Input>,
-    /// A wake-up is on its way.
+    /// Whether a wake-up is scheduled.
     pub(crate) wakes: bool,
-    /// It waits for its disk, or stands still, until then.
+    /// The time until which it waits for its disk or is paused.
     pub(crate) busy_until: SimTime,
     /// How far its clock is from the true time, in milliseconds.
     pub(crate) clock: i64,
     /// It has left the cluster and is never started again.
     pub(crate) retired: bool,
-    /// The leader that it last knew of.
+    /// The last leader that it knew of.
     pub(crate) leader: Option<u64>,
 }
 
 impl Coordinator {
-    /// The first member of a new cluster, or one that joins; not started yet.
+    /// Creates the first member of a new cluster, or one that joins. It is not started yet.
     pub(crate) fn new(id: u64, plan: &Plan) -> Self {
         let boot = match id {
             1 => Boot::first_start(Membership::of_voters([MemberId(1)])),
@@ -70,13 +71,13 @@ impl Coordinator {
         };
         let mut state = State::new();
         state.apply(Index(boot.applied.0), &Changes::default());
-        let dice = Dice::new(plan.seed, &format!("disk of member {id}"));
+        let rng = Rng::new(plan.seed, &format!("disk of member {id}"));
         let machine = Machine {
-            disk: Disk::new(boot, state, dice),
+            disk: Disk::new(boot, state, rng),
             now: SimTime::default(),
             waited: Span::default(),
-            asked_for_room: 0,
-            said: Vec::new(),
+            space_checks: 0,
+            outputs: Vec::new(),
             arrived: std::collections::BTreeMap::new(),
             snapshot_every: plan.snapshot_every,
             snapshot_tail: plan.snapshot_tail,
@@ -90,7 +91,7 @@ impl Coordinator {
             core: None,
             machine,
             services: Services::new(plan.lease),
-            life: 0,
+            incarnation: 0,
             inbox: VecDeque::new(),
             wakes: false,
             busy_until: SimTime::default(),
@@ -115,23 +116,23 @@ impl Coordinator {
         config.seed = self.seed;
         config.max_entry_bytes = MAX_ENTRY_BYTES;
         config.max_receive_bytes = 32 << 20;
-        (config.election_ticks, config.heartbeat_ticks) = TICKS;
+        (config.election_ticks, config.heartbeat_ticks) = ELECTION_AND_HEARTBEAT_TICKS;
         self.machine.applied = applied.index.0;
         self.machine.snapshot_at = boot.snapshot.at.index.0;
         self.machine.writing = None;
         let node = Node::new(config, boot).map_err(|error| broken(error.to_string()))?;
         let policy = Policy::default();
         self.core = Some(Member::new(Parts { node, state, applied, policy }));
-        self.life += 1;
+        self.incarnation += 1;
         Ok(())
     }
 
-    /// The process or its power goes.
-    pub(crate) fn crash(&mut self, now: SimTime, heard: u64) {
-        self.machine.disk.crash(now, heard);
+    /// Simulates a crash of the process or a power cut.
+    pub(crate) fn crash(&mut self, now: SimTime, last_observed: u64) {
+        self.machine.disk.crash(now, last_observed);
         self.machine.arrived.clear();
         self.core = None;
-        self.life += 1;
+        self.incarnation += 1;
         self.inbox.clear();
         self.wakes = false;
         self.busy_until = SimTime::default();
@@ -139,17 +140,18 @@ impl Coordinator {
         self.leader = None;
     }
 
-    /// What its clock shows.
+    /// Returns the reading of its local clock.
     pub(crate) fn clock_at(&self, now: SimTime) -> Timestamp {
-        let shown = EPOCH + now.as_millis() as i64 + self.clock;
+        let shown = CLOCK_EPOCH_MILLIS + now.as_millis() as i64 + self.clock;
         Timestamp(shown.max(0) as u64)
     }
 
-    /// Takes what waits, `many` inputs before each round of work, and answers what it said and when.
+    /// Processes the queued inputs, `batch_size` per round. Returns the outputs, each with its
+    /// delay.
     pub(crate) fn work(
         &mut self,
         now: SimTime,
-        many: usize,
+        batch_size: usize,
     ) -> Result<Vec<(Span, Output)>, Violation> {
         let clock = self.clock_at(now);
         let Self { id, core, machine, inbox, .. } = self;
@@ -157,17 +159,17 @@ impl Coordinator {
         machine.disk.settle(now);
         machine.now = now;
         machine.waited = Span::default();
-        machine.asked_for_room = 0;
+        machine.space_checks = 0;
         loop {
-            for input in inbox.drain(..many.min(inbox.len())) {
-                take(*id, clock, core, machine, input)?;
+            for input in inbox.drain(..batch_size.min(inbox.len())) {
+                apply_input(*id, clock, core, machine, input)?;
             }
             round(*id, clock, core, machine)?;
             if inbox.is_empty() {
                 break;
             }
         }
-        Ok(std::mem::take(&mut machine.said))
+        Ok(std::mem::take(&mut machine.outputs))
     }
 }
 
@@ -181,7 +183,7 @@ fn round(
         .map_err(|fatal| Violation::safety("a member goes on", format!("member {id}: {fatal}")))
 }
 
-fn take(
+fn apply_input(
     id: u64,
     clock: Timestamp,
     core: &mut Core,
@@ -189,20 +191,21 @@ fn take(
     input: Input,
 ) -> Result<(), Violation> {
     match input {
-        Input::Message(bytes, load) => {
-            if let Some((meta, state)) = load {
+        Input::Message(bytes, snapshot_data) => {
+            if let Some((meta, state)) = snapshot_data {
                 machine.arrived.insert(meta.at, (meta, state));
             }
-            let mut taken = core.step(&bytes);
-            if matches!(taken, Err(StepError::Unsettled)) {
+            let mut result = core.step(&bytes);
+            if matches!(result, Err(StepError::Unsettled)) {
                 round(id, clock, core, machine)?;
-                taken = core.step(&bytes);
+                result = core.step(&bytes);
             }
-            match taken {
+            match result {
                 Ok(()) | Err(StepError::Unsettled | StepError::Stranger(_)) => {}
-                // The raft crate (0.7) adds entries to an empty append that still waits to be sent, also when they do
-                // not follow the position which that names. The receiver's guard drops it, as if it were lost.
-                Err(StepError::Malformed("entries that are not one run")) => {}
+                // The raft crate (0.7) adds entries to an empty append that has not been sent yet,
+                // even if they do not follow that append's position. The receiver's guard drops the
+                // message, as if it were lost.
+                Err(StepError::Malformed("entries that are not contiguous")) => {}
                 Err(error) => {
                     let what = format!("member {id} refused a peer's message: {error}");
                     return Err(Violation::safety("members understand each other", what));
@@ -211,8 +214,8 @@ fn take(
         }
         Input::SnapshotSent(member, outcome) => core.snapshot_sent(MemberId(member), outcome),
         Input::Command(request, body, reply) => core.command(request, body, reply),
-        Input::Look(look) => core.read(look),
-        // Refused unless it leads, and then nothing happens.
+        Input::Query(query) => core.read(query),
+        // A member that does not lead rejects this, which is fine.
         Input::Transfer => drop(core.transfer(None)),
         Input::Died(member) => core.died(MemberId(member)),
         Input::Tick => core.tick(),

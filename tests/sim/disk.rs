@@ -1,9 +1,9 @@
-//! A member's disk: what a crash leaves behind.
+//! A member's simulated disk, and the state that survives a crash.
 //!
-//! A write is durable from a certain time on, which lies in the future when it is made; the member hangs until then. A
-//! crash before that takes the write or leaves it. A write without a sync is durable when a later one is. Each write is
-//! one checksummed batch, so that a torn one is cut off whole. The applied records are a cache: they survive, or are
-//! made anew from snapshot and log.
+//! A synced write becomes durable at a later simulated time, and the member blocks until then. A
+//! crash before that time may keep or lose the write. An unsynced write becomes durable with the
+//! next synced one. Each write is one checksummed batch, so a torn write is lost as a whole. The
+//! applied records are a cache: they either survive or are rebuilt from the snapshot and the log.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -11,9 +11,9 @@ use std::rc::Rc;
 use muster_consensus::{Boot, Entry, HardState, Index, Position, SnapshotMeta, Write};
 use muster_state::{Changes, State};
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::time::{SimTime, Span};
-use crate::wire::Load;
+use crate::wire::SnapshotData;
 
 /// A snapshot and the state that it holds.
 #[derive(Debug, Clone)]
@@ -32,24 +32,25 @@ struct Image {
 
 /// One write.
 #[derive(Debug, Clone)]
-enum Deed {
+enum DiskOp {
     Write(Write),
     Install(Write, Snapshot),
     Snapshot(Snapshot, Index),
 }
 
-/// See the module.
+/// One simulated disk.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    /// What the member reads.
-    seen: Image,
-    /// What a crash leaves.
+    /// The contents as the running member reads them.
+    visible: Image,
+    /// The contents that survive a crash.
     durable: Image,
-    /// What is not durable yet, with the time from which it is: none without a sync.
-    pending: VecDeque<(Option<SimTime>, Deed)>,
+    /// Writes that are not durable yet, each with the time at which it will be. That time is unset
+    /// until a sync.
+    pending: VecDeque<(Option<SimTime>, DiskOp)>,
     records: State,
-    dice: Dice,
-    /// Until when it is slow, and full.
+    rng: Rng,
+    /// The times until which the disk is slow and full.
     pub(crate) slow_until: SimTime,
     pub(crate) full_until: SimTime,
 }
@@ -66,18 +67,18 @@ impl Image {
         }
     }
 
-    fn take(&mut self, deed: &Deed) {
-        match deed {
-            Deed::Write(write) => self.append(write),
-            Deed::Install(write, snapshot) => {
+    fn apply(&mut self, op: &DiskOp) {
+        match op {
+            DiskOp::Write(write) => self.append(write),
+            DiskOp::Install(write, snapshot) => {
                 self.base = snapshot.meta.at;
                 self.entries.clear();
                 self.snapshot = snapshot.clone();
                 self.append(write);
             }
-            Deed::Snapshot(snapshot, forget) => {
+            DiskOp::Snapshot(snapshot, compact_to) => {
                 self.snapshot = snapshot.clone();
-                while self.entries.front().is_some_and(|entry| entry.index <= *forget) {
+                while self.entries.front().is_some_and(|entry| entry.index <= *compact_to) {
                     self.base = self.entries[0].position();
                     self.entries.pop_front();
                 }
@@ -104,66 +105,76 @@ impl Image {
 // === impl Disk ===
 
 impl Disk {
-    pub(crate) fn new(boot: Boot, state: State, dice: Dice) -> Self {
+    pub(crate) fn new(boot: Boot, state: State, rng: Rng) -> Self {
         let image = Image::of(boot, Rc::new(state.clone()));
         Self {
-            seen: image.clone(),
+            visible: image.clone(),
             durable: image,
             pending: VecDeque::new(),
             records: state,
-            dice,
+            rng,
             slow_until: SimTime::default(),
             full_until: SimTime::default(),
         }
     }
 
-    /// How long a sync takes that begins now.
+    /// Returns the duration of a sync that starts now.
     pub(crate) fn sync_takes(&mut self, now: SimTime) -> Span {
-        let quick = self.dice.span(Span::micros(80), Span::millis(2));
-        let slow = self.dice.span(Span::millis(50), Span::millis(900));
+        let quick = self.rng.span(Span::micros(80), Span::millis(2));
+        let slow = self.rng.span(Span::millis(50), Span::millis(900));
         if self.slow_until > now { slow } else { quick }
     }
 
-    /// How long it takes to write a snapshot beside everything else.
+    /// Returns the time needed to write a snapshot in the background.
     pub(crate) fn snapshot_takes(&mut self, now: SimTime) -> Span {
-        let longer = self.dice.span(Span::micros(0), Span::millis(300));
+        let longer = self.rng.span(Span::micros(0), Span::millis(300));
         self.sync_takes(now) + longer
     }
 
-    /// `durable_at`: none for a write without a sync.
+    /// Writes to the log. `durable_at` is `None` for a write without a sync.
     pub(crate) fn write(&mut self, write: &Write, durable_at: Option<SimTime>) {
-        self.take(Deed::Write(write.clone()), durable_at);
+        self.enqueue(DiskOp::Write(write.clone()), durable_at);
     }
 
     /// A snapshot that came from the leader replaces log and records.
-    pub(crate) fn install(&mut self, (meta, state): Load, write: &Write, durable_at: SimTime) {
+    pub(crate) fn install(
+        &mut self,
+        (meta, state): SnapshotData,
+        write: &Write,
+        durable_at: SimTime,
+    ) {
         self.records = (*state).clone();
-        self.take(Deed::Install(write.clone(), Snapshot { meta, state }), Some(durable_at));
+        self.enqueue(DiskOp::Install(write.clone(), Snapshot { meta, state }), Some(durable_at));
     }
 
-    /// Keeps a snapshot of its own; answers up to where the log is forgotten.
-    pub(crate) fn save(&mut self, (meta, state): Load, tail: u64, durable_at: SimTime) -> Index {
-        let forget = Index(meta.at.index.0.saturating_sub(tail).max(self.seen.base.index.0));
-        self.take(Deed::Snapshot(Snapshot { meta, state }, forget), Some(durable_at));
-        forget
+    /// Stores the member's own snapshot. Returns the index up to which the log is compacted.
+    pub(crate) fn save(
+        &mut self,
+        (meta, state): SnapshotData,
+        tail: u64,
+        durable_at: SimTime,
+    ) -> Index {
+        let compact_to = Index(meta.at.index.0.saturating_sub(tail).max(self.visible.base.index.0));
+        self.enqueue(DiskOp::Snapshot(Snapshot { meta, state }, compact_to), Some(durable_at));
+        compact_to
     }
 
-    fn take(&mut self, deed: Deed, durable_at: Option<SimTime>) {
-        self.seen.take(&deed);
+    fn enqueue(&mut self, op: DiskOp, durable_at: Option<SimTime>) {
+        self.visible.apply(&op);
         if durable_at.is_some() {
-            // It is one file: a sync brings what was written before to the disk, too.
+            // The log is one file, so a sync also makes earlier writes durable.
             for (at, _) in self.pending.iter_mut().rev().take_while(|(at, _)| at.is_none()) {
                 *at = durable_at;
             }
         }
-        self.pending.push_back((durable_at, deed));
+        self.pending.push_back((durable_at, op));
     }
 
-    /// What was written for good by now needs no place in the queue.
+    /// Applies the writes that are durable by now to the durable image.
     pub(crate) fn settle(&mut self, now: SimTime) {
         while self.pending.front().is_some_and(|(at, _)| at.is_some_and(|at| at <= now)) {
-            let (_, deed) = self.pending.pop_front().expect("it was just seen");
-            self.durable.take(&deed);
+            let (_, op) = self.pending.pop_front().expect("it was just seen");
+            self.durable.apply(&op);
         }
     }
 
@@ -171,34 +182,35 @@ impl Disk {
         self.records.apply(muster_state::Index(index.0), changes);
     }
 
-    pub(crate) fn newest(&self) -> Load {
-        (self.seen.snapshot.meta.clone(), Rc::clone(&self.seen.snapshot.state))
+    pub(crate) fn newest(&self) -> SnapshotData {
+        (self.visible.snapshot.meta.clone(), Rc::clone(&self.visible.snapshot.state))
     }
 
-    /// The process or the power goes. `heard`: the last entry that anybody has told of having applied; records and
-    /// snapshots that are further would hide from the history what was in between.
-    pub(crate) fn crash(&mut self, now: SimTime, heard: u64) {
+    /// Simulates a crash. `last_observed` is the last entry that the history has seen applied.
+    /// Records and snapshots beyond it are dropped, because they would hide the entries in between
+    /// from the history.
+    pub(crate) fn crash(&mut self, now: SimTime, last_observed: u64) {
         self.settle(now);
-        // The disk may have done more than it had time to say.
-        let reached = self.dice.between(0, self.pending.len() as u64);
-        let is_heard = |deed: &Deed| match deed {
-            Deed::Snapshot(snapshot, _) => snapshot.meta.at.index.0 <= heard,
+        // Some writes may have reached the disk without being acknowledged.
+        let reached = self.rng.between(0, self.pending.len() as u64);
+        let is_observed = |op: &DiskOp| match op {
+            DiskOp::Snapshot(snapshot, _) => snapshot.meta.at.index.0 <= last_observed,
             _ => true,
         };
-        let left = self.pending.drain(..).map(|(_, deed)| deed);
-        for deed in left.take(reached as usize).take_while(is_heard) {
-            self.durable.take(&deed);
+        let left = self.pending.drain(..).map(|(_, op)| op);
+        for op in left.take(reached as usize).take_while(is_observed) {
+            self.durable.apply(&op);
         }
-        self.seen = self.durable.clone();
-        // The records may have been kept, if the log was kept as far.
+        self.visible = self.durable.clone();
+        // The records can survive only if the log survived that far.
         let applied = self.records.applied().0;
-        let are_known = applied <= heard && self.durable.position_of(applied).is_some();
-        if !are_known || self.dice.hits(4000) {
+        let are_known = applied <= last_observed && self.durable.position_of(applied).is_some();
+        if !are_known || self.rng.hits(4000) {
             self.records = (*self.durable.snapshot.state).clone();
         }
     }
 
-    /// What the next start finds: the log, the applied state, and where that stands.
+    /// Returns the state for the next start: the log, the applied state, and its position.
     pub(crate) fn boot(&self) -> Option<(Boot, State, Position)> {
         let (image, state) = (&self.durable, self.records.clone());
         let applied = image.position_of(state.applied().0)?;

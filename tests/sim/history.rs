@@ -1,4 +1,4 @@
-//! What was committed, as any member first told it: the one history that all members must agree on.
+//! The committed history, as first applied by any member. All members must agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use muster_state::{Changes, Digest, Index, State};
 
 use crate::time::SimTime;
 
-/// See the module.
+/// The committed history and facts derived from it.
 #[derive(Debug)]
 pub(crate) struct History {
     /// The state after everything that was committed.
@@ -18,9 +18,9 @@ pub(crate) struct History {
     pub(crate) before: State,
     /// Term and digest at each index.
     pub(crate) entries: BTreeMap<u64, (u64, Digest)>,
-    /// Who led each term.
+    /// The leader of each term.
     pub(crate) leaders: BTreeMap<u64, u64>,
-    /// How far each member is in its present life.
+    /// The last index that each member has applied since its last start.
     pub(crate) reached: BTreeMap<u64, u64>,
     /// The manifest that each job has; it names the request that wrote it.
     pub(crate) manifests: BTreeMap<JobId, String>,
@@ -28,10 +28,11 @@ pub(crate) struct History {
     pub(crate) effects_of: BTreeMap<String, u32>,
     /// The name of each node.
     pub(crate) nodes: BTreeMap<NodeId, String>,
-    /// Which request has removed a node of which name; another may have come under the name since.
+    /// The requests that removed nodes, with the node's name. Another node may have taken the name
+    /// since.
     pub(crate) removals: BTreeSet<(RequestId, String)>,
-    /// The greatest index that anybody was told of.
-    pub(crate) told: Index,
+    /// The highest index that any client has seen.
+    pub(crate) acknowledged: Index,
     pub(crate) installs: u64,
     pub(crate) last_commit: SimTime,
 }
@@ -61,14 +62,14 @@ impl History {
             effects_of: BTreeMap::new(),
             nodes: BTreeMap::new(),
             removals: BTreeSet::new(),
-            told: Index::default(),
+            acknowledged: Index::default(),
             installs: 0,
             last_commit: SimTime::default(),
         }
     }
 
-    /// Takes an entry that nobody has told of before; answers whether it was one.
-    pub(crate) fn take(&mut self, applied: &Applied<'_>, now: SimTime) -> bool {
+    /// Appends an entry if it is the next new one, and returns whether it was.
+    pub(crate) fn append(&mut self, applied: &Applied<'_>, now: SimTime) -> bool {
         let index = applied.at.index.0;
         if index != self.state.applied().0 + 1 {
             return false;
@@ -86,7 +87,7 @@ impl History {
         made.filter(|manifest| manifest.contains(r#""kind":"Trial""#)).count() as u64
     }
 
-    /// Notes who leads which term, and answers who led it first.
+    /// Records a term's leader, and returns the first member that led that term.
     pub(crate) fn leads(&mut self, role: RoleView) -> u64 {
         *self.leaders.entry(role.term).or_insert(role.member)
     }

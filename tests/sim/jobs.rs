@@ -1,4 +1,4 @@
-//! What clients submit.
+//! The jobs that clients submit.
 
 use muster_model::annotations::SPREAD;
 use muster_model::{
@@ -7,27 +7,27 @@ use muster_model::{
     RunPolicy, SchedulingPolicy, SuccessRule,
 };
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
-/// Names are few, so that clients get into each other's way.
-const NAMES: u64 = 8;
+/// The number of job names. It is small so that clients conflict.
+const JOB_NAME_COUNT: u64 = 8;
 
-pub(crate) fn key(dice: &mut Dice) -> JobKey {
+pub(crate) fn key(rng: &mut Rng) -> JobKey {
     JobKey {
         namespace: Namespace::default_namespace(),
         kind: JobKind("PyTorchJob".into()),
-        name: JobName::new(format!("job-{}", dice.between(1, NAMES))).expect("a label"),
+        name: JobName::new(format!("job-{}", rng.between(1, JOB_NAME_COUNT))).expect("a label"),
     }
 }
 
-/// One job for all clients.
+/// Returns the key of the single job that all clients share.
 pub(crate) fn only_key() -> JobKey {
-    key(&mut Dice::new(0, "only"))
+    key(&mut Rng::new(0, "only"))
 }
 
-/// A gang that is spread over all machines, and starts again whatever fails.
+/// Returns a gang that is spread over all machines and restarts after any failure.
 pub(crate) fn large_gang(size: u32) -> GangSpec {
-    let mut gang = gang(&mut Dice::new(0, "large"));
+    let mut gang = gang(&mut Rng::new(0, "large"));
     gang.roles.truncate(1);
     let role = &mut gang.roles[0];
     (role.replicas, role.restart) = (size, RestartPolicy::OnFailure);
@@ -38,7 +38,7 @@ pub(crate) fn large_gang(size: u32) -> GangSpec {
 }
 
 /// A gang whose smallest size fits on one empty machine of any kind.
-pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
+pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
     let policies = [
         RestartPolicy::Never,
         RestartPolicy::OnFailure,
@@ -46,9 +46,9 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
         RestartPolicy::Always,
         RestartPolicy::ExitCode,
     ];
-    let restart = dice.pick(&policies).expect("there are five");
-    let grace = Millis(dice.between(200, 6000));
-    let cpu = dice.between(1, 10) * 100;
+    let restart = rng.pick(&policies).expect("there are five");
+    let grace = Millis(rng.between(200, 6000));
+    let cpu = rng.between(1, 10) * 100;
     let role = |name: &str, replicas| RoleSpec {
         name: RoleName(name.into()),
         replicas,
@@ -70,21 +70,21 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
         serves: false,
     };
     let mut roles = vec![role("Master", 1)];
-    let workers = dice.between(0, 3) as u32;
+    let workers = rng.between(0, 3) as u32;
     if workers > 0 {
         roles.push(role("Worker", workers));
     }
-    // Some run one after the other, without each other.
-    let at_a_time = (workers == 0 && dice.hits(4000)).then(|| dice.between(1, 2) as u32);
+    // Some jobs run their replicas independently, a few at a time.
+    let at_a_time = (workers == 0 && rng.hits(4000)).then(|| rng.between(1, 2) as u32);
     if at_a_time.is_some() {
-        roles[0].replicas = dice.between(2, 5) as u32;
+        roles[0].replicas = rng.between(2, 5) as u32;
     }
-    let success = match workers > 0 && dice.hits(3000) {
+    let success = match workers > 0 && rng.hits(3000) {
         true => SuccessRule::Any(RoleIndex(1)),
         false => SuccessRule::All(RoleIndex(0)),
     };
-    let elastic = (workers > 0 && dice.hits(3000)).then(|| {
-        roles[1].replicas += dice.between(1, 8) as u32;
+    let elastic = (workers > 0 && rng.hits(3000)).then(|| {
+        roles[1].replicas += rng.between(1, 8) as u32;
         Elastic { least: workers, wanted: roles[1].replicas, variables: [].into() }
     });
     GangSpec {
@@ -94,7 +94,7 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
             None => Rendezvous::TorchStore,
         },
         success,
-        run_policy: run_policy(dice),
+        run_policy: run_policy(rng),
         scheduling: SchedulingPolicy::default(),
         at_a_time,
         metrics: None,
@@ -102,13 +102,13 @@ pub(crate) fn gang(dice: &mut Dice) -> GangSpec {
     }
 }
 
-fn run_policy(dice: &mut Dice) -> RunPolicy {
+fn run_policy(rng: &mut Rng) -> RunPolicy {
     let policies = [CleanPodPolicy::None, CleanPodPolicy::Running, CleanPodPolicy::All];
     RunPolicy {
-        backoff_limit: dice.hits(5000).then(|| dice.between(0, 4) as u32),
-        active_deadline: dice.hits(2000).then(|| Millis(dice.between(500, 40_000))),
-        ttl_after_finished: dice.hits(3000).then(|| Millis(dice.between(0, 30_000))),
-        clean_pod_policy: dice.pick(&policies).expect("there are three"),
-        suspend: dice.hits(500),
+        backoff_limit: rng.hits(5000).then(|| rng.between(0, 4) as u32),
+        active_deadline: rng.hits(2000).then(|| Millis(rng.between(500, 40_000))),
+        ttl_after_finished: rng.hits(3000).then(|| Millis(rng.between(0, 30_000))),
+        clean_pod_policy: rng.pick(&policies).expect("there are three"),
+        suspend: rng.hits(500),
     }
 }

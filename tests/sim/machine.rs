@@ -1,7 +1,7 @@
-//! The machine that a member runs on: its disk, and everything that it says, each with the time at which it says it.
+//! The host of a simulated member: its disk, and its outputs with the time of each.
 //!
-//! A sync takes its time. The member does not go on until then, so whatever it says after a sync is said that much later,
-//! and never if it dies before.
+//! A sync takes time and blocks the member. Outputs after a sync are therefore delayed by that
+//! time, and are lost if the member crashes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -14,12 +14,12 @@ use muster_state::{Changes, Digest, Effect, Order, Ordered, State};
 
 use crate::disk::Disk;
 use crate::time::{SimTime, Span};
-use crate::wire::{AgentOrder, Load, Read, SessionId, Ticket};
+use crate::wire::{AgentOrder, Read, SessionId, SnapshotData, Ticket};
 
-/// More often than this no round of work looks for room on the disk.
-const MANY: u32 = 10_000;
+/// A round that checks for disk space this often is considered to be spinning.
+const MAX_SPACE_CHECKS: u32 = 10_000;
 
-/// Who waits for the outcome of a command.
+/// The recipient of a command's outcome.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Reply {
     Client(Ticket),
@@ -30,35 +30,35 @@ pub(crate) enum Reply {
     Reports(SessionId),
     Bind,
     Unreachable(NodeId),
-    /// The member itself, which wants its address to be known.
+    /// The member itself, which announced its address.
     Announced,
     /// A step of a controller.
     Controller(u64),
     Nobody,
 }
 
-/// Who looks at the state, and for what.
+/// A read of the state, and its purpose.
 #[derive(Debug, Clone)]
-pub(crate) enum Look {
+pub(crate) enum Query {
     Client(Ticket, Option<JobKey>),
     AllOrders(SessionId, NodeId),
     Orders(SessionId, NodeId, Vec<ReplicaId>),
-    /// What to plan for, on nodes that have a session.
+    /// The scheduler's view, limited to nodes that have a session.
     Plan(BTreeSet<NodeId>),
     Nodes,
-    /// Where the members are.
+    /// The members' addresses.
     Members,
-    /// Whether this member still leads, for the heartbeats that have come so far.
+    /// A check that this member still leads, to confirm the heartbeats received so far.
     Leads,
-    /// What unreachable nodes hold up.
+    /// The jobs that unreachable nodes are blocking.
     Lost(Vec<NodeId>),
-    /// All of it, for the controllers.
+    /// The whole state, for the controllers.
     State,
 }
 
-/// What a look found.
+/// The result of a read.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum QueryResult {
     Read(Ticket, Read),
     /// All orders for a session's node, and whether the node is usable.
     AllOrders(SessionId, Vec<AgentOrder>, bool),
@@ -72,43 +72,43 @@ pub(crate) enum Found {
     State(Box<State>),
 }
 
-/// What a member says or does.
+/// An output of a member.
 #[derive(Debug)]
 pub(crate) enum Output {
-    Send(Message, Option<Load>),
+    Send(Message, Option<SnapshotData>),
     Applied { at: Position, changes: Changes, digest: Digest },
     Installed { index: u64, digest: Digest },
     Answer(Reply, Outcome, muster_state::Index),
-    Found(Found),
-    NotFound(Look),
+    Found(QueryResult),
+    NotFound(Query),
     Effects(Vec<Effect>),
     Role(RoleView),
 }
 
-/// See the module.
+/// The host of one simulated member.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) disk: Disk,
     /// When the present round of work began, and how long it has waited for the disk.
     pub(crate) now: SimTime,
     pub(crate) waited: Span,
-    /// How often it has looked for room in that round.
-    pub(crate) asked_for_room: u32,
-    pub(crate) said: Vec<(Span, Output)>,
-    /// Snapshots that arrived beside messages.
-    pub(crate) arrived: BTreeMap<Position, Load>,
+    /// How often it has checked for disk space in that round.
+    pub(crate) space_checks: u32,
+    pub(crate) outputs: Vec<(Span, Output)>,
+    /// Snapshots that arrived along with messages.
+    pub(crate) arrived: BTreeMap<Position, SnapshotData>,
     pub(crate) snapshot_every: u64,
     pub(crate) snapshot_tail: u64,
-    /// The entry that was applied last, and that of the last try of a snapshot.
+    /// The last applied index, and the index of the last snapshot attempt.
     pub(crate) applied: u64,
     pub(crate) snapshot_at: u64,
     /// A snapshot that is being written, and when that will be done.
-    pub(crate) writing: Option<(Load, SimTime)>,
+    pub(crate) writing: Option<(SnapshotData, SimTime)>,
 }
 
 impl Machine {
-    fn say(&mut self, output: Output) {
-        self.said.push((self.waited, output));
+    fn emit(&mut self, output: Output) {
+        self.outputs.push((self.waited, output));
     }
 
     fn sync(&mut self, is_needed: bool) -> SimTime {
@@ -121,14 +121,15 @@ impl Machine {
 
 impl Host for Machine {
     type Reply = Reply;
-    type Read = Look;
+    type Read = Query;
     type Error = Infallible;
 
     fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             let newest = self.disk.newest();
-            let load = message.snapshot.filter(|index| newest.0.at.index == *index).map(|_| newest);
-            self.say(Output::Send(message, load));
+            let snapshot_data =
+                message.snapshot.filter(|index| newest.0.at.index == *index).map(|_| newest);
+            self.emit(Output::Send(message, snapshot_data));
         }
     }
 
@@ -145,24 +146,27 @@ impl Host for Machine {
         let rows: Vec<_> = sent.export().collect();
         let state = State::import(applied, rows).expect("what a member exports can be imported");
         let durable_at = self.sync(true);
-        let load = (snapshot.meta.clone(), Rc::new(state.clone()));
-        self.disk.install(load, write, durable_at);
+        let snapshot_data = (snapshot.meta.clone(), Rc::new(state.clone()));
+        self.disk.install(snapshot_data, write, durable_at);
         self.writing = None;
         self.applied = at.index.0;
         self.snapshot_at = at.index.0;
-        self.say(Output::Installed { index: at.index.0, digest: state.digest() });
+        self.emit(Output::Installed { index: at.index.0, digest: state.digest() });
         Ok(state)
     }
 
     fn applied(&mut self, at: Position, changes: &Changes, state: &State) {
         self.applied = at.index.0;
         self.disk.record(at.index, changes);
-        self.say(Output::Applied { at, changes: changes.clone(), digest: state.digest() });
+        self.emit(Output::Applied { at, changes: changes.clone(), digest: state.digest() });
     }
 
     fn room(&mut self) -> Result<(), String> {
-        self.asked_for_room += 1;
-        assert!(self.asked_for_room < MANY, "the member spins: it asks for room again and again");
+        self.space_checks += 1;
+        assert!(
+            self.space_checks < MAX_SPACE_CHECKS,
+            "the member spins: it asks for room again and again"
+        );
         let is_full = self.disk.full_until > self.now;
         if is_full { Err("There is nothing left.".into()) } else { Ok(()) }
     }
@@ -185,11 +189,11 @@ impl Host for Machine {
 
     fn snapshot_written(&mut self) -> Result<Option<Index>, Infallible> {
         let now = self.now + self.waited;
-        let Some((load, _)) = self.writing.take_if(|(_, done)| *done <= now) else {
+        let Some((snapshot_data, _)) = self.writing.take_if(|(_, done)| *done <= now) else {
             return Ok(None);
         };
         let durable_at = self.sync(true);
-        Ok(Some(self.disk.save(load, self.snapshot_tail, durable_at)))
+        Ok(Some(self.disk.save(snapshot_data, self.snapshot_tail, durable_at)))
     }
 
     fn newest_snapshot(&self) -> Option<SnapshotMeta> {
@@ -199,68 +203,70 @@ impl Host for Machine {
 
     fn answer(&mut self, reply: Reply, outcome: Outcome) {
         let applied = muster_state::Index(self.applied);
-        self.say(Output::Answer(reply, outcome, applied));
+        self.emit(Output::Answer(reply, outcome, applied));
     }
 
-    /// What is found in the state is found elsewhere, and takes no time here.
-    fn hand_out(&mut self, look: Look, state: Result<&State, Refused>) {
-        if seeded_bug("render_on_raft_thread") && matches!(look, Look::Plan(_) | Look::State) {
+    /// Reads are evaluated on another thread in production, so they take no time here.
+    fn hand_out(&mut self, query: Query, state: Result<&State, Refused>) {
+        if seeded_bug("render_on_raft_thread") && matches!(query, Query::Plan(_) | Query::State) {
             self.waited = self.waited + Span::millis(600);
         }
         let output = match state {
-            Ok(state) => Output::Found(find(look, state)),
-            Err(_) => Output::NotFound(look),
+            Ok(state) => Output::Found(find(query, state)),
+            Err(_) => Output::NotFound(query),
         };
-        self.say(output);
+        self.emit(output);
     }
 
     fn publish(&mut self, effects: &[Effect]) {
-        self.say(Output::Effects(effects.to_vec()));
+        self.emit(Output::Effects(effects.to_vec()));
     }
 
     fn role_changed(&mut self, view: RoleView) {
-        self.say(Output::Role(view));
+        self.emit(Output::Role(view));
     }
 }
 
-fn find(look: Look, state: &State) -> Found {
-    match look {
-        Look::Client(ticket, key) => {
+fn find(query: Query, state: &State) -> QueryResult {
+    match query {
+        Query::Client(ticket, key) => {
             let id = key.and_then(|key| state.job_id(&key));
             let job = id.and_then(|id| {
                 let version = state.tables().jobs.version(&id)?;
                 Some((id, version, Box::new(state.job(id)?.gang.clone())))
             });
-            Found::Read(ticket, Read { index: state.applied(), digest: state.digest(), job })
+            QueryResult::Read(ticket, Read { index: state.applied(), digest: state.digest(), job })
         }
-        Look::AllOrders(session, node) => {
+        Query::AllOrders(session, node) => {
             let orders = state.orders_for(node).into_iter().map(AgentOrder::Order).collect();
             let is_ready = state.node(node).is_some_and(|node| node.phase.is_ready());
-            Found::AllOrders(session, orders, is_ready)
+            QueryResult::AllOrders(session, orders, is_ready)
         }
-        Look::Orders(session, node, replicas) => {
+        Query::Orders(session, node, replicas) => {
             let order = |id| match state.order(id) {
                 Some((of, ordered)) if of == node => AgentOrder::Order(ordered),
                 _ => AgentOrder::Clear(id),
             };
-            Found::Orders(session, replicas.into_iter().map(order).collect())
+            QueryResult::Orders(session, replicas.into_iter().map(order).collect())
         }
-        Look::Plan(connected) => Found::View(state.has_waiting().then(|| state.view()), connected),
-        Look::Nodes => {
+        Query::Plan(connected) => {
+            QueryResult::View(state.has_waiting().then(|| state.view()), connected)
+        }
+        Query::Nodes => {
             let nodes = state.tables().nodes.iter();
-            Found::Nodes(nodes.map(|(id, node)| (*id, node.phase.is_ready())).collect())
+            QueryResult::Nodes(nodes.map(|(id, node)| (*id, node.phase.is_ready())).collect())
         }
-        Look::Members => {
+        Query::Members => {
             let members = state.tables().members.iter();
-            Found::Members(members.map(|(_, member)| member.address.clone()).collect())
+            QueryResult::Members(members.map(|(_, member)| member.address.clone()).collect())
         }
-        Look::Leads => Found::Leads,
-        Look::State => Found::State(Box::new(state.clone())),
-        Look::Lost(nodes) => Found::Lost(Lost::find(state, &nodes)),
+        Query::Leads => QueryResult::Leads,
+        Query::State => QueryResult::State(Box::new(state.clone())),
+        Query::Lost(nodes) => QueryResult::Lost(Lost::find(state, &nodes)),
     }
 }
 
-/// An order as the agent's core takes it.
+/// Converts an order to the type of the agent's core.
 pub(crate) fn to_agent(
     order: AgentOrder,
 ) -> (ReplicaId, muster_model::Fence, muster_agent_core::Order) {

@@ -1,11 +1,11 @@
-//! The simulator: the shipped cores of coordinator and agent, whole clusters of them, in one thread and in simulated
-//! time, while network, disks, clocks, processes and machines fail as a seed says. `docs/testing.md` tells how to use it.
+//! The simulator. It runs whole clusters of the real coordinator and agent cores on one thread in
+//! simulated time, while networks, disks, clocks, processes and machines fail as a seed determines.
+//! `docs/testing.md` explains how to use it.
 
 mod agent;
 mod client;
 mod controlling;
 mod coordinator;
-mod dice;
 mod disk;
 mod faults;
 mod history;
@@ -17,6 +17,7 @@ mod network;
 mod operators;
 mod plan;
 mod processes;
+mod rng;
 mod run;
 mod scenarios;
 mod seeds;

@@ -1,12 +1,13 @@
-//! Who can reach whom, and how long it takes.
+//! The simulated network: reachability and delays.
 //!
-//! Messages of consensus may be lost, late, doubled and out of order, but none comes after the word that its sender has died. Sessions of agents are streams, as TCP makes them:
-//! in order, late while a link is cut, and broken when that lasts. Requests of clients may be lost or late.
+//! Consensus messages may be lost, delayed, duplicated and reordered, but none arrives after the
+//! notice that its sender has died. Agent sessions are streams like TCP: ordered, delayed while a
+//! link is cut, and broken if the cut lasts. Client requests may be lost or delayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::dice::Dice;
 use crate::plan::Links;
+use crate::rng::Rng;
 use crate::time::{SimTime, Span};
 use crate::wire::SessionId;
 
@@ -18,15 +19,15 @@ pub(crate) enum Address {
     Client(usize),
 }
 
-/// A stream outlives a cut that is shorter than this.
-const STREAM_PATIENCE: Span = Span::seconds(4);
+/// A stream can survive a cut that is shorter than this.
+const STREAM_TIMEOUT: Span = Span::seconds(4);
 
-/// See the module.
+/// The links between all members, agents and clients.
 #[derive(Debug)]
 pub(crate) struct Network {
     links: Links,
-    dice: Dice,
-    /// Until when nothing passes from one to the other.
+    rng: Rng,
+    /// The time until which each direction of a link is cut.
     cuts: BTreeMap<(Address, Address), SimTime>,
     /// When the last datagram of each direction of a link arrives.
     datagrams: BTreeMap<(Address, Address), SimTime>,
@@ -37,10 +38,10 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(seed: u64, links: Links) -> Self {
-        let dice = Dice::new(seed, "network");
+        let rng = Rng::new(seed, "network");
         Self {
             links,
-            dice,
+            rng,
             cuts: BTreeMap::new(),
             datagrams: BTreeMap::new(),
             streams: BTreeMap::new(),
@@ -48,26 +49,26 @@ impl Network {
         }
     }
 
-    /// The storm is over: short delays, and nothing is lost.
+    /// Ends all network faults.
     pub(crate) fn calm(&mut self) {
         self.cuts.clear();
         self.links = Links { lateness: 0, loss: 0, duplicate: 0, ..self.links };
     }
 
-    /// Nothing passes from one to the other until then.
+    /// Cuts one direction of a link until the given time.
     pub(crate) fn cut(&mut self, from: Address, to: Address, until: SimTime) {
         self.cuts.insert((from, to), until);
     }
 
-    /// Until when nothing passes, if so.
+    /// Returns the end of the cut, if the link is cut.
     pub(crate) fn is_cut(&self, from: Address, to: Address, now: SimTime) -> Option<SimTime> {
         self.cuts.get(&(from, to)).copied().filter(|until| *until > now)
     }
 
-    /// When the copies of a packet arrive: none when it is lost.
+    /// Returns the arrival times of a packet's copies, or none if it is lost.
     pub(crate) fn datagram(&mut self, from: Address, to: Address, now: SimTime) -> Vec<SimTime> {
-        let lost = self.dice.hits(self.links.loss);
-        let copies = if self.dice.hits(self.links.duplicate) { 2 } else { 1 };
+        let lost = self.rng.hits(self.links.loss);
+        let copies = if self.rng.hits(self.links.duplicate) { 2 } else { 1 };
         let arrivals: Vec<SimTime> = (0..copies).map(|_| now + self.delay()).collect();
         if lost || self.is_cut(from, to, now).is_some() {
             return Vec::new();
@@ -77,7 +78,8 @@ impl Network {
         arrivals
     }
 
-    /// When the other end hears that a process has died and its connections are closed; `None` if it does not.
+    /// Returns when the peer learns that a dead process's connections are closed, or `None` if it
+    /// does not.
     pub(crate) fn closed(&mut self, from: Address, to: Address, now: SimTime) -> Option<SimTime> {
         let arrives = now + self.delay();
         let last = self.datagrams.get(&(from, to)).copied().unwrap_or_default();
@@ -103,7 +105,7 @@ impl Network {
         }
         let mut arrives = now + delay;
         if let Some(until) = self.is_cut(from, to, now) {
-            if until > now + STREAM_PATIENCE || self.dice.hits(5000) {
+            if until > now + STREAM_TIMEOUT || self.rng.hits(5000) {
                 self.broken.insert((session, from));
                 return None;
             }
@@ -116,7 +118,7 @@ impl Network {
 
     fn delay(&mut self) -> Span {
         let (late, usual) = (self.links.late, self.links.delay);
-        let longest = if self.dice.hits(self.links.lateness) { late } else { usual };
-        self.dice.span(Span::micros(50), longest)
+        let longest = if self.rng.hits(self.links.lateness) { late } else { usual };
+        self.rng.span(Span::micros(50), longest)
     }
 }

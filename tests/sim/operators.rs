@@ -1,17 +1,17 @@
-//! What happens to agents, their machines, clients and the operator.
+//! Event handling for agents, their machines, clients and the operator.
 
 use muster_model::{JobPhase, MemberId};
 use muster_state::{Member as MemberRecord, MemberPhase};
 
-use crate::agent::Wish;
-use crate::client::{End, What};
+use crate::agent::AgentEffect;
+use crate::client::{End, Operation};
 use crate::invariants::{exactly_once, one_live_attempt, reads, room, whole_gangs_start};
 use crate::network::Address;
 use crate::processes::{Stage, Timer};
 use crate::time::Span;
-use crate::trace::Note;
+use crate::trace::TraceEvent;
 use crate::violation::Violation;
-use crate::wire::{Key, Packet, Parcel};
+use crate::wire::{Key, Packet, Payload};
 use crate::world::{Event, World};
 
 // === impl World: agents ===
@@ -24,9 +24,9 @@ impl World {
             return Ok(());
         }
         agent.start(now);
-        let life = agent.life;
-        self.note(Note::Fault(format!("agent {index} starts")));
-        self.at(now, Event::AgentBeat(index, life));
+        let incarnation = agent.incarnation;
+        self.note(TraceEvent::Fault(format!("agent {index} starts")));
+        self.at(now, Event::AgentBeat(index, incarnation));
         Ok(())
     }
 
@@ -34,56 +34,60 @@ impl World {
         &mut self,
         index: usize,
         from: Address,
-        body: Parcel,
+        body: Payload,
     ) -> Result<(), Violation> {
         let now = self.now;
-        let wishes = match body {
-            Parcel::ToAgent(session, message) => self.agents[index].take(session, message, now),
-            Parcel::Told { round, address, answer } => {
-                self.agents[index].told(round, &address, answer, now)
+        let effects = match body {
+            Payload::ToAgent(session, message) => self.agents[index].receive(session, message, now),
+            Payload::LeaderAnswer { round, address, answer } => {
+                self.agents[index].on_leader_answer(round, &address, answer, now)
             }
-            Parcel::Question { round, address } => {
+            Payload::LeaderQuery { round, address } => {
                 if let Some(answer) = self.agents[index].witness(now) {
-                    let body = Parcel::Told { round, address, answer };
+                    let body = Payload::LeaderAnswer { round, address, answer };
                     self.request(Address::Agent(index), from, body);
                 }
                 Vec::new()
             }
             _ => Vec::new(),
         };
-        self.fulfil(index, wishes)
+        self.apply_effects(index, effects)
     }
 
-    /// Whom an address belongs to.
+    /// Resolves an address to a member or an agent.
     fn at_address(&self, address: &str) -> Option<Address> {
         let agent = self.agents.iter().find(|agent| format!("agent {}", agent.index) == address);
         let member = self.named.get(address).map(|id| Address::Member(*id));
         agent.map(|agent| Address::Agent(agent.index)).or(member)
     }
 
-    pub(crate) fn fulfil(&mut self, index: usize, wishes: Vec<Wish>) -> Result<(), Violation> {
-        for wish in wishes {
-            match wish {
-                Wish::Tell(to, session, message) => {
+    pub(crate) fn apply_effects(
+        &mut self,
+        index: usize,
+        effects: Vec<AgentEffect>,
+    ) -> Result<(), Violation> {
+        for effect in effects {
+            match effect {
+                AgentEffect::Tell(to, session, message) => {
                     let (from, to) = (Address::Agent(index), Address::Member(to));
                     if let Some(at) = self.network.stream(from, to, session, self.now) {
-                        let body = Parcel::ToMember(session, message);
+                        let body = Payload::ToMember(session, message);
                         let packet = Packet { from, to, body };
                         self.at(at, Event::Arrive(Box::new(packet)));
                     }
                 }
-                Wish::Plan(timer) => {
+                AgentEffect::Plan(timer) => {
                     room::suffices(&self.agents[index])?;
                     self.after(timer.after, Event::Step(index, timer));
                 }
-                Wish::Deadline(key, at) => self.at(at, Event::Deadline(index, key)),
-                Wish::Ask(round, address) => {
+                AgentEffect::Deadline(key, at) => self.at(at, Event::Deadline(index, key)),
+                AgentEffect::Ask(round, address) => {
                     if let Some(to) = self.at_address(&address) {
-                        let body = Parcel::Question { round, address };
+                        let body = Payload::LeaderQuery { round, address };
                         self.request(Address::Agent(index), to, body);
                     }
                 }
-                Wish::Starts(key) => {
+                AgentEffect::Starts(key) => {
                     self.counts.programs += 1;
                     self.facts.started.insert(key);
                     let shims = &self.agents[index].processes.shims;
@@ -112,9 +116,14 @@ impl World {
         let Some(seen) = agent.processes.overdue(key, now) else { return Ok(()) };
         self.counts.overdue += 1;
         let (id, fence) = key;
-        let wishes = agent.saw(key, seen, now);
-        self.note(Note::Process { agent: index, id, fence, what: "is killed at its deadline" });
-        self.fulfil(index, wishes)
+        let effects = agent.saw(key, seen, now);
+        self.note(TraceEvent::Process {
+            agent: index,
+            id,
+            fence,
+            what: "is killed at its deadline",
+        });
+        self.apply_effects(index, effects)
     }
 
     pub(crate) fn step_process(&mut self, index: usize, timer: &Timer) -> Result<(), Violation> {
@@ -135,9 +144,9 @@ impl World {
             Some(Stage::Running) => "runs",
             _ => "has ended",
         };
-        let wishes = agent.saw(timer.key, seen, now);
-        self.note(Note::Process { agent: index, id, fence, what });
-        self.fulfil(index, wishes)
+        let effects = agent.saw(timer.key, seen, now);
+        self.note(TraceEvent::Process { agent: index, id, fence, what });
+        self.apply_effects(index, effects)
     }
 }
 
@@ -148,30 +157,34 @@ impl World {
         let now = self.now;
         if self.clients[index].is_due(now) {
             let what = if index == self.operator {
-                self.tidy();
-                self.wishes.pop_front()
+                self.remove_destroyed_nodes();
+                self.operator_queue.pop_front()
             } else {
-                (!self.is_calm).then(|| self.clients[index].wish(self.plan.one_gang))
+                (!self.is_calm).then(|| self.clients[index].random_operation(self.plan.one_gang))
             };
             if let Some(what) = what {
                 self.clients[index].begin(what, now);
             }
         }
         let members = self.known_members();
-        let (send, end) = self.clients[index].beat(&members, self.history.told, now);
+        let (send, end) = self.clients[index].beat(&members, self.history.acknowledged, now);
         if let Some((to, ticket, ask)) = send {
             let (from, to) = (Address::Client(index), Address::Member(to));
             if let Some(at) = self.network.request(from, to, now) {
-                let body = Parcel::Ask(ticket, ask);
+                let body = Payload::Ask(ticket, ask);
                 self.at(at, Event::Arrive(Box::new(Packet { from, to, body })));
             }
         }
         end.map_or(Ok(()), |end| self.ended(index, end))
     }
 
-    pub(crate) fn arrive_at_client(&mut self, index: usize, body: Parcel) -> Result<(), Violation> {
-        let Parcel::Answer(ticket, answer) = body else { return Ok(()) };
-        let end = self.clients[index].take(ticket, answer, self.now);
+    pub(crate) fn arrive_at_client(
+        &mut self,
+        index: usize,
+        body: Payload,
+    ) -> Result<(), Violation> {
+        let Payload::Answer(ticket, answer) = body else { return Ok(()) };
+        let end = self.clients[index].receive(ticket, answer, self.now);
         end.map_or(Ok(()), |end| self.ended(index, end))
     }
 
@@ -179,14 +192,14 @@ impl World {
         match end {
             End::Accepted(op, accepted, index) => {
                 self.counts.accepted += 1;
-                self.history.told = self.history.told.max(index);
+                self.history.acknowledged = self.history.acknowledged.max(index);
                 let what = format!("{:?} {accepted:?}", std::mem::discriminant(&op.what));
-                self.note(Note::Client { client, op: op.number, what });
+                self.note(TraceEvent::Client { client, op: op.number, what });
                 exactly_once::is_done(&self.history, client, &op, &accepted)
             }
             End::Read(read, floor) => {
                 self.counts.reads += 1;
-                self.history.told = self.history.told.max(read.index);
+                self.history.acknowledged = self.history.acknowledged.max(read.index);
                 reads::is_fresh(&self.history, &read, floor)
             }
             End::Rejected => {
@@ -204,9 +217,10 @@ impl World {
 // === impl World: the operator ===
 
 impl World {
-    pub(crate) fn wish_for_member(&mut self) {
+    pub(crate) fn request_new_member(&mut self) {
         self.addresses += 1;
-        self.wishes.push_back(What::AddMember(format!("10.2.0.{}:7000", self.addresses)));
+        self.operator_queue
+            .push_back(Operation::AddMember(format!("10.2.0.{}:7000", self.addresses)));
     }
 
     /// The members that are to stay.
@@ -216,16 +230,17 @@ impl World {
         members.filter(|(_, record)| is_staying(record)).map(|(id, _)| *id).collect()
     }
 
-    /// Machines that are gone for good are taken out once the coordinator has missed them.
-    fn tidy(&mut self) {
-        if !self.wishes.is_empty() || (self.plan.lazy_operator && !self.is_calm) {
+    /// Removes destroyed machines once the coordinator has marked them unreachable.
+    fn remove_destroyed_nodes(&mut self) {
+        if !self.operator_queue.is_empty() || (self.plan.lazy_operator && !self.is_calm) {
             return;
         }
         for agent in self.agents.iter().filter(|agent| agent.destroyed) {
             let id = self.history.state.node_id(agent.name.as_str());
             let node = id.and_then(|id| self.history.state.node(id));
             if node.is_some_and(|node| !node.phase.is_ready()) {
-                self.wishes.push_back(What::RemoveNode(agent.name.as_str().to_owned()));
+                self.operator_queue
+                    .push_back(Operation::RemoveNode(agent.name.as_str().to_owned()));
                 return;
             }
         }

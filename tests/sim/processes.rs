@@ -1,22 +1,23 @@
-//! The simulated runtime of one machine: replicas with their shims and programs, which outlive the agent's process.
+//! The simulated runtime of one machine: replicas with their shims and programs, which outlive the
+//! agent's process.
 //!
-//! What a program will do is drawn when it starts: it ends well, badly or by a signal after a while. Asked to stop, it
-//! ends soon, or hangs until it is killed.
+//! A program's fate is drawn when it starts: after a while it succeeds, fails or dies from a
+//! signal. When asked to stop, it exits soon or hangs until it is killed.
 
 use std::collections::BTreeMap;
 
 use muster_agent_core::Observation;
 use muster_model::{Exit, ExitStatus, Fence, LaunchSpec, Millis, Resources, TrainingOrder};
 
-use crate::dice::Dice;
 use crate::plan::Programs;
+use crate::rng::Rng;
 use crate::time::{SimTime, Span};
 use crate::wire::Key;
 
-/// How far a replica is.
+/// The lifecycle stage of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The agent prepares it; lost with the agent.
+    /// The agent is preparing the replica. This is lost if the agent crashes.
     Preparing,
     Ready,
     Starting,
@@ -24,7 +25,7 @@ pub(crate) enum Stage {
     Exited(Exit),
 }
 
-/// What comes next for a replica, unless something else comes before.
+/// A replica's next transition, unless another one comes first.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Step {
     Prepared,
@@ -34,7 +35,7 @@ pub(crate) enum Step {
     Started,
     /// Its program ends by itself.
     Ends(Ending),
-    /// It has stopped because it was told to.
+    /// The program stops on request.
     Stopped(Ending),
 }
 
@@ -47,12 +48,12 @@ pub(crate) enum Ending {
     NeverStarted,
 }
 
-/// A step of a replica that is to come.
+/// A scheduled transition of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Timer {
     pub(crate) after: Span,
     pub(crate) key: Key,
-    /// Which of the shims that had this key one after the other.
+    /// Distinguishes successive shims with the same key.
     pub(crate) instance: u64,
     pub(crate) step: Step,
 }
@@ -61,23 +62,23 @@ pub(crate) struct Timer {
 pub(crate) struct Shim {
     pub(crate) spec: LaunchSpec,
     pub(crate) stage: Stage,
-    /// It was told to stop; told again, nothing changes.
+    /// Whether it was asked to stop. Further requests have no effect.
     pub(crate) stopping: bool,
     instance: u64,
-    /// When its shim kills it, unless that is put off.
+    /// When the shim kills the program, unless the deadline is extended.
     pub(crate) deadline: Option<SimTime>,
     /// The generation that its program is in; none while it is paused.
     pub(crate) under: Option<Fence>,
     pub(crate) training: Option<Box<TrainingOrder>>,
 }
 
-/// See the module.
+/// The replicas of one machine.
 #[derive(Debug)]
 pub(crate) struct Processes {
     pub(crate) shims: BTreeMap<Key, Shim>,
     pub(crate) programs: Programs,
     instances: u64,
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Ending {
@@ -101,11 +102,11 @@ impl Shim {
         matches!(self.stage, Stage::Starting | Stage::Running)
     }
 
-    /// What somebody who looks now sees.
+    /// Returns what the agent would observe now.
     pub(crate) fn seen(&self) -> Option<Observation> {
         match &self.stage {
             Stage::Preparing => None,
-            // As long as it starts, the shim has not said yet that the program runs.
+            // While the program is starting, the shim has not reported it as running.
             Stage::Ready | Stage::Starting => {
                 let port = self.spec.holds_store.then_some(29_500);
                 Some(Observation::Ready { store_port: port, free_port: port.map(|port| port + 1) })
@@ -117,8 +118,8 @@ impl Shim {
 }
 
 impl Processes {
-    pub(crate) fn new(programs: Programs, dice: Dice) -> Self {
-        Self { shims: BTreeMap::new(), programs, instances: 0, dice }
+    pub(crate) fn new(programs: Programs, rng: Rng) -> Self {
+        Self { shims: BTreeMap::new(), programs, instances: 0, rng }
     }
 
     pub(crate) fn prepare(&mut self, spec: LaunchSpec) -> Timer {
@@ -135,9 +136,9 @@ impl Processes {
             under: Some(key.1),
         };
         self.shims.insert(key, shim);
-        let after = self.dice.span(Span::millis(5), self.programs.preparation);
-        let step = match self.dice.hits(self.programs.unprepared) {
-            true => Step::NotPrepared { permanent: self.dice.hits(2000) },
+        let after = self.rng.span(Span::millis(5), self.programs.preparation);
+        let step = match self.rng.hits(self.programs.unprepared) {
+            true => Step::NotPrepared { permanent: self.rng.hits(2000) },
             false => Step::Prepared,
         };
         Timer { after, key, instance, step }
@@ -150,9 +151,9 @@ impl Processes {
             return None;
         }
         shim.stage = Stage::Starting;
-        let after = match self.dice.hits(1000) {
-            true => self.dice.span(Span::millis(500), Span::seconds(5)),
-            false => self.dice.span(Span::millis(1), Span::millis(100)),
+        let after = match self.rng.hits(1000) {
+            true => self.rng.span(Span::millis(500), Span::seconds(5)),
+            false => self.rng.span(Span::millis(1), Span::millis(100)),
         };
         Some(Timer { after, key, instance: shim.instance, step: Step::Started })
     }
@@ -163,18 +164,18 @@ impl Processes {
             return None;
         }
         shim.stopping = true;
-        let soon = self.dice.span(Span::millis(1), Span::millis(400));
+        let soon = self.rng.span(Span::millis(1), Span::millis(400));
         let (after, ending) = match shim.stage {
-            Stage::Starting | Stage::Running if self.dice.hits(self.programs.hangs) => {
+            Stage::Starting | Stage::Running if self.rng.hits(self.programs.hangs) => {
                 (Span::millis(grace.0), Ending::Signal(9))
             }
             Stage::Starting | Stage::Running => {
                 let endings = [Ending::Signal(15), Ending::Code(143), Ending::Code(0)];
-                (soon, self.dice.pick(&endings).expect("there are three"))
+                (soon, self.rng.pick(&endings).expect("there are three"))
             }
             _ => (soon, Ending::NeverStarted),
         };
-        // What it was about to do by itself it may still do before.
+        // The program may still exit by itself before this.
         Some(Timer { after, key, instance: shim.instance, step: Step::Stopped(ending) })
     }
 
@@ -182,7 +183,7 @@ impl Processes {
         self.shims.remove(&key);
     }
 
-    /// A step's time has come. Answers what can be seen of it, and what comes then.
+    /// Performs a scheduled transition. Returns the resulting observation and the next transition.
     pub(crate) fn step(&mut self, timer: &Timer) -> (Option<Observation>, Option<Timer>) {
         let programs = self.programs;
         let Some(shim) = self.shims.get_mut(&timer.key) else { return (None, None) };
@@ -196,8 +197,8 @@ impl Processes {
             }
             Step::Started if shim.stage == Stage::Starting => {
                 shim.stage = Stage::Running;
-                let after = self.dice.span(programs.shortest, programs.longest);
-                let ending = match self.dice.hits(programs.fails) {
+                let after = self.rng.span(programs.shortest, programs.longest);
+                let ending = match self.rng.hits(programs.fails) {
                     false => Ending::Code(0),
                     true => {
                         let bad = [
@@ -207,7 +208,7 @@ impl Processes {
                             Ending::Signal(11),
                             Ending::OutOfMemory,
                         ];
-                        self.dice.pick(&bad).expect("there are five")
+                        self.rng.pick(&bad).expect("there are five")
                     }
                 };
                 let ends = Timer { after, step: Step::Ends(ending), ..timer.clone() };
@@ -223,10 +224,10 @@ impl Processes {
         (shim.seen(), None)
     }
 
-    /// The agent says until when a replica may run. Answers whether that is news.
-    pub(crate) fn put_off(&mut self, key: Key, deadline: Option<SimTime>) -> bool {
+    /// Sets a replica's deadline. Returns whether it changed.
+    pub(crate) fn set_deadline(&mut self, key: Key, deadline: Option<SimTime>) -> bool {
         let shim = self.shims.get_mut(&key).filter(|shim| !shim.has_ended());
-        let is_news = |shim: &mut Shim| {
+        let update = |shim: &mut Shim| {
             let near = |a: SimTime, b: SimTime| a.0.abs_diff(b.0) < Span::millis(100).0;
             match (shim.deadline, deadline) {
                 (Some(old), Some(new)) if near(old, new) => false,
@@ -236,13 +237,15 @@ impl Processes {
                 }
             }
         };
-        shim.is_some_and(is_news)
+        shim.is_some_and(update)
     }
 
-    /// A deadline is over: the shim has killed what it held, whether its agent lives or not.
+    /// Kills a replica whose deadline has passed. The shim does this even if its agent is down.
     pub(crate) fn overdue(&mut self, key: Key, now: SimTime) -> Option<Observation> {
         let shim = self.shims.get_mut(&key).filter(|shim| !shim.has_ended())?;
-        shim.deadline.filter(|deadline| *deadline <= now)?;
+        if shim.deadline.is_none_or(|deadline| deadline > now) {
+            return None;
+        }
         let status = match shim.runs() {
             true => ExitStatus::Signal(9),
             false => ExitStatus::NeverStarted,
@@ -251,23 +254,23 @@ impl Processes {
         shim.seen()
     }
 
-    /// Somebody kills a running program.
+    /// Kills a random running program.
     pub(crate) fn kill_one(&mut self) -> Option<(Key, Observation)> {
         let running = self.shims.iter().filter(|(_, shim)| shim.stage == Stage::Running);
         let running: Vec<Key> = running.map(|(key, _)| *key).collect();
-        let key = self.dice.pick(&running)?;
+        let key = self.rng.pick(&running)?;
         let shim = self.shims.get_mut(&key)?;
         let exit = Exit { status: ExitStatus::Signal(9), after_stop: shim.stopping, message: None };
         shim.stage = Stage::Exited(exit.clone());
         Some((key, Observation::Exited(exit)))
     }
 
-    /// The agent's process is gone: what it was preparing is removed at its next start.
+    /// Drops the replicas that a crashed agent was preparing, as its next start would.
     pub(crate) fn agent_died(&mut self) {
         self.shims.retain(|_, shim| shim.stage != Stage::Preparing);
     }
 
-    /// The machine restarts: nothing of what ran is left but its traces on disk.
+    /// Restarts the machine. All of its programs are lost.
     pub(crate) fn reboot(&mut self) {
         self.agent_died();
         for shim in self.shims.values_mut().filter(|shim| !shim.has_ended()) {
@@ -279,7 +282,7 @@ impl Processes {
         }
     }
 
-    /// What the machine's replicas ask for, those that have not ended.
+    /// Returns the total request of the replicas that have not ended.
     pub(crate) fn in_use(&self) -> Resources {
         let mut sum = Resources::new();
         for shim in self.shims.values().filter(|shim| !shim.has_ended()) {

@@ -1,15 +1,15 @@
-//! One run of a seed: the storm, then calm, then everything must come to its end.
+//! One run of a seed: a fault phase, then a calm phase in which everything must converge.
 
 use crate::plan::Plan;
 use crate::time::{SimTime, Span};
 use crate::violation::Violation;
 use crate::world::{Counts, World};
 
-/// Once the storm is over everything is done within this.
-const PATIENCE: Span = Span::seconds(20 * 60);
-const LOOK: Span = Span::seconds(1);
+/// Everything must converge within this time after the faults end.
+const CONVERGENCE_TIMEOUT: Span = Span::seconds(20 * 60);
+const CONVERGENCE_CHECK_INTERVAL: Span = Span::seconds(1);
 
-/// What came of a run.
+/// The statistics of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) trace: u64,
@@ -22,30 +22,30 @@ pub(crate) struct Report {
     /// Committed checkpoints, and ranks that resumed from an older one than the newest.
     pub(crate) checkpoints: usize,
     pub(crate) fallbacks: usize,
-    /// How often a survivor went on in another generation.
+    /// How often a survivor continued in a new generation.
     pub(crate) adoptions: usize,
     /// When the run ended.
     pub(crate) ended: SimTime,
     pub(crate) counts: Counts,
 }
 
-/// How a run is looked at.
+/// Options for observing a run.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Watch {
+pub(crate) struct RunOptions {
     /// Print every event.
-    pub(crate) aloud: bool,
-    /// Break off then.
+    pub(crate) verbose: bool,
+    /// Stop the run at this time.
     pub(crate) until: Option<SimTime>,
 }
 
 /// Runs a plan to its end.
 ///
 /// # Errors
-/// What was not kept, how to see it again, and the last events.
-pub(crate) fn run(plan: Plan, watch: Watch) -> Result<Report, String> {
+/// Returns the violated invariant, the last events, and the command to reproduce it.
+pub(crate) fn run(plan: Plan, options: RunOptions) -> Result<Report, String> {
     let seed = plan.seed;
-    let mut world = World::new(plan, watch.aloud);
-    run_faults_then_calm(&mut world, watch.until).map_err(|violation| {
+    let mut world = World::new(plan, options.verbose);
+    run_faults_then_calm(&mut world, options.until).map_err(|violation| {
         let (now, tail) = (world.now, world.trace.tail());
         let millis = now.as_millis() + 1;
         format!(
@@ -70,24 +70,21 @@ pub(crate) fn run(plan: Plan, watch: Watch) -> Result<Report, String> {
 }
 
 fn run_faults_then_calm(world: &mut World, until: Option<SimTime>) -> Result<(), Violation> {
-    let storm = SimTime::default() + world.plan.storm;
-    world.run_until(until.map_or(storm, |until| until.min(storm)))?;
-    if until.is_some_and(|until| until <= storm) {
+    let fault_phase = SimTime::default() + world.plan.fault_phase;
+    world.run_until(until.map_or(fault_phase, |until| until.min(fault_phase)))?;
+    if until.is_some_and(|until| until <= fault_phase) {
         return Ok(());
     }
     world.calm();
-    let end = storm + PATIENCE;
+    let end = fault_phase + CONVERGENCE_TIMEOUT;
     loop {
-        let next = world.now + LOOK;
+        let next = world.now + CONVERGENCE_CHECK_INTERVAL;
         world.run_until(next)?;
         match world.unsettled() {
             None => return Ok(()),
             Some(_) if until.is_some_and(|until| until <= next) => return Ok(()),
-            Some(why) if next > end => {
-                return Err(Violation::safety(
-                    "once the storm is over everything comes to its end",
-                    why,
-                ));
+            Some(reason) if next > end => {
+                return Err(Violation::safety("everything converges after the faults end", reason));
             }
             Some(_) => {}
         }

@@ -1,107 +1,121 @@
-//! Bugs that the simulator has found, each as a scenario of its own; and what some kinds of trouble must lead to.
+//! Regression scenarios for bugs that the simulator found, and the expected outcomes of specific
+//! faults.
 
 use crate::plan::{Links, Plan, Programs, Rates};
-use crate::run::{Report, Watch, run};
+use crate::run::{Report, RunOptions, run};
 use crate::time::Span;
 
-/// Each scenario is run with so many seeds.
+/// Returns the number of seeds per scenario.
 fn seeds() -> u64 {
     if std::env::var_os("MUSTER_TEST_LONG").is_some() { 8 } else { 2 }
 }
 
-fn all(plan: impl Fn(Plan) -> Plan) -> Vec<Report> {
-    let one = |seed| run(plan(Plan::quiet(seed)), Watch::default());
-    (0..seeds()).map(one).collect::<Result<_, _>>().unwrap_or_else(|why| panic!("{why}"))
+fn run_seeds(plan: impl Fn(Plan) -> Plan) -> Vec<Report> {
+    let run_seed = |seed| run(plan(Plan::quiet(seed)), RunOptions::default());
+    (0..seeds())
+        .map(run_seed)
+        .collect::<Result<_, _>>()
+        .unwrap_or_else(|failure| panic!("{failure}"))
 }
 
 #[test]
 fn without_trouble_one_leader_leads_and_nobody_waits() {
-    for report in all(|plan| plan) {
+    for report in run_seeds(|plan| plan) {
         assert!(report.counts.accepted > 20, "{report:?}");
         assert_eq!(report.counts.unknown, 0, "a request was given up without need: {report:?}");
-        // Whoever joins takes nothing over by itself.
+        // A joining member does not take over leadership.
         assert_eq!(report.terms, 1, "{report:?}");
     }
 }
 
-/// A leader whose disk was full and that had a timer due handed its leadership over again and again without letting the
-/// messages out that this takes.
+/// Regression: a leader with a full disk and a due timer kept restarting its leadership transfer
+/// without sending the messages for it.
 #[test]
 fn a_full_disk_with_a_timer_that_is_due_does_not_make_the_leader_spin() {
     let rates = Rates { full_disk: 500, ..Rates::default() };
     let programs = |programs| Programs { fails: 5000, ..programs };
-    let reports = all(|plan| Plan { rates, programs: programs(plan.programs), ..plan });
+    let reports = run_seeds(|plan| Plan { rates, programs: programs(plan.programs), ..plan });
     assert!(reports.iter().any(|report| report.terms > 1), "no leader made way for another");
 }
 
-/// The first words of a session that its agent had given up came after its next session was open, took the node over and
-/// fell silent: the node counted as lost, and the agent never heard of it.
+/// Regression: the first message of an abandoned session arrived after the agent's next session had
+/// opened. The old session took over the node and went silent, so the node counted as lost without
+/// the agent noticing.
 #[test]
 fn a_session_that_comes_late_does_not_cut_its_agent_off() {
     let late = |links| Links { lateness: 3000, late: Span::seconds(5), ..links };
     let rates = Rates { agent_pause: 200, transfer: 200, ..Rates::default() };
-    all(|plan| Plan { links: late(plan.links), rates, ..plan });
+    run_seeds(|plan| Plan { links: late(plan.links), rates, ..plan });
 }
 
-/// Members that were away for long get a snapshot, because the log is forgotten soon.
+/// Members that were down for long get a snapshot, because the log is compacted early.
 #[test]
 fn members_far_behind_get_a_snapshot_and_go_on_from_it() {
     let rates = Rates { member_crash: 300, ..Rates::default() };
-    let reports = all(|plan| Plan { rates, snapshot_every: 5, snapshot_tail: 0, ..plan });
+    let reports = run_seeds(|plan| Plan { rates, snapshot_every: 5, snapshot_tail: 0, ..plan });
     assert!(reports.iter().map(|report| report.installs).sum::<u64>() > 2 * seeds());
 }
 
 #[test]
 fn members_come_and_go_while_everything_else_goes_on() {
     let rates = Rates { membership: 400, member_crash: 50, ..Rates::default() };
-    let reports = all(|plan| Plan { rates, ..plan });
+    let reports = run_seeds(|plan| Plan { rates, ..plan });
     let left: u64 = reports.iter().map(|report| report.counts.members_left).sum();
     assert!(left > seeds(), "only {left} members have left");
 }
 
-/// A leader that stood still goes on before it hears that another one leads, and clients ask it at once.
+/// A paused leader resumes before it learns of its successor, and clients query it at once.
 #[test]
 fn a_leader_that_stood_still_answers_no_read_from_what_it_knew() {
     let rates = Rates { member_pause: 600, ..Rates::default() };
-    let (think, storm) = (Span::seconds(1), Span::seconds(90));
-    let reports = all(|plan| Plan { rates, goes_on_alone: true, clients: 4, think, storm, ..plan });
+    let (think, fault_phase) = (Span::seconds(1), Span::seconds(90));
+    let reports = run_seeds(|plan| Plan {
+        rates,
+        resumes_partitioned: true,
+        clients: 4,
+        think,
+        fault_phase,
+        ..plan
+    });
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     let (terms, reads) = (sum(|r| r.terms), sum(|r| r.counts.reads));
     assert!(terms > 5 * seeds() && reads > 50 * seeds(), "{terms} terms, {reads} reads");
 }
 
-/// Long partitions and no operator: who is cut off stops, and only then do gangs start elsewhere.
+/// With long partitions and no operator, partitioned agents stop their replicas before the gangs
+/// start elsewhere.
 #[test]
 fn gangs_of_cut_off_nodes_start_elsewhere_without_an_operator() {
     let cut = |plan: Plan, cut_off| Plan {
         rates: Rates { partition: 600, ..Rates::default() },
-        // Many would outlast the moment at which their gang is given up, if nobody stopped them.
+        // Many programs run long enough to outlast the rescheduling of their gang unless they are
+        // stopped.
         programs: Programs { longest: Span::seconds(60), ..plan.programs },
         agents: 5,
-        storm: Span::seconds(180),
+        fault_phase: Span::seconds(180),
         longest_cut: Span::seconds(60),
         cut_off,
         ..plan
     };
     let sum = |reports: &[Report], of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-    let reports = all(|plan| cut(plan, Some(Span::seconds(6))));
+    let reports = run_seeds(|plan| cut(plan, Some(Span::seconds(6))));
     let (overdue, given_up) =
         (sum(&reports, |r| r.counts.overdue), sum(&reports, |r| r.counts.given_up));
     assert!(overdue > 0 && given_up > 0, "{overdue} replicas stopped, {given_up} gangs given up");
 
-    let reports = all(|plan| cut(plan, None));
+    let reports = run_seeds(|plan| cut(plan, None));
     assert_eq!(sum(&reports, |r| r.counts.overdue + r.counts.given_up), 0, "nothing was promised");
 }
 
-/// The others hear of it, because the dead leader's machine closes its connections.
+/// The others notice because the dead leader's machine closes its connections.
 #[test]
 fn a_leader_whose_process_dies_is_replaced_before_its_silence_tells() {
     let rates = Rates { member_crash: 200, ..Rates::default() };
     let (mut deaths, mut quick, mut seed) = (0, 0, 0);
     // Not every seed hits a leader.
     while seed < seeds() || deaths < seeds() && seed < 100 {
-        let report = run(Plan { rates, ..Plan::quiet(seed) }, Watch::default());
-        let counts = report.unwrap_or_else(|why| panic!("{why}")).counts;
+        let report = run(Plan { rates, ..Plan::quiet(seed) }, RunOptions::default());
+        let counts = report.unwrap_or_else(|failure| panic!("{failure}")).counts;
         deaths += counts.leader_deaths;
         quick += counts.quick_failovers;
         seed += 1;
@@ -109,11 +123,12 @@ fn a_leader_whose_process_dies_is_replaced_before_its_silence_tells() {
     assert!(deaths >= seeds() && quick + 1 >= deaths, "{quick} of {deaths} failovers were quick");
 }
 
-/// Whoever takes a living leader for dead asks the others before he disturbs it.
+/// A member that wrongly believes the leader dead asks for pre-votes, which does not disturb the
+/// leader.
 #[test]
 fn a_member_that_is_wrong_about_the_leaders_death_deposes_nobody() {
     let rates = Rates { false_death: 1000, ..Rates::default() };
-    for report in all(|plan| Plan { rates, ..plan }) {
+    for report in run_seeds(|plan| Plan { rates, ..plan }) {
         assert_eq!(report.terms, 1, "{report:?}");
     }
 }
@@ -129,19 +144,22 @@ fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
     };
     let programs = |programs| Programs { longest: Span::seconds(30), ..programs };
     let links = |links| Links { delay: Span::millis(30), ..links };
-    let (think, storm) = (Span::seconds(4), Span::seconds(90));
-    let reports = all(|plan| Plan {
+    let (think, fault_phase) = (Span::seconds(4), Span::seconds(90));
+    let reports = run_seeds(|plan| Plan {
         trains: true,
         rates,
         think,
-        storm,
+        fault_phase,
         links: links(plan.links),
         programs: programs(plan.programs),
         ..plan
     });
     let sum = |of: fn(&Report) -> usize| reports.iter().map(of).sum::<usize>();
-    assert!(sum(|one| one.checkpoints) > 30 && sum(|one| one.fallbacks) > 0, "{reports:?}");
-    assert!(sum(|one| one.adoptions) > 10, "{reports:?}");
+    assert!(
+        sum(|report| report.checkpoints) > 30 && sum(|report| report.fallbacks) > 0,
+        "{reports:?}"
+    );
+    assert!(sum(|report| report.adoptions) > 10, "{reports:?}");
 }
 
 #[test]
@@ -158,9 +176,9 @@ fn a_large_gang_survives_the_death_of_ranks_agents_and_leaders() {
             longest: Span::seconds(65),
             ..plan.programs
         },
-        storm: Span::seconds(60),
+        fault_phase: Span::seconds(60),
         ..plan
     };
-    let report = run(plan, Watch::default()).unwrap_or_else(|why| panic!("{why}"));
+    let report = run(plan, RunOptions::default()).unwrap_or_else(|failure| panic!("{failure}"));
     assert!(report.checkpoints > 2 && report.adoptions > size as usize / 2, "{report:?}");
 }

@@ -5,42 +5,44 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use crate::plan::Plan;
-use crate::run::{Report, Watch, run};
+use crate::run::{Report, RunOptions, run};
 use crate::time::SimTime;
 
-/// The seeds of the ordinary test command, which runs them without optimisation, and two that are run twice.
-const SEEDS: Range<u64> = 0..30;
-const TWICE: [u64; 2] = [3, 17];
+/// The seeds of the ordinary test command, which runs without optimisation, and two seeds that are
+/// run twice.
+const DEFAULT_SEEDS: Range<u64> = 0..30;
+const DETERMINISM_SEEDS: [u64; 2] = [3, 17];
 
-/// Other seeds than the usual ones, as `A..B`; and until when, in simulated milliseconds; and whether to print events.
+/// Environment variables for other seeds (`A..B`), a stop time in simulated milliseconds, and
+/// printing events.
 const SEEDS_VARIABLE: &str = "MUSTER_SIM_SEEDS";
 const UNTIL_VARIABLE: &str = "MUSTER_SIM_UNTIL";
-const ALOUD_VARIABLE: &str = "MUSTER_SIM_ALOUD";
+const VERBOSE_VARIABLE: &str = "MUSTER_SIM_ALOUD";
 
 fn number(text: &str) -> u64 {
     let parsed = match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),
         None => text.parse(),
     };
-    parsed.unwrap_or_else(|_| panic!("{text:?} is no number"))
+    parsed.unwrap_or_else(|_| panic!("{text:?} is not a number"))
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var(SEEDS_VARIABLE) else { return SEEDS };
+    let Ok(text) = std::env::var(SEEDS_VARIABLE) else { return DEFAULT_SEEDS };
     let (from, to) = text.split_once("..").expect("seeds are given as A..B");
     number(from)..number(to)
 }
 
-fn watch() -> Watch {
+fn watch() -> RunOptions {
     let until = std::env::var(UNTIL_VARIABLE).ok();
-    Watch {
+    RunOptions {
         until: until.map(|millis| SimTime(number(&millis) * 1000)),
-        aloud: std::env::var(ALOUD_VARIABLE).is_ok(),
+        verbose: std::env::var(VERBOSE_VARIABLE).is_ok(),
     }
 }
 
-/// Runs that did nothing would prove nothing.
-fn demand_work(reports: &[Report]) {
+/// Asserts that enough happened in the runs for them to prove something.
+fn assert_enough_activity(reports: &[Report]) {
     let sum = |what: fn(&Report) -> u64| reports.iter().map(what).sum::<u64>();
     let runs = reports.len() as u64;
     let work = [
@@ -64,7 +66,7 @@ fn demand_work(reports: &[Report]) {
         ("requests given up", sum(|r| r.counts.unknown)),
         ("members left", sum(|r| r.counts.members_left)),
         ("leaders replaced after their death", sum(|r| r.counts.leader_deaths)),
-        ("and before their silence told", sum(|r| r.counts.quick_failovers)),
+        ("of those, before an election timeout", sum(|r| r.counts.quick_failovers)),
         ("machines destroyed", sum(|r| r.counts.destroyed)),
         ("replicas killed at their deadline", sum(|r| r.counts.overdue)),
         ("gangs given up on a node", sum(|r| r.counts.given_up)),
@@ -78,8 +80,8 @@ fn demand_work(reports: &[Report]) {
     }
 }
 
-/// Runs the seeds on all cores, each by itself. The first failure, by its number, ends it all.
-fn run_all(seeds: Range<u64>, watch: Watch) -> Result<Vec<Report>, String> {
+/// Runs the seeds in parallel on all cores. Returns the failure with the lowest seed, if any.
+fn run_all(seeds: Range<u64>, watch: RunOptions) -> Result<Vec<Report>, String> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (next, done) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let work = || {
@@ -88,7 +90,7 @@ fn run_all(seeds: Range<u64>, watch: Watch) -> Result<Vec<Report>, String> {
             let Some(seed) = seed else { return };
             let end = run(Plan::of(seed), watch);
             if end.is_err() {
-                // Whoever is at work on an earlier seed comes to its end.
+                // Start no more seeds. Those that are already running finish.
                 next.lock().expect("nobody panics with it").by_ref().for_each(drop);
             }
             done.lock().expect("nobody panics with it").push((seed, end));
@@ -110,17 +112,17 @@ fn whole_clusters_keep_every_promise_in_the_storm_and_come_to_an_end_after_it() 
     match run_all(seeds(), watch()) {
         Ok(reports) => {
             println!("{:.1} s", began.elapsed().as_secs_f64());
-            demand_work(&reports);
+            assert_enough_activity(&reports);
         }
-        Err(why) => panic!("{why}"),
+        Err(failure) => panic!("{failure}"),
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
-    let traces = TWICE.map(|seed| {
-        let once = run(Plan::of(seed), Watch::default());
-        assert_eq!(once, run(Plan::of(seed), Watch::default()));
+    let traces = DETERMINISM_SEEDS.map(|seed| {
+        let once = run(Plan::of(seed), RunOptions::default());
+        assert_eq!(once, run(Plan::of(seed), RunOptions::default()));
         once.map(|report| report.trace)
     });
     assert_ne!(traces[0], traces[1]);

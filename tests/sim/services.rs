@@ -1,7 +1,8 @@
-//! What a member does around its core: agents' sessions, controllers, and the tasks that the shipped [`LeaderServices`] name.
+//! The services around a member's core: agent sessions, controllers, and the tasks of the real
+//! [`LeaderServices`].
 //!
-//! The daemon has a task for each of these; here they are one value that takes events and answers with deeds. It holds
-//! nothing that a crash may not take.
+//! The daemon runs a task for each of these. Here they are one value that handles events and
+//! returns actions. All of its state is lost in a crash.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,25 +14,26 @@ use muster_state::{
     ReportReplicas,
 };
 
-use crate::controlling::Controlling;
+use crate::controlling::Controllers;
 use crate::coordinator::Input;
-use crate::machine::{Found, Look, Reply};
+use crate::machine::{Query, QueryResult, Reply};
 use crate::time::{SimTime, Span};
 use crate::wire::{AgentOrder, SessionId, ToAgent};
 
-/// After something that passes, such as a full disk, a member says again where it is.
-const TRY_AGAIN: Span = Span::millis(500);
+/// The delay before a member announces its address again after a transient failure, such as a full
+/// disk.
+const ANNOUNCE_RETRY_INTERVAL: Span = Span::millis(500);
 
-/// What is to be done.
+/// An action that the services ask the simulator to perform.
 #[derive(Debug)]
-pub(crate) enum Deed {
-    Do(Box<Input>),
+pub(crate) enum ServiceAction {
+    Input(Box<Input>),
     Tell(SessionId, usize, ToAgent),
 }
 
-impl Deed {
-    pub(crate) fn act(input: Input) -> Self {
-        Self::Do(Box::new(input))
+impl ServiceAction {
+    pub(crate) fn input(input: Input) -> Self {
+        Self::Input(Box::new(input))
     }
 }
 
@@ -39,21 +41,21 @@ impl Deed {
 struct Session {
     agent: usize,
     hello: RegisterNode,
-    /// Once it is registered.
+    /// Set once the node is registered.
     node: Option<NodeId>,
-    /// Once a majority has confirmed that this member leads.
+    /// Set once a majority has confirmed that this member leads.
     welcomed: bool,
     heard: SimTime,
     /// Replicas whose order may have changed.
     changed: BTreeSet<ReplicaId>,
-    /// A look for orders is under way.
+    /// Whether a read of the orders is in flight.
     writing: bool,
     /// Reports that wait for those before them to be committed.
     reports: VecDeque<Vec<ReplicaReport>>,
     reporting: bool,
 }
 
-/// How a heartbeat is answered.
+/// The session on which a heartbeat is answered.
 #[derive(Debug, Clone, Copy)]
 struct Link {
     session: SessionId,
@@ -64,7 +66,7 @@ fn millis(time: SimTime) -> Millis {
     Millis(time.as_millis())
 }
 
-/// See the module.
+/// The services of one member.
 #[derive(Debug)]
 pub(crate) struct Services {
     pub(crate) lease: Span,
@@ -75,15 +77,15 @@ pub(crate) struct Services {
     current: BTreeMap<NodeId, SessionId>,
     leader_services: LeaderServices<Link>,
     submissions: u64,
-    /// Placements that are on their way, and whether one of them has failed.
+    /// The number of placements in flight, and whether one of them has failed.
     binding: usize,
     bind_failed: bool,
-    /// When to say again where this member is.
+    /// When to announce this member's address again.
     announce_at: Option<SimTime>,
-    controlling: Controlling,
+    controlling: Controllers,
 }
 
-// === impl Services: what agents say ===
+// === impl Services: messages from agents ===
 
 impl Services {
     pub(crate) fn new(lease: Span) -> Self {
@@ -98,7 +100,7 @@ impl Services {
             binding: 0,
             bind_failed: false,
             announce_at: None,
-            controlling: Controlling::default(),
+            controlling: Controllers::default(),
         }
     }
 
@@ -108,9 +110,9 @@ impl Services {
         agent: usize,
         hello: RegisterNode,
         now: SimTime,
-    ) -> Vec<Deed> {
+    ) -> Vec<ServiceAction> {
         if !self.leads {
-            return vec![Deed::Tell(id, agent, ToAgent::End { leader: self.leader })];
+            return vec![ServiceAction::Tell(id, agent, ToAgent::End { leader: self.leader })];
         }
         let body = Body::RegisterNode(hello.clone());
         let session = Session {
@@ -125,19 +127,19 @@ impl Services {
             reporting: false,
         };
         self.sessions.insert(id, session);
-        vec![Deed::act(Input::Command(None, body, Reply::Register(id)))]
+        vec![ServiceAction::input(Input::Command(None, body, Reply::Register(id)))]
     }
 
-    /// A heartbeat; an unknown session is told that it is over.
+    /// Handles a heartbeat. An unknown session is told to end.
     pub(crate) fn beat(
         &mut self,
         id: SessionId,
         agent: usize,
         beat: muster_agent_core::Beat,
         now: SimTime,
-    ) -> Vec<Deed> {
+    ) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else {
-            return vec![Deed::Tell(id, agent, ToAgent::End { leader: self.leader })];
+            return vec![ServiceAction::Tell(id, agent, ToAgent::End { leader: self.leader })];
         };
         session.heard = now;
         if let Some(node) = session.node.filter(|node| self.current.get(node) == Some(&id)) {
@@ -146,19 +148,21 @@ impl Services {
             let link = Link { session: id, agent };
             self.leader_services.heard(node, beat, link, millis(now));
         }
-        vec![Deed::Tell(id, agent, ToAgent::Beat)]
+        vec![ServiceAction::Tell(id, agent, ToAgent::Beat)]
     }
 
-    /// A client has submitted something.
+    /// Records a client's submission.
     pub(crate) fn submitted(&mut self) {
         self.submissions += 1;
     }
 
-    /// An agent knows where the members are.
-    pub(crate) fn knows(&mut self, id: SessionId, members: Vec<String>) -> Vec<Deed> {
+    /// Records which member addresses an agent knows.
+    pub(crate) fn knows(&mut self, id: SessionId, members: Vec<String>) -> Vec<ServiceAction> {
         let node = self.sessions.get(&id).and_then(|session| session.node);
         let body = node.map(|node| Body::NodeKnows(NodeKnows { node, members }));
-        body.into_iter().map(|body| Deed::act(Input::Command(None, body, Reply::Nobody))).collect()
+        body.into_iter()
+            .map(|body| ServiceAction::input(Input::Command(None, body, Reply::Nobody)))
+            .collect()
     }
 
     pub(crate) fn reports(
@@ -167,26 +171,26 @@ impl Services {
         agent: usize,
         reports: Vec<ReplicaReport>,
         now: SimTime,
-    ) -> Vec<Deed> {
+    ) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else {
-            return vec![Deed::Tell(id, agent, ToAgent::End { leader: self.leader })];
+            return vec![ServiceAction::Tell(id, agent, ToAgent::End { leader: self.leader })];
         };
         session.heard = now;
         session.reports.push_back(reports);
-        self.pass_on(id)
+        self.submit_next_reports(id)
     }
 
-    /// Submits the next reports: only when those before them are committed, so that they keep their order.
-    fn pass_on(&mut self, id: SessionId) -> Vec<Deed> {
+    /// Submits the next reports once the previous ones are committed, so that they stay in order.
+    fn submit_next_reports(&mut self, id: SessionId) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else { return Vec::new() };
         let (Some(node), false) = (session.node, session.reporting) else { return Vec::new() };
         let Some(reports) = session.reports.pop_front() else { return Vec::new() };
         session.reporting = true;
         let body = Body::ReportReplicas(ReportReplicas { node, reports });
-        vec![Deed::act(Input::Command(None, body, Reply::Reports(id)))]
+        vec![ServiceAction::input(Input::Command(None, body, Reply::Reports(id)))]
     }
 
-    fn end(&mut self, id: SessionId, now: SimTime) -> Vec<Deed> {
+    fn end(&mut self, id: SessionId, now: SimTime) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
         if let Some(node) = session.node
             && self.current.get(&node) == Some(&id)
@@ -194,14 +198,14 @@ impl Services {
             self.current.remove(&node);
             self.leader_services.detached(node, millis(now));
         }
-        vec![Deed::Tell(id, session.agent, ToAgent::End { leader: self.leader })]
+        vec![ServiceAction::Tell(id, session.agent, ToAgent::End { leader: self.leader })]
     }
 }
 
-// === impl Services: what the core says ===
+// === impl Services: outputs of the core ===
 
 impl Services {
-    /// What it tells an agent that asks whether there is a leader.
+    /// Returns the answer for an agent that asks whether there is a leader.
     pub(crate) fn sees_leader(&self) -> muster_agent_core::Answer {
         match self.leads || self.leader.is_some() {
             true => muster_agent_core::Answer::Leader,
@@ -209,28 +213,38 @@ impl Services {
         }
     }
 
-    pub(crate) fn role(&mut self, leads: bool, leader: Option<u64>, now: SimTime) -> Vec<Deed> {
+    pub(crate) fn role(
+        &mut self,
+        leads: bool,
+        leader: Option<u64>,
+        now: SimTime,
+    ) -> Vec<ServiceAction> {
         let began = leads && !self.leads;
         self.leads = leads;
         self.leader = leader;
         if began {
-            let mut deeds = vec![Deed::act(Input::Look(Look::Nodes))];
-            deeds.extend(self.controlling.begin());
-            return deeds;
+            let mut actions = vec![ServiceAction::input(Input::Query(Query::Nodes))];
+            actions.extend(self.controlling.begin());
+            return actions;
         }
         if leads {
             return Vec::new();
         }
         let sessions: Vec<SessionId> = self.sessions.keys().copied().collect();
         let ends = sessions.into_iter().flat_map(|id| self.end(id, now)).collect();
-        // What it knew of agents belongs to the leadership that is over.
+        // The state about agents belongs to the leadership that just ended.
         self.leader_services.ended();
         (self.binding, self.bind_failed) = (0, false);
         self.controlling.end();
         ends
     }
 
-    pub(crate) fn answered(&mut self, reply: Reply, outcome: &Outcome, now: SimTime) -> Vec<Deed> {
+    pub(crate) fn answered(
+        &mut self,
+        reply: Reply,
+        outcome: &Outcome,
+        now: SimTime,
+    ) -> Vec<ServiceAction> {
         match (reply, outcome) {
             (Reply::Register(id), Ok(Accepted::Registered(node))) => {
                 self.registered(id, *node, now)
@@ -246,7 +260,7 @@ impl Services {
                 if let Some(session) = self.sessions.get_mut(&id) {
                     session.reporting = false;
                 }
-                self.pass_on(id)
+                self.submit_next_reports(id)
             }
             (Reply::Bind, outcome) if self.binding > 0 => {
                 self.binding -= 1;
@@ -261,7 +275,7 @@ impl Services {
                 self.controlling.answered(command, outcome, now).into_iter().collect()
             }
             (Reply::Announced, Err(_)) => {
-                self.announce_at = Some(now + TRY_AGAIN);
+                self.announce_at = Some(now + ANNOUNCE_RETRY_INTERVAL);
                 Vec::new()
             }
             (Reply::Unreachable(node), outcome) if self.leads => {
@@ -272,29 +286,30 @@ impl Services {
         }
     }
 
-    fn registered(&mut self, id: SessionId, node: NodeId, now: SimTime) -> Vec<Deed> {
+    fn registered(&mut self, id: SessionId, node: NodeId, now: SimTime) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else {
             self.leader_services.registered(node, millis(now));
             return Vec::new();
         };
         session.node = Some(node);
         session.writing = true;
-        let mut deeds = vec![
-            // It is welcomed once a majority has confirmed that this member leads: the command may have changed nothing.
-            Deed::act(Input::Look(Look::AllOrders(id, node))),
+        let mut actions = vec![
+            // Welcome the agent only after a read has confirmed leadership, because the command may
+            // have committed nothing.
+            ServiceAction::input(Input::Query(Query::AllOrders(id, node))),
         ];
         let replaced = self.current.insert(node, id).filter(|old| *old != id);
         self.leader_services.attached(node, millis(now));
-        // It hears of no change any more. Should it be the one that the agent lives by, because this one was held up
-        // on its way, then the agent must know.
-        deeds.extend(replaced.into_iter().flat_map(|old| self.end(old, now)));
-        deeds.extend(self.pass_on(id));
-        deeds
+        // The replaced session gets no more updates. The agent may still be using it if this one
+        // was delayed, so end it explicitly.
+        actions.extend(replaced.into_iter().flat_map(|old| self.end(old, now)));
+        actions.extend(self.submit_next_reports(id));
+        actions
     }
 
-    pub(crate) fn effects(&mut self, effects: &[Effect], now: SimTime) -> Vec<Deed> {
+    pub(crate) fn effects(&mut self, effects: &[Effect], now: SimTime) -> Vec<ServiceAction> {
         let mut touched = BTreeSet::new();
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Order(node, replica) | Effect::Clear(node, replica) => {
@@ -308,15 +323,17 @@ impl Services {
                 Effect::Plan if self.leads => {
                     self.leader_services.ask_for_plan(millis(now));
                 }
-                Effect::MembersChanged => deeds.push(Deed::act(Input::Look(Look::Members))),
+                Effect::MembersChanged => {
+                    actions.push(ServiceAction::input(Input::Query(Query::Members)))
+                }
                 _ => {}
             }
         }
-        deeds.extend(touched.into_iter().flat_map(|id| self.write(id)));
-        deeds
+        actions.extend(touched.into_iter().flat_map(|id| self.write(id)));
+        actions
     }
 
-    fn write(&mut self, id: SessionId) -> Vec<Deed> {
+    fn write(&mut self, id: SessionId) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else { return Vec::new() };
         let (Some(node), false) = (session.node, session.writing) else { return Vec::new() };
         if session.changed.is_empty() {
@@ -324,129 +341,146 @@ impl Services {
         }
         session.writing = true;
         let replicas = std::mem::take(&mut session.changed).into_iter().collect();
-        vec![Deed::act(Input::Look(Look::Orders(id, node, replicas)))]
+        vec![ServiceAction::input(Input::Query(Query::Orders(id, node, replicas)))]
     }
 
-    pub(crate) fn found(&mut self, found: Found, clock: Timestamp, now: SimTime) -> Vec<Deed> {
+    pub(crate) fn found(
+        &mut self,
+        found: QueryResult,
+        clock: Timestamp,
+        now: SimTime,
+    ) -> Vec<ServiceAction> {
         match found {
-            Found::AllOrders(id, orders, is_ready) => {
+            QueryResult::AllOrders(id, orders, is_ready) => {
                 let Some(session) = self.sessions.get_mut(&id) else { return Vec::new() };
                 session.welcomed = true;
-                let mut deeds = vec![Deed::Tell(id, session.agent, ToAgent::Welcome)];
-                deeds.extend(self.send(id, true, orders));
-                deeds.push(Deed::act(Input::Look(Look::Members)));
+                let mut actions = vec![ServiceAction::Tell(id, session.agent, ToAgent::Welcome)];
+                actions.extend(self.send(id, true, orders));
+                actions.push(ServiceAction::input(Input::Query(Query::Members)));
                 if let Some(session) = self.sessions.get(&id).filter(|_| !is_ready) {
                     let body = Body::RegisterNode(session.hello.clone());
-                    deeds.push(Deed::act(Input::Command(None, body, Reply::RegisterAgain(id))));
+                    actions.push(ServiceAction::input(Input::Command(
+                        None,
+                        body,
+                        Reply::RegisterAgain(id),
+                    )));
                 }
-                deeds
+                actions
             }
-            Found::Orders(id, orders) => self.send(id, false, orders),
-            Found::View(view, connected) => self.plan(view, &connected, clock, now),
-            Found::Nodes(nodes) => {
+            QueryResult::Orders(id, orders) => self.send(id, false, orders),
+            QueryResult::View(view, connected) => self.plan(view, &connected, clock, now),
+            QueryResult::Nodes(nodes) => {
                 self.leader_services.began(nodes, self.current.keys().copied(), millis(now));
                 Vec::new()
             }
-            Found::Members(members) => {
+            QueryResult::Members(members) => {
                 let tell = |(id, session): (&SessionId, &Session)| {
-                    Deed::Tell(*id, session.agent, ToAgent::Members(members.clone()))
+                    ServiceAction::Tell(*id, session.agent, ToAgent::Members(members.clone()))
                 };
                 self.sessions.iter().filter(|(_, s)| s.welcomed).map(tell).collect()
             }
-            Found::Leads => {
+            QueryResult::Leads => {
                 let follow = self.leader_services.confirmed(true, millis(now));
                 self.perform(follow, now)
             }
-            Found::Lost(lost) => {
+            QueryResult::Lost(lost) => {
                 let follow = self.leader_services.found(lost, millis(now));
                 self.perform(follow, now)
             }
-            Found::State(state) => self.controlling.seen(&state, now),
-            Found::Read(..) => Vec::new(),
+            QueryResult::State(state) => self.controlling.seen(&state, now),
+            QueryResult::Read(..) => Vec::new(),
         }
     }
 
-    pub(crate) fn not_found(&mut self, look: &Look, now: SimTime) -> Vec<Deed> {
-        match look {
-            Look::AllOrders(id, _) | Look::Orders(id, ..) => self.end(*id, now),
-            Look::Plan(_) => {
+    pub(crate) fn not_found(&mut self, query: &Query, now: SimTime) -> Vec<ServiceAction> {
+        match query {
+            Query::AllOrders(id, _) | Query::Orders(id, ..) => self.end(*id, now),
+            Query::Plan(_) => {
                 self.leader_services.planned(false, millis(now));
                 Vec::new()
             }
-            Look::State => self.controlling.not_seen().into_iter().collect(),
-            Look::Nodes if self.leads => vec![Deed::act(Input::Look(Look::Nodes))],
-            Look::Leads => {
+            Query::State => self.controlling.not_seen().into_iter().collect(),
+            Query::Nodes if self.leads => vec![ServiceAction::input(Input::Query(Query::Nodes))],
+            Query::Leads => {
                 let follow = self.leader_services.confirmed(false, millis(now));
                 self.perform(follow, now)
             }
-            Look::Lost(_) => {
+            Query::Lost(_) => {
                 let follow = self.leader_services.found(Vec::new(), millis(now));
                 self.perform(follow, now)
             }
-            Look::Members | Look::Nodes | Look::Client(..) => Vec::new(),
+            Query::Members | Query::Nodes | Query::Client(..) => Vec::new(),
         }
     }
 
-    /// Does what the leader services name.
-    fn perform(&mut self, tasks: impl IntoIterator<Item = Task<Link>>, now: SimTime) -> Vec<Deed> {
-        let mut deeds = Vec::new();
-        let command = |body, reply| Deed::act(Input::Command(None, body, reply));
+    /// Performs the tasks that the leader services return.
+    fn perform(
+        &mut self,
+        tasks: impl IntoIterator<Item = Task<Link>>,
+        now: SimTime,
+    ) -> Vec<ServiceAction> {
+        let mut actions = Vec::new();
+        let command = |body, reply| ServiceAction::input(Input::Command(None, body, reply));
         for task in tasks {
             match task {
-                Task::Confirm => deeds.push(Deed::act(Input::Look(Look::Leads))),
+                Task::Confirm => actions.push(ServiceAction::input(Input::Query(Query::Leads))),
                 Task::Answer(Link { session, agent }, number) => {
-                    deeds.push(Deed::Tell(session, agent, ToAgent::Heard(number)));
+                    actions.push(ServiceAction::Tell(session, agent, ToAgent::Heard(number)));
                 }
                 Task::Declare(node) => {
                     let body = Body::NodeUnreachable(NodeUnreachable { node });
-                    deeds.push(command(body, Reply::Unreachable(node)));
+                    actions.push(command(body, Reply::Unreachable(node)));
                 }
                 Task::Renew(node) => {
                     let session = self.current.get(&node).copied();
-                    deeds.extend(session.into_iter().flat_map(|session| self.end(session, now)));
+                    actions.extend(session.into_iter().flat_map(|session| self.end(session, now)));
                 }
-                Task::FindLost(nodes) => deeds.push(Deed::act(Input::Look(Look::Lost(nodes)))),
-                Task::GiveUp(jobs) => deeds.push(command(Body::CutOff(jobs), Reply::Nobody)),
+                Task::FindLost(nodes) => {
+                    actions.push(ServiceAction::input(Input::Query(Query::Lost(nodes))))
+                }
+                Task::GiveUp(jobs) => actions.push(command(Body::CutOff(jobs), Reply::Nobody)),
                 Task::Plan(connected) => {
-                    deeds.push(Deed::act(Input::Look(Look::Plan(connected))));
+                    actions.push(ServiceAction::input(Input::Query(Query::Plan(connected))));
                 }
             }
         }
-        deeds
+        actions
     }
 
-    fn send(&mut self, id: SessionId, full: bool, orders: Vec<AgentOrder>) -> Vec<Deed> {
+    fn send(&mut self, id: SessionId, full: bool, orders: Vec<AgentOrder>) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else { return Vec::new() };
         session.writing = false;
-        let mut deeds = vec![Deed::Tell(id, session.agent, ToAgent::Orders { full, orders })];
-        deeds.extend(self.write(id));
-        deeds
+        let mut actions =
+            vec![ServiceAction::Tell(id, session.agent, ToAgent::Orders { full, orders })];
+        actions.extend(self.write(id));
+        actions
     }
 }
 
 // === impl Services: time and planning ===
 
 impl Services {
-    /// Looks at leases, silent sessions and whether to plan.
-    pub(crate) fn tick(&mut self, now: SimTime) -> Vec<Deed> {
+    /// Checks leases, silent sessions and whether to schedule.
+    pub(crate) fn tick(&mut self, now: SimTime) -> Vec<ServiceAction> {
         let silent = self.sessions.iter().filter(|(_, session)| session.heard + self.lease < now);
         let silent: Vec<SessionId> = silent.map(|(id, _)| *id).collect();
-        let mut deeds: Vec<Deed> = silent.into_iter().flat_map(|id| self.end(id, now)).collect();
+        let mut actions: Vec<ServiceAction> =
+            silent.into_iter().flat_map(|id| self.end(id, now)).collect();
         if !self.leads {
-            return deeds;
+            return actions;
         }
         let due = self.leader_services.due(millis(now), self.submissions);
-        deeds.extend(self.perform(due, now));
-        deeds.extend(self.controlling.tick(now));
-        deeds
+        actions.extend(self.perform(due, now));
+        actions.extend(self.controlling.tick(now));
+        actions
     }
 
-    /// An entry is committed.
-    pub(crate) fn committed(&mut self) -> Vec<Deed> {
-        self.controlling.look().into_iter().collect()
+    /// Handles a committed entry.
+    pub(crate) fn committed(&mut self) -> Vec<ServiceAction> {
+        self.controlling.query().into_iter().collect()
     }
 
-    /// Whether it is time to say again where this member is.
+    /// Returns whether it is time to announce this member's address again.
     pub(crate) fn announces(&mut self, now: SimTime) -> bool {
         self.announce_at.take_if(|at| *at <= now).is_some() && self.leads
     }
@@ -457,15 +491,16 @@ impl Services {
         connected: &BTreeSet<NodeId>,
         clock: Timestamp,
         now: SimTime,
-    ) -> Vec<Deed> {
+    ) -> Vec<ServiceAction> {
         let placements = view.map(|mut view| {
             view.retain_usable(connected);
             plan(&view, &Policy::default(), clock).placements
         });
         let bodies = placements.unwrap_or_default().into_iter();
         let bodies = bodies.map(|placement| Body::BindGang(BindGang { placement }));
-        let binds: Vec<Deed> =
-            bodies.map(|body| Deed::act(Input::Command(None, body, Reply::Bind))).collect();
+        let binds: Vec<ServiceAction> = bodies
+            .map(|body| ServiceAction::input(Input::Command(None, body, Reply::Bind)))
+            .collect();
         self.binding = binds.len();
         if binds.is_empty() {
             self.leader_services.planned(true, millis(now));

@@ -1,4 +1,4 @@
-//! What has happened: a hash over all of it, and the last of it for people.
+//! The trace of a run: a hash of all events, and the most recent ones for failure reports.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -6,53 +6,53 @@ use std::hash::{Hash, Hasher};
 use muster_model::{Fence, ReplicaId};
 use muster_state::Digest;
 
-use crate::dice::Fold;
 use crate::network::Address;
+use crate::rng::StableHasher;
 use crate::time::SimTime;
 
-/// So many events are shown when a run fails.
-const SHOWN: usize = 200;
+/// The number of events that are shown when a run fails.
+const TAIL_EVENTS: usize = 200;
 
-/// Something that happened.
+/// A traced event.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Note {
+pub(crate) enum TraceEvent {
     /// A packet arrived.
-    Packet { from: Address, to: Address, what: &'static str, print: u64 },
+    Packet { from: Address, to: Address, what: &'static str, fingerprint: u64 },
     /// A member applied an entry or installed a snapshot.
     Applied { member: u64, index: u64, digest: (u64, u64), installed: bool },
     /// A member's role changed.
     Role { member: u64, term: u64, leader: Option<u64>, leads: bool },
-    /// Something befell a member, an agent, a machine or the network.
+    /// A fault hit a member, an agent, a machine or the network.
     Fault(String),
-    /// A replica's process moved.
+    /// A replica's process changed its stage.
     Process { agent: usize, id: ReplicaId, fence: Fence, what: &'static str },
     /// A client or the operator did something, or got an answer.
     Client { client: usize, op: u64, what: String },
 }
 
-/// See the module.
+/// The trace of one run.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
-    hash: Fold,
+    hash: StableHasher,
     events: u64,
-    last: VecDeque<(SimTime, Note)>,
+    last: VecDeque<(SimTime, TraceEvent)>,
     /// Print everything as it happens.
-    aloud: bool,
+    verbose: bool,
 }
 
 impl Trace {
-    pub(crate) fn new(aloud: bool) -> Self {
-        Self { aloud, ..Self::default() }
+    pub(crate) fn new(verbose: bool) -> Self {
+        Self { verbose, ..Self::default() }
     }
 
-    pub(crate) fn note(&mut self, now: SimTime, note: Note) {
+    pub(crate) fn note(&mut self, now: SimTime, note: TraceEvent) {
         now.hash(&mut self.hash);
         note.hash(&mut self.hash);
         self.events += 1;
-        if self.aloud {
+        if self.verbose {
             println!("{now} {note:?}");
         }
-        if self.last.len() == SHOWN {
+        if self.last.len() == TAIL_EVENTS {
             self.last.pop_front();
         }
         self.last.push_back((now, note));

@@ -1,4 +1,5 @@
-//! Programs that train in step with each other and save checkpoints, behind the shipped [`Trainers`] of their shims.
+//! Simulated programs that train in lockstep and save checkpoints, behind the real [`Trainers`] of
+//! their shims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,35 +10,35 @@ use muster_model::{
 };
 use muster_state::{State, Survivor};
 
-use crate::agent::Wish;
-use crate::dice::Dice;
+use crate::agent::AgentEffect;
 use crate::invariants::checkpoints::Files;
 use crate::invariants::one_live_attempt;
 use crate::processes::{Shim, Stage};
+use crate::rng::Rng;
 use crate::time::Span;
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 use crate::wire::Key;
 use crate::world::{Event, World};
 
-/// How often programs do the next thing.
-const PACE: Span = Span::millis(20);
-/// They save by themselves every so many steps.
+/// The interval at which programs advance.
+const TRAINING_TICK: Span = Span::millis(20);
+/// Programs save on their own initiative at this step interval.
 const SAVE_EVERY: u64 = 25;
-/// A program that has waited so long for the gang's step may pass it.
-const LONG_WAIT: u64 = 59_000;
+/// A program that has waited this many milliseconds for the gang's checkpoint step may skip it.
+const LONG_WAIT_MILLIS: u64 = 59_000;
 const SHARD: Shards = Shards { count: 1, bytes: 100, digest: u64::MAX / 3 };
 
 /// All programs, and the file system that they share.
 #[derive(Debug)]
 pub(crate) struct Trainings {
     programs: BTreeMap<Key, Program>,
-    /// The last step that a rank is done with in a generation, and the least of a gang.
+    /// The last step that each rank has finished in a generation, and the minimum for each gang.
     done: BTreeMap<Key, u64>,
     slowest: BTreeMap<(JobId, Fence), Option<u64>>,
     /// The generations that survivors have entered.
     pub(crate) adopted: BTreeSet<Key>,
     pub(crate) files: Files,
-    dice: Dice,
+    rng: Rng,
 }
 
 #[derive(Debug)]
@@ -48,8 +49,8 @@ struct Program {
     step: u64,
     called: Millis,
     has_waited_long: bool,
-    /// What which life of its agent has heard.
-    heard: Option<(u64, TrainingReport)>,
+    /// The last report sent to the agent, with that agent's incarnation.
+    last_report: Option<(u64, TrainingReport)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +66,7 @@ enum Next {
 
 impl World {
     pub(crate) fn train(&mut self) -> Result<(), Violation> {
-        self.after(PACE, Event::Train);
+        self.after(TRAINING_TICK, Event::Train);
         self.trainings.slowest.clear();
         for index in 0..self.agents.len() {
             let shims = self.agents[index].processes.shims.iter();
@@ -83,22 +84,22 @@ impl World {
         let program = self.trainings.advance(shim, &self.history.state, now)?;
         let adopted = program.survive(shim, now);
         is_paused_if_counted_so(&self.history.state, shim)?;
-        let mut wishes = Vec::new();
+        let mut effects = Vec::new();
         if program.trainers.pause_deadline().is_some_and(|at| at <= now) {
-            wishes.extend(agent.processes.stop(key, Millis(1000)).map(Wish::Plan));
+            effects.extend(agent.processes.stop(key, Millis(1000)).map(AgentEffect::Plan));
         }
-        let report = program.trainers.report().map(|report| (agent.life, report.clone()));
-        if agent.paused_until <= self.now && program.heard != report {
-            program.heard.clone_from(&report);
+        let report = program.trainers.report().map(|report| (agent.incarnation, report.clone()));
+        if agent.paused_until <= self.now && program.last_report != report {
+            program.last_report.clone_from(&report);
             if let Some((_, report)) = report {
-                wishes.extend(agent.trained(key, report, self.now));
+                effects.extend(agent.trained(key, report, self.now));
             }
         }
         if let Some(fence) = adopted {
             self.trainings.adopted.insert((key.0, fence));
             one_live_attempt::holds(&self.history, &self.agents, index, (key.0, fence))?;
         }
-        self.fulfil(index, wishes)
+        self.apply_effects(index, effects)
     }
 }
 
@@ -110,7 +111,7 @@ impl Trainings {
             slowest: BTreeMap::new(),
             adopted: BTreeSet::new(),
             files: Files::default(),
-            dice: Dice::new(seed, "training"),
+            rng: Rng::new(seed, "training"),
         }
     }
 
@@ -122,22 +123,23 @@ impl Trainings {
     ) -> Result<&mut Program, Violation> {
         let (id, size) = (shim.spec.id, shim.spec.gang_size);
         let (key, fence) = ((id, shim.spec.fence), shim.under.unwrap_or_default());
-        // A step is a collective: it ends when every rank is done with the one before.
+        // A step is a collective, so it completes only when every rank has finished the previous
+        // one.
         let done = |rank| self.done.get(&(ReplicaId { rank: Rank(rank), ..id }, fence)).copied();
         let slowest = *self
             .slowest
             .entry((id.job, fence))
             .or_insert_with(|| (0..size).map(done).min().flatten());
-        // A large gang is as likely to have trouble as a small one.
+        // Scale the rates so that a large gang has as many faults as a small one.
         let rarely = |chance: u64| chance * 4 / u64::from(size.max(4));
         let program = self.programs.entry(key).or_insert_with(|| Program::new(key));
         let Some(order) = &shim.training else { return Ok(program) };
         program.trainers.ordered((**order).clone());
         let rank = ProcessRank(id.rank.0);
         let call = match program.next {
-            _ if self.dice.hits(3000) => None,
+            _ if self.rng.hits(3000) => None,
             // A survivor makes its process group first.
-            Next::Hello if fence != key.1 && self.dice.hits(7000) => None,
+            Next::Hello if fence != key.1 && self.rng.hits(7000) => None,
             Next::Hello => {
                 let settings = TrainingSettings {
                     every: Some(Millis(1000)),
@@ -163,13 +165,13 @@ impl Trainings {
                 Some(sum.map_or_else(|| Call::Failed("torn".into()), Call::Done))
             }
             // Failures during a recovery are the rare ones that matter.
-            Next::Wait if order.recovery == Some(Recovery::Wait) && self.dice.hits(rarely(200)) => {
+            Next::Wait if order.recovery == Some(Recovery::Wait) && self.rng.hits(rarely(200)) => {
                 Some(Call::Broken {})
             }
             Next::Pause => Some(Call::Paused {}),
-            // Its collective is aborted, which may take too long; or it has an error of its own.
+            // The collective is aborted, which may take too long, or the program fails on its own.
             Next::Step
-                if self.dice.hits(if program.trainers.pause_deadline().is_some() {
+                if self.rng.hits(if program.trainers.pause_deadline().is_some() {
                     600
                 } else {
                     rarely(5)
@@ -182,14 +184,14 @@ impl Trainings {
                 Some(Call::Step { step: TrainingStep(program.step), values: BTreeMap::new() })
             }
             Next::Begin => Some(Call::Begin(TrainingStep(program.step))),
-            Next::Write(_) if self.dice.hits(rarely(300)) => {
+            Next::Write(_) if self.rng.hits(rarely(300)) => {
                 Some(Call::Failed("the disk is full".into()))
             }
             Next::Write(checkpoint) => {
                 self.files.write(
                     &shim.spec,
                     checkpoint,
-                    self.files.committed.is_empty() || !self.dice.hits(rarely(1500)),
+                    self.files.committed.is_empty() || !self.rng.hits(rarely(1500)),
                 );
                 Some(Call::Done(SHARD))
             }
@@ -212,17 +214,17 @@ impl Trainings {
                 }
                 Reply::Aborted { .. } => self.files.discard(id, checkpoint)?,
                 Reply::Continue { .. } => {
-                    program.has_waited_long |= now.0 - program.called.0 > LONG_WAIT
+                    program.has_waited_long |= now.0 - program.called.0 > LONG_WAIT_MILLIS
                 }
                 _ => {}
             }
-            program.take(&reply);
+            program.handle_reply(&reply);
             if matches!(program.next, Next::Step) {
                 self.done.insert((id, fence), program.step);
             }
         }
         let missed = program.trainers.report().and_then(|report| report.missed);
-        demand(missed.is_none() || program.has_waited_long, "ranks save at the same step", || {
+        ensure(missed.is_none() || program.has_waited_long, "ranks save at the same step", || {
             format!("{id} has passed {missed:?} under {fence}")
         })?;
         Ok(program)
@@ -234,8 +236,8 @@ fn is_paused_if_counted_so(state: &State, shim: &Shim) -> Result<(), Violation> 
     let counts = state
         .gang(id.job)
         .is_some_and(|gang| gang.phase == GangPhase::Stopping { next: AfterStop::Judge })
-        && state.replica(id).is_some_and(|one| one.survivor == Survivor::Paused);
-    demand(!counts || shim.under.is_none(), "a failed generation is left by all", || {
+        && state.replica(id).is_some_and(|replica| replica.survivor == Survivor::Paused);
+    ensure(!counts || shim.under.is_none(), "a failed generation is left by all", || {
         format!("{id} counts as paused, and is in {:?}", shim.under)
     })
 }
@@ -247,9 +249,10 @@ fn all_have_adopted(
     fence: Fence,
 ) -> Result<(), Violation> {
     let runs = state.gang(job).is_some_and(|gang| gang.phase == GangPhase::Running);
-    let survivors = state.replicas_of(job).filter(|(_, one)| runs && one.kept_for == Some(fence));
+    let survivors =
+        state.replicas_of(job).filter(|(_, replica)| runs && replica.kept_for == Some(fence));
     let late = survivors.map(|(id, _)| id).find(|id| !adopted.contains(&(*id, fence)));
-    demand(late.is_none(), "no rank steps before all have adopted", || {
+    ensure(late.is_none(), "no rank steps before all have adopted", || {
         format!("{late:?} is not in {fence}")
     })
 }
@@ -263,11 +266,11 @@ impl Program {
             step: 0,
             called: Millis(0),
             has_waited_long: false,
-            heard: None,
+            last_report: None,
         }
     }
 
-    /// What its shim does. Answers the generation that it has just adopted.
+    /// Performs the shim's part of a recovery. Returns the generation that it has just adopted.
     fn survive(&mut self, shim: &mut Shim, now: Millis) -> Option<Fence> {
         if shim.stopping {
             return None;
@@ -284,7 +287,7 @@ impl Program {
         shim.under
     }
 
-    fn take(&mut self, reply: &Reply) {
+    fn handle_reply(&mut self, reply: &Reply) {
         self.next = match *reply {
             Reply::Verify { checkpoint, shards } => Next::Verify { checkpoint, shards },
             Reply::Pause => Next::Pause,

@@ -1,31 +1,31 @@
-//! A broken promise.
+//! Invariant violations.
 
 use std::fmt;
 
-/// A promise that was not kept, where and how.
+/// A violated invariant and its details.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Violation {
-    pub(crate) promise: &'static str,
+    pub(crate) invariant: &'static str,
     pub(crate) detail: String,
 }
 
 impl Violation {
-    pub(crate) fn safety(promise: &'static str, detail: impl Into<String>) -> Self {
-        Self { promise, detail: detail.into() }
+    pub(crate) fn safety(invariant: &'static str, detail: impl Into<String>) -> Self {
+        Self { invariant, detail: detail.into() }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "'{}' does not hold: {}", self.promise, self.detail)
+        write!(f, "'{}' does not hold: {}", self.invariant, self.detail)
     }
 }
 
-/// Fails unless the promise holds.
-pub(crate) fn demand(
+/// Returns a violation unless `holds` is true.
+pub(crate) fn ensure(
     holds: bool,
-    promise: &'static str,
+    invariant: &'static str,
     detail: impl FnOnce() -> String,
 ) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation { promise, detail: detail() }) }
+    if holds { Ok(()) } else { Err(Violation { invariant, detail: detail() }) }
 }

@@ -1,4 +1,4 @@
-//! What travels between members, agents and clients.
+//! The messages between members, agents and clients.
 
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use crate::network::Address;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionId(pub(crate) u64);
 
-/// One try of one request of one client.
+/// Identifies one attempt of a client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Ticket {
     pub(crate) client: usize,
@@ -21,36 +21,37 @@ pub(crate) struct Ticket {
     pub(crate) attempt: u32,
 }
 
-/// The state that travels beside a message which names a snapshot.
-pub(crate) type Load = (SnapshotMeta, Rc<State>);
+/// The snapshot state that accompanies a Raft snapshot message.
+pub(crate) type SnapshotData = (SnapshotMeta, Rc<State>);
 
-/// Something on its way.
+/// A packet in flight.
 #[derive(Debug, Clone)]
 pub(crate) struct Packet {
     pub(crate) from: Address,
     pub(crate) to: Address,
-    pub(crate) body: Parcel,
+    pub(crate) body: Payload,
 }
 
-/// What is on its way.
+/// The contents of a packet.
 #[derive(Debug, Clone)]
-pub(crate) enum Parcel {
-    /// Consensus, with the life of the sender that wants to hear how a snapshot fared.
+pub(crate) enum Payload {
+    /// A Raft message, with the sender's incarnation for reporting a snapshot's outcome.
     Raft {
         message: Message,
-        load: Option<Load>,
-        life: u64,
+        snapshot_data: Option<SnapshotData>,
+        incarnation: u64,
     },
     /// The process of the sender has died, and its machine closes its connections.
     Closed,
     ToMember(SessionId, ToMember),
     ToAgent(SessionId, ToAgent),
-    /// An agent asks a member or another agent whether there is a leader. The answer names round and address.
-    Question {
+    /// An agent asks a member or another agent whether there is a leader. The answer repeats the
+    /// round and the address.
+    LeaderQuery {
         round: u64,
         address: String,
     },
-    Told {
+    LeaderAnswer {
         round: u64,
         address: String,
         answer: muster_agent_core::Answer,
@@ -59,17 +60,17 @@ pub(crate) enum Parcel {
     Answer(Ticket, Answer),
 }
 
-/// What an agent says in a session.
+/// A session message from an agent.
 #[derive(Debug, Clone)]
 pub(crate) enum ToMember {
     Hello(Box<RegisterNode>),
     Reports(Vec<ReplicaReport>),
     Beat(muster_agent_core::Beat),
-    /// Whom it would ask for a leader.
+    /// The member addresses that the agent knows.
     Knows(Vec<String>),
 }
 
-/// What a member says in a session.
+/// A session message from a member.
 #[derive(Debug, Clone)]
 pub(crate) enum ToAgent {
     Welcome,
@@ -78,7 +79,7 @@ pub(crate) enum ToAgent {
         orders: Vec<AgentOrder>,
     },
     Members(Vec<String>),
-    /// The connection lives.
+    /// A keepalive.
     Beat,
     /// A heartbeat has reached a leader that a majority has confirmed since.
     Heard(u64),
@@ -87,32 +88,32 @@ pub(crate) enum ToAgent {
     },
 }
 
-/// An order, or that whatever the agent has of a replica is to be cleared.
+/// An order, or an instruction to remove whatever the agent has of a replica.
 #[derive(Debug, Clone)]
 pub(crate) enum AgentOrder {
     Order(Ordered),
     Clear(ReplicaId),
 }
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Debug, Clone)]
 pub(crate) enum Ask {
     Command { request: Option<RequestId>, body: Body },
     Read(Option<JobKey>),
 }
 
-/// What a client is answered.
+/// The answer to a client's request.
 #[derive(Debug, Clone)]
 pub(crate) enum Answer {
     /// The outcome, and what the member had applied when it answered.
     Outcome(Outcome, Index),
-    /// What was read.
+    /// The result of a read.
     Read(Read),
-    /// It does not lead.
-    Elsewhere(Option<u64>),
+    /// The member does not lead. Contains the leader, if known.
+    NotLeader(Option<u64>),
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Read {
     pub(crate) index: Index,
@@ -123,12 +124,12 @@ pub(crate) struct Read {
 /// A replica under one fence.
 pub(crate) type Key = (ReplicaId, Fence);
 
-impl Parcel {
-    /// A word for the trace.
-    pub(crate) fn word(&self) -> &'static str {
+impl Payload {
+    /// Returns a label for the trace.
+    pub(crate) fn label(&self) -> &'static str {
         match self {
-            Self::Raft { load: None, .. } => "raft",
-            Self::Raft { load: Some(_), .. } => "raft with a snapshot",
+            Self::Raft { snapshot_data: None, .. } => "raft",
+            Self::Raft { snapshot_data: Some(_), .. } => "raft with a snapshot",
             Self::Closed => "closed connections",
             Self::ToMember(_, ToMember::Hello(_)) => "hello",
             Self::ToMember(_, ToMember::Reports(_)) => "reports",
@@ -136,8 +137,8 @@ impl Parcel {
             Self::ToMember(_, ToMember::Knows(_)) => "knows",
             Self::ToAgent(_, ToAgent::Members(_)) => "members",
             Self::ToAgent(_, ToAgent::Heard(_)) => "heard",
-            Self::Question { .. } => "question",
-            Self::Told { .. } => "told",
+            Self::LeaderQuery { .. } => "question",
+            Self::LeaderAnswer { .. } => "told",
             Self::ToAgent(_, ToAgent::Welcome) => "welcome",
             Self::ToAgent(_, ToAgent::Orders { full: true, .. }) => "all orders",
             Self::ToAgent(_, ToAgent::Orders { full: false, .. }) => "orders",
@@ -147,12 +148,12 @@ impl Parcel {
         }
     }
 
-    /// A number that tells it from others of its kind.
-    pub(crate) fn print(&self) -> u64 {
+    /// Returns a number that distinguishes this packet from others of its kind.
+    pub(crate) fn fingerprint(&self) -> u64 {
         match self {
             Self::Raft { message, .. } => {
                 use std::hash::Hasher;
-                let mut hash = crate::dice::Fold::default();
+                let mut hash = crate::rng::StableHasher::default();
                 hash.write(&message.bytes);
                 hash.finish()
             }
@@ -164,7 +165,7 @@ impl Parcel {
                 session.0 ^ (orders.len() as u64) << 32
             }
             Self::ToMember(session, _) | Self::ToAgent(session, _) => session.0,
-            Self::Question { round, .. } | Self::Told { round, .. } => *round,
+            Self::LeaderQuery { round, .. } | Self::LeaderAnswer { round, .. } => *round,
             Self::Ask(ticket, _) | Self::Answer(ticket, _) => {
                 ticket.op << 8 | u64::from(ticket.attempt)
             }

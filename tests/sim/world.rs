@@ -1,41 +1,41 @@
-//! The whole system in one value: members, agents, clients, the network between them, and one queue of events.
+//! The whole simulated system: members, agents, clients, the network, and one event queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_consensus::SnapshotOutcome;
 
 use crate::agent::Agent;
-use crate::client::{Client, What};
+use crate::client::{Client, Operation};
 use crate::coordinator::{Coordinator, TICK};
-use crate::dice::Dice;
 use crate::history::History;
 use crate::invariants::reports_are_true::Facts;
 use crate::machine::Output;
 use crate::network::{Address, Network};
 use crate::plan::Plan;
 use crate::processes::Timer;
+use crate::rng::Rng;
 use crate::time::{SimTime, Span};
-use crate::trace::{Note, Trace};
+use crate::trace::{Trace, TraceEvent};
 use crate::training::Trainings;
 use crate::violation::Violation;
 use crate::wire::{Key, Packet};
 
-/// How often agents and clients look at what is due, and how often something may go wrong.
+/// The intervals at which agents and clients are polled and faults are injected.
 const AGENT_BEAT: Span = Span::millis(200);
 const CLIENT_BEAT: Span = Span::millis(40);
-const FAULTS: Span = Span::millis(100);
+const FAULT_INTERVAL: Span = Span::millis(100);
 
-/// Something that is to come. The number is the life of the process that it belongs to.
+/// A scheduled event. Where it names a process, the second number is its incarnation.
 #[derive(Debug)]
 pub(crate) enum Event {
     MemberTick(u64, u64),
     Wake(u64, u64),
-    /// A member says something, after it has waited for its disk.
-    Said(u64, u64, Vec<Output>),
+    /// A member's outputs that were delayed by a disk sync.
+    DelayedOutputs(u64, u64, Vec<Output>),
     StartMember(u64),
-    /// A member that has left is stopped for good.
+    /// A removed member is stopped permanently.
     RetireMember(u64),
-    /// A member hears how the sending of a snapshot to another went.
+    /// A member learns the outcome of a snapshot that it sent.
     SnapshotSent {
         to: (u64, u64),
         about: u64,
@@ -45,14 +45,14 @@ pub(crate) enum Event {
     StartAgent(usize),
     AgentBeat(usize, u64),
     Step(usize, Timer),
-    /// A replica is killed unless that was put off.
+    /// A replica is killed unless its deadline was extended.
     Deadline(usize, Key),
     ClientBeat(usize),
     Faults,
     Train,
 }
 
-/// What a run has seen, so that one in which nothing happened is noticed.
+/// Counters of a run, used to detect runs in which nothing happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Counts {
     pub(crate) accepted: u64,
@@ -62,7 +62,7 @@ pub(crate) struct Counts {
     pub(crate) programs: u64,
     pub(crate) jobs_succeeded: u64,
     pub(crate) member_crashes: u64,
-    /// Leaders that died and were replaced, and how many of them before their silence would have told.
+    /// Leaders that died and were replaced, and how many of them before an election timeout.
     pub(crate) leader_deaths: u64,
     pub(crate) quick_failovers: u64,
     pub(crate) agent_crashes: u64,
@@ -70,13 +70,13 @@ pub(crate) struct Counts {
     pub(crate) destroyed: u64,
     pub(crate) members_joined: u64,
     pub(crate) members_left: u64,
-    /// Replicas that their shims killed because a deadline was over.
+    /// Replicas that their shims killed at their deadline.
     pub(crate) overdue: u64,
     /// Gangs that were given up on a node without an operator.
     pub(crate) given_up: u64,
 }
 
-/// See the module.
+/// The state of one simulation.
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) now: SimTime,
@@ -87,28 +87,28 @@ pub(crate) struct World {
     pub(crate) members: BTreeMap<u64, Coordinator>,
     pub(crate) agents: Vec<Agent>,
     pub(crate) clients: Vec<Client>,
-    /// The client that is the operator, and what it is to do.
+    /// The index of the client that acts as the operator, and its queued operations.
     pub(crate) operator: usize,
-    pub(crate) wishes: VecDeque<What>,
+    pub(crate) operator_queue: VecDeque<Operation>,
     pub(crate) history: History,
     pub(crate) facts: Facts,
     pub(crate) trainings: Trainings,
     pub(crate) counts: Counts,
-    pub(crate) fault_dice: Dice,
-    pub(crate) pace_dice: Dice,
-    pub(crate) death_dice: Dice,
+    pub(crate) fault_rng: Rng,
+    pub(crate) pace_rng: Rng,
+    pub(crate) death_rng: Rng,
     /// When the last leader died, until another one leads.
     pub(crate) leader_died: Option<SimTime>,
     /// Which member each address belongs to, or belonged to last.
     pub(crate) named: BTreeMap<String, u64>,
     /// Addresses that were given to members so far.
     pub(crate) addresses: u64,
-    /// Nothing goes wrong any more.
+    /// Whether the fault phase has ended.
     pub(crate) is_calm: bool,
 }
 
 impl World {
-    pub(crate) fn new(plan: Plan, aloud: bool) -> Self {
+    pub(crate) fn new(plan: Plan, verbose: bool) -> Self {
         #[cfg(debug_assertions)]
         if let Ok(bug) = std::env::var("MUSTER_SIM_BUG") {
             muster_model::seed_bug(&bug);
@@ -118,20 +118,20 @@ impl World {
             now: SimTime::default(),
             queue: BTreeMap::new(),
             sequence: 0,
-            trace: Trace::new(aloud),
+            trace: Trace::new(verbose),
             network: Network::new(seed, plan.links),
             members: BTreeMap::from([(1, Coordinator::new(1, &plan))]),
             agents: (0..plan.agents).map(|index| Agent::new(index, &plan)).collect(),
             clients: (0..=plan.clients).map(|index| Client::new(index, &plan)).collect(),
             operator: plan.clients,
-            wishes: VecDeque::new(),
+            operator_queue: VecDeque::new(),
             history: History::new(),
             facts: Facts::default(),
             trainings: Trainings::new(seed),
             counts: Counts::default(),
-            fault_dice: Dice::new(seed, "faults"),
-            pace_dice: Dice::new(seed, "pace"),
-            death_dice: Dice::new(seed, "deaths"),
+            fault_rng: Rng::new(seed, "faults"),
+            pace_rng: Rng::new(seed, "pace"),
+            death_rng: Rng::new(seed, "deaths"),
             leader_died: None,
             named: BTreeMap::new(),
             addresses: 1,
@@ -146,10 +146,10 @@ impl World {
             world.at(SimTime::default(), Event::ClientBeat(client));
         }
         for _ in 1..world.plan.members {
-            world.wish_for_member();
+            world.request_new_member();
         }
         // Half of the clusters are complete before anything goes wrong.
-        let calm = if world.fault_dice.hits(5000) { Span::seconds(4) } else { Span::default() };
+        let calm = if world.fault_rng.hits(5000) { Span::seconds(4) } else { Span::default() };
         world.after(calm, Event::Faults);
         if world.plan.trains {
             world.at(SimTime::default(), Event::Train);
@@ -157,12 +157,12 @@ impl World {
         world
     }
 
-    /// Does what is due until then.
+    /// Processes all events up to `end`.
     pub(crate) fn run_until(&mut self, end: SimTime) -> Result<(), Violation> {
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
             self.now = entry.key().0;
             let event = entry.remove();
-            self.take(event)?;
+            self.handle(event)?;
         }
         self.now = end;
         Ok(())
@@ -177,31 +177,33 @@ impl World {
         self.at(self.now + span, event);
     }
 
-    pub(crate) fn note(&mut self, note: Note) {
+    pub(crate) fn note(&mut self, note: TraceEvent) {
         self.trace.note(self.now, note);
     }
 
-    fn take(&mut self, event: Event) -> Result<(), Violation> {
+    fn handle(&mut self, event: Event) -> Result<(), Violation> {
         match event {
-            Event::MemberTick(id, life) => {
-                if self.tick_member((id, life))? {
-                    self.after(TICK, Event::MemberTick(id, life));
+            Event::MemberTick(id, incarnation) => {
+                if self.tick_member((id, incarnation))? {
+                    self.after(TICK, Event::MemberTick(id, incarnation));
                 }
                 Ok(())
             }
-            Event::Wake(id, life) => self.wake_member((id, life)),
-            Event::Said(id, life, outputs) => self.heard((id, life), outputs),
+            Event::Wake(id, incarnation) => self.wake_member((id, incarnation)),
+            Event::DelayedOutputs(id, incarnation, outputs) => {
+                self.deliver_outputs((id, incarnation), outputs)
+            }
             Event::StartMember(id) => self.start_member(id),
             Event::RetireMember(id) => self.retire_member(id),
             Event::SnapshotSent { to, about, outcome } => self.snapshot_sent(to, about, outcome),
             Event::Arrive(packet) => self.arrive(*packet),
             Event::StartAgent(agent) => self.start_agent(agent),
-            Event::AgentBeat(agent, life) => {
-                if self.agents[agent].life == life {
+            Event::AgentBeat(agent, incarnation) => {
+                if self.agents[agent].incarnation == incarnation {
                     let members = self.known_members();
-                    let wishes = self.agents[agent].beat(&members, self.now);
-                    self.fulfil(agent, wishes)?;
-                    self.after(AGENT_BEAT, Event::AgentBeat(agent, life));
+                    let effects = self.agents[agent].beat(&members, self.now);
+                    self.apply_effects(agent, effects)?;
+                    self.after(AGENT_BEAT, Event::AgentBeat(agent, incarnation));
                 }
                 Ok(())
             }
@@ -216,7 +218,7 @@ impl World {
                 if self.is_calm {
                     return Ok(());
                 }
-                self.after(FAULTS, Event::Faults);
+                self.after(FAULT_INTERVAL, Event::Faults);
                 self.inject_faults()
             }
         }
@@ -224,7 +226,12 @@ impl World {
 
     fn arrive(&mut self, packet: Packet) -> Result<(), Violation> {
         let (from, to) = (packet.from, packet.to);
-        self.note(Note::Packet { from, to, what: packet.body.word(), print: packet.body.print() });
+        self.note(TraceEvent::Packet {
+            from,
+            to,
+            what: packet.body.label(),
+            fingerprint: packet.body.fingerprint(),
+        });
         match to {
             Address::Member(id) => self.arrive_at_member(id, packet),
             Address::Agent(agent) => self.arrive_at_agent(agent, from, packet.body),
@@ -232,7 +239,7 @@ impl World {
         }
     }
 
-    /// The members that can be asked: those whose process is not stopped for good.
+    /// Returns the members that have not been retired.
     pub(crate) fn known_members(&self) -> Vec<u64> {
         self.members.values().filter(|member| !member.retired).map(|member| member.id).collect()
     }

@@ -1,4 +1,4 @@
-//! What a node starts from: everything that its store brought back.
+//! The state that a node starts from, as recovered by its store.
 
 use thiserror::Error as ThisError;
 
@@ -6,12 +6,12 @@ use crate::entry::{Entry, HardState, SnapshotMeta};
 use crate::ids::{Index, Position, Term};
 use crate::membership::{self, Membership};
 
-/// Where the log of a new cluster begins. It is not zero, so that a member which joins later with
-/// an empty log always receives a snapshot first, and with it the membership that no entry of the
-/// log contains.
-const FIRST: Position = Position { index: Index(1), term: Term(1) };
+/// The position at which the log of a new cluster begins. It is not zero, so a member that joins
+/// later with an empty log always receives a snapshot first. The snapshot carries the initial
+/// membership, which no log entry contains.
+const INITIAL_POSITION: Position = Position { index: Index(1), term: Term(1) };
 
-/// What a store recovered.
+/// The state recovered from a store.
 ///
 /// ```text
 ///        base       snapshot.at        applied                    last
@@ -25,21 +25,21 @@ pub struct Boot {
     pub hard_state: HardState,
     /// The last position before `entries`.
     pub base: Position,
-    /// The newest usable snapshot, at or after the base. Its membership is the start from which
-    /// the node follows the membership entries of the log.
+    /// The newest usable snapshot, at or after the base. The node replays the membership entries of
+    /// the log on top of the snapshot's membership.
     pub snapshot: SnapshotMeta,
     /// All entries after the base.
     pub entries: Vec<Entry>,
-    /// The last entry whose effect the application's state contains, at or after the snapshot.
-    /// Committed entries after it are handed out again.
+    /// The last entry that the application has applied, at or after the snapshot. Committed entries
+    /// after it are delivered again.
     pub applied: Index,
 }
 
-/// What a store recovered cannot be the state of a healthy member. Each of these means that
-/// acknowledged state was lost or mixed up; the member must not take part in elections with it.
+/// The recovered state is inconsistent. Every variant means that acknowledged state was lost or
+/// mixed up, so the member must not take part in elections.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum Error {
-    /// The entries are not one unbroken run after the base.
+    /// The entries after the base are not contiguous.
     #[error(
         "the log has a gap: after {after} comes {found}; restore this member from a backup, or remove it, empty its directory and add it again"
     )]
@@ -59,12 +59,12 @@ pub enum Error {
         /// The term of the hard state.
         newest: Term,
     },
-    /// The snapshot is not a point of this log.
+    /// The snapshot's position is not in this log.
     #[error(
         "the snapshot at {snapshot} is not a point of the log, which reaches from {base} to {last}"
     )]
     SnapshotOutside {
-        /// Where the snapshot stands.
+        /// The position of the snapshot.
         snapshot: Position,
         /// Where the log begins.
         base: Position,
@@ -76,19 +76,19 @@ pub enum Error {
         "the applied state is at {applied}, outside of the snapshot at {snapshot} and the last entry at {last}: rebuild it from the snapshot"
     )]
     AppliedOutside {
-        /// What the application says.
+        /// The applied index that the application reported.
         applied: Index,
-        /// The snapshot.
+        /// The index of the snapshot.
         snapshot: Index,
         /// The last entry.
         last: Index,
     },
-    /// More was committed than the log holds.
+    /// The commit index is beyond the end of the log.
     #[error(
         "the log ends at {last} but {commit} was committed: acknowledged entries are lost; remove this member, empty its directory and add it again"
     )]
     LogLost {
-        /// What was known to be committed.
+        /// The stored commit index.
         commit: Index,
         /// The last entry.
         last: Index,
@@ -101,21 +101,25 @@ pub enum Error {
 // === impl Boot ===
 
 impl Boot {
-    /// The first start of one of the members of a new cluster. Every one of them must start with
+    /// Returns the initial state of a member of a new cluster. All initial members must start with
     /// the same membership.
     #[must_use]
     pub fn first_start(membership: Membership) -> Self {
         Self {
-            hard_state: HardState { term: FIRST.term, vote: None, commit: FIRST.index },
-            base: FIRST,
-            snapshot: SnapshotMeta { at: FIRST, membership },
+            hard_state: HardState {
+                term: INITIAL_POSITION.term,
+                vote: None,
+                commit: INITIAL_POSITION.index,
+            },
+            base: INITIAL_POSITION,
+            snapshot: SnapshotMeta { at: INITIAL_POSITION, membership },
             entries: Vec::new(),
-            applied: FIRST.index,
+            applied: INITIAL_POSITION.index,
         }
     }
 
-    /// The first start of a member that joins a running cluster: it knows nobody, waits to be
-    /// added by the leader and then receives a snapshot.
+    /// Returns the initial state of a member that joins a running cluster. It has no membership
+    /// until the leader adds it and sends a snapshot.
     #[must_use]
     pub fn joining() -> Self {
         Self {
@@ -133,10 +137,10 @@ impl Boot {
         self.entries.last().map_or(self.base, Entry::position)
     }
 
-    /// Checks that the pieces fit together.
+    /// Checks that the hard state, snapshot and entries are consistent.
     ///
     /// # Errors
-    /// Says what was lost or mixed up.
+    /// Returns the first inconsistency found.
     pub fn validate(&self) -> Result<(), Error> {
         let newest = self.hard_state.term;
         if self.base.term > newest {
@@ -170,7 +174,8 @@ impl Boot {
         Ok(())
     }
 
-    /// The commit index lags on disk; whatever was applied was committed.
+    /// Returns the effective commit index. The stored one may lag, but every applied entry was
+    /// committed.
     pub(crate) fn commit(&self) -> Index {
         self.hard_state.commit.max(self.applied)
     }

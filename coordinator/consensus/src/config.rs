@@ -1,48 +1,52 @@
-//! What a node is told when it starts.
+//! Node configuration.
 
 use thiserror::Error as ThisError;
 
 use crate::ids::MemberId;
 
-/// Room that an encoded message needs beside its entries: headers, positions and lengths.
+/// Allowance for the parts of an encoded message other than its entries: headers, positions and
+/// lengths.
 const ENVELOPE_BYTES: usize = 64 << 10;
 
-/// How a node behaves. All members of a cluster should use equal limits and ticks.
+/// The configuration of a node. All members of a cluster should use the same limits and tick
+/// counts.
 ///
-/// A tick is whatever length the driver gives it (100 ms is usual); the node only counts them.
-/// Pre-vote and check-quorum are always on (Raft thesis sections 9.6 and 6.2): a member that was cut
-/// off does not disturb the others when it comes back, and a leader that lost its quorum steps down.
+/// The driver chooses the length of a tick (usually 100 ms); the node only counts ticks. Pre-vote
+/// and check-quorum are always on (Raft thesis sections 9.6 and 6.2), so a partitioned member does
+/// not disrupt the others when it returns, and a leader that loses its quorum steps down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// This member. Not zero.
+    /// The ID of this member. Must not be zero.
     pub id: MemberId,
     /// Election timeouts are a pure function of this seed, the voters and the term.
     pub seed: u64,
-    /// The least ticks without a leader before an election; each timeout is in `(n, 2n)`.
+    /// The minimum number of ticks without a leader before an election. Each timeout is in `(n,
+    /// 2n)`.
     pub election_ticks: u32,
-    /// A leader sends heartbeats every so many ticks. Less than `election_ticks`.
+    /// The heartbeat interval in ticks. Must be less than `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// Entries are packed into messages of about this many bytes; one larger entry travels alone.
+    /// The target size of an append message. A larger entry is sent in a message of its own.
     pub max_message_bytes: usize,
-    /// Larger messages from peers are refused unread. A message that carries a snapshot must fit too.
+    /// Larger messages from peers are rejected before decoding. This also applies to messages that
+    /// carry a snapshot.
     pub max_receive_bytes: usize,
-    /// Append messages that may be under way to one follower before the leader waits for answers.
+    /// The maximum number of unacknowledged append messages per follower.
     pub max_inflight: usize,
-    /// The most that data and context of one proposal may measure together.
+    /// The maximum combined size of the data and context of one proposal.
     pub max_entry_bytes: usize,
     /// Proposals are refused while this many bytes of data wait to be committed.
     pub max_uncommitted_bytes: usize,
-    /// About so many bytes of committed entries are handed out at a time.
+    /// The approximate maximum size of one batch of committed entries.
     pub max_apply_bytes: usize,
 }
 
-/// A configuration that cannot work; says which field and what is wrong.
+/// An invalid configuration field.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 #[error("consensus configuration: `{field}` {problem}")]
 pub struct Error {
-    /// The field at fault.
+    /// The name of the invalid field.
     pub field: &'static str,
-    /// What is wrong and what would be right.
+    /// The constraint that the value violates.
     pub problem: String,
 }
 
@@ -55,29 +59,29 @@ impl Config {
         Self { id, ..Self::default() }
     }
 
-    /// Checks every field against its own bounds and the others.
+    /// Checks every field against its bounds and against the other fields.
     ///
     /// # Errors
-    /// Names the first field that cannot work.
+    /// Returns the first invalid field.
     pub fn validate(&self) -> Result<(), Error> {
-        let refuse = |field, problem: String| Err(Error { field, problem });
+        let invalid = |field, problem: String| Err(Error { field, problem });
         if self.id == MemberId(0) {
-            return refuse("id", "must not be 0: give every member a number of its own".into());
+            return invalid("id", "must not be 0: give every member a unique ID".into());
         }
         if self.heartbeat_ticks == 0 {
-            return refuse("heartbeat_ticks", "must be at least 1".into());
+            return invalid("heartbeat_ticks", "must be at least 1".into());
         }
         if self.election_ticks <= self.heartbeat_ticks {
-            return refuse(
+            return invalid(
                 "election_ticks",
                 format!(
-                    "is {} and must be more than heartbeat_ticks ({}), better five times as much",
+                    "is {} and must be more than heartbeat_ticks ({}), ideally five times as much",
                     self.election_ticks, self.heartbeat_ticks
                 ),
             );
         }
         if self.election_ticks > 1 << 20 {
-            return refuse("election_ticks", "must be at most 1048576".into());
+            return invalid("election_ticks", "must be at most 1048576".into());
         }
         for (field, value) in [
             ("max_message_bytes", self.max_message_bytes),
@@ -86,21 +90,21 @@ impl Config {
             ("max_apply_bytes", self.max_apply_bytes),
         ] {
             if value == 0 {
-                return refuse(field, "must be at least 1".into());
+                return invalid(field, "must be at least 1".into());
             }
         }
         if self.max_uncommitted_bytes < self.max_message_bytes.max(self.max_entry_bytes) {
-            return refuse(
+            return invalid(
                 "max_uncommitted_bytes",
                 "must be at least max_message_bytes and at least max_entry_bytes".into(),
             );
         }
         let needed = self.max_message_bytes.max(self.max_entry_bytes) + ENVELOPE_BYTES;
         if self.max_receive_bytes < needed {
-            return refuse(
+            return invalid(
                 "max_receive_bytes",
                 format!(
-                    "is {} and must be at least {needed}, or peers could send what is refused here",
+                    "is {} and must be at least {needed}, or valid messages from peers could be rejected",
                     self.max_receive_bytes
                 ),
             );

@@ -1,57 +1,59 @@
-//! Who leads: campaigns, handovers, and leaders whose process has died.
+//! Campaigns, leadership transfers, and fast failover after a leader's process dies.
 //!
-//! A leader that falls silent is replaced after an election timeout. When its process has died, the machine that it ran on
-//! closes its connections and refuses new ones. The driver tells so with [`Node::report_dead`], and the voters replace it
+//! An unresponsive leader is replaced after an election timeout. When its process has died, the machine that it ran on
+//! closes its connections and refuses new ones. The driver reports this with [`Node::report_dead`], and the voters replace it
 //! at once:
 //!
 //! ```text
 //!   report_dead --> forget the leader, so that pre-votes are granted
 //!                     |-- first in turn: campaign now
-//!                     |-- another voter asked already: grant what Raft ignored while the leader counted as alive
-//!                     '-- otherwise: campaign after a few ticks, each voter after another number
+//!                     |-- a pre-vote request was ignored while the leader counted as alive: replay it
+//!                     '-- otherwise: campaign after a few ticks, with a different delay for each voter
 //! ```
 //!
-//! A false report harms nobody as long as a majority hears the leader, because they refuse the pre-vote. If a majority is
-//! told the same, it costs an election. Then the new leader hears from the one that was said to be dead, and ignores such
-//! reports from then on for a while, so that no majority believes them again and again.
+//! A false report is harmless while a majority still follows the leader and rejects the pre-vote. If a
+//! majority gets the report, it costs one election. The new leader then hears from the supposedly dead
+//! member and ignores such reports for a while, which prevents repeated elections.
 
 use muster_model::seeded_bug;
 use raft::StateRole;
 use raft::eraftpb::{self as pb, MessageType};
 
+use crate::error::ElectionError;
 use crate::guard;
 use crate::ids::{MemberId, Term};
 use crate::node::Node;
-use crate::refusal::ElectionError;
 use crate::timeout::{VoterIndex, election_ticks};
 
-/// So many ticks lie between the campaigns of voters that replace a dead leader. A single one may pass at once.
-const TURN_TICKS: u64 = 2;
+/// The delay between the campaigns of successive voters that replace a dead leader. One tick is not
+/// enough, because the next tick may be due immediately.
+const CAMPAIGN_STAGGER_TICKS: u64 = 2;
 
-/// A member that is heard of within so many ticks after its death has not died: a process takes longer to start.
-const RESTART_TICKS: u64 = 4;
+/// A report is false if the member sends a message within this many ticks of it, because a process
+/// takes longer to restart.
+const MIN_RESTART_TICKS: u64 = 4;
 
-/// After a false report all others are ignored for so many ticks.
-const DOUBT_TICKS: u64 = 1000;
+/// After a false report, further reports are ignored for this many ticks.
+const IGNORE_REPORTS_TICKS: u64 = 1000;
 
-/// How far the replacement of a dead leader is.
+/// The state of the fast failover from a dead leader.
 #[derive(Debug, Default)]
 pub(crate) struct Failover {
-    /// The leader that was last taken for dead, and the tick at which it was.
+    /// The leader that was last reported dead, and the tick of the report.
     dead: Option<(MemberId, u64)>,
     /// Reports of deaths are ignored until this tick.
-    doubt_until: u64,
-    /// When this voter campaigns, unless somebody leads by then.
+    ignore_reports_until: u64,
+    /// The scheduled campaign, which is dropped if another leader is elected first.
     campaign: Option<Campaign>,
-    /// The last request for a pre-vote that Raft ignored because there was a leader, and its tick. Whoever sent it may
-    /// only have heard earlier of that leader's death.
+    /// The last pre-vote request that Raft ignored because it had a leader, with its tick. The
+    /// sender may simply have learned of that leader's death earlier.
     ignored: Option<(u64, pb::Message)>,
 }
 
-/// A campaign that is to come.
+/// A scheduled campaign.
 #[derive(Debug, Clone, Copy)]
 struct Campaign {
-    /// It is pointless in any other term.
+    /// The campaign is dropped if the term has changed.
     term: u64,
     /// The tick at which it begins.
     at: u64,
@@ -60,11 +62,11 @@ struct Campaign {
 // === impl Node: inputs ===
 
 impl Node {
-    /// Hands leadership to another voter: it is brought up to date, then told to campaign. If that
-    /// takes longer than an election timeout, this node goes on leading.
+    /// Transfers leadership to another voter, which is brought up to date and then told to
+    /// campaign. If that takes longer than an election timeout, this node remains the leader.
     ///
     /// # Errors
-    /// Nothing was started.
+    /// Fails without starting a transfer if this node is not the leader or `to` is not a voter.
     pub fn transfer_leader(&mut self, to: MemberId) -> Result<(), ElectionError> {
         if self.stopped {
             return Err(ElectionError::Stopped);
@@ -80,10 +82,10 @@ impl Node {
         Ok(())
     }
 
-    /// Seeks leadership now instead of after a timeout. Does nothing on a leader.
+    /// Starts an election now instead of after a timeout. Does nothing on a leader.
     ///
     /// # Errors
-    /// The member cannot lead, or not yet.
+    /// Fails if this member is not a voter, has stopped, or has a write pending.
     pub fn campaign(&mut self) -> Result<(), ElectionError> {
         if self.stopped {
             return Err(ElectionError::Stopped);
@@ -91,36 +93,37 @@ impl Node {
         if !self.raw.raft.promotable() {
             return Err(ElectionError::NotVoter(self.config.id));
         }
-        if !guard::settled(&self.raw) {
+        if !guard::is_log_durable(&self.raw) {
             return Err(ElectionError::Unsettled);
         }
-        // Raft's only error here would be a message of a wrong kind.
+        // Raft fails here only for an invalid message type.
         let _ = self.raw.campaign();
         self.pin_timeout();
         Ok(())
     }
 
-    /// The process of another member has died: its machine refuses connections, and none of its own is left. Silence, a
-    /// connection that broke and one that timed out prove nothing and must not be reported here.
+    /// Reports that another member's process has died: its machine refuses connections and all of
+    /// its connections are closed. Silence, a broken connection or a timeout does not prove that
+    /// and must not be reported here.
     ///
-    /// Only a voter that follows this very member does anything about it.
+    /// Only a voter that follows `member` acts on the report.
     pub fn report_dead(&mut self, member: MemberId) {
         let raft = &self.raw.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id == member.0;
-        let is_doubtful = self.ticks < self.failover.doubt_until;
-        if self.stopped || !follows || !raft.promotable() || is_doubtful {
+        let ignores_reports = self.ticks < self.failover.ignore_reports_until;
+        if self.stopped || !follows || !raft.promotable() || ignores_reports {
             return;
         }
         let VoterIndex { index, voters } = self.voter_index(Some(member));
         let turn = (index as u64 + raft.term) % voters.max(1) as u64;
-        let campaign = Campaign { term: raft.term, at: self.ticks + turn * TURN_TICKS };
+        let campaign = Campaign { term: raft.term, at: self.ticks + turn * CAMPAIGN_STAGGER_TICKS };
         self.failover.dead = Some((member, self.ticks));
         self.failover.campaign = Some(campaign);
         self.raw.raft.leader_id = raft::INVALID_ID;
-        let still_asks = |at: u64| self.ticks - at < u64::from(self.config.election_ticks);
-        if let Some((_, request)) = self.failover.ignored.take().filter(|(at, _)| still_asks(*at)) {
-            self.compare_candidate(&request);
-            // As if the network had delivered it only now.
+        let is_recent = |at: u64| self.ticks - at < u64::from(self.config.election_ticks);
+        if let Some((_, request)) = self.failover.ignored.take().filter(|(at, _)| is_recent(*at)) {
+            self.observe_pre_vote(&request);
+            // Replay the request as if it had just arrived.
             let _ = self.raw.step(request);
         }
         self.campaign_when_due();
@@ -131,17 +134,17 @@ impl Node {
 // === impl Node: within the crate ===
 
 impl Node {
-    /// A message has come from a member: it may have been reported dead just now.
-    pub(crate) fn check_report(&mut self, from: MemberId) {
+    /// Checks whether a message from `from` disproves a recent report of its death.
+    pub(crate) fn detect_false_report(&mut self, from: MemberId) {
         if let Some((_, at)) = self.failover.dead.take_if(|(dead, _)| *dead == from)
-            && self.ticks - at < RESTART_TICKS
+            && self.ticks - at < MIN_RESTART_TICKS
         {
-            self.failover.doubt_until = self.ticks + DOUBT_TICKS;
+            self.failover.ignore_reports_until = self.ticks + IGNORE_REPORTS_TICKS;
         }
     }
 
-    /// Looks at a message before Raft does: another voter may ask for a pre-vote.
-    pub(crate) fn compare_candidate(&mut self, message: &pb::Message) {
+    /// Records another voter's pre-vote request before Raft handles it.
+    pub(crate) fn observe_pre_vote(&mut self, message: &pb::Message) {
         if message.get_msg_type() != MessageType::MsgRequestPreVote {
             return;
         }
@@ -149,36 +152,37 @@ impl Node {
         if raft.leader_id != raft::INVALID_ID {
             self.failover.ignored = Some((now, message.clone()));
         } else if let Some(campaign) = &mut self.failover.campaign {
-            // It gets the time to win. One whose log is behind does not: it may lack what is committed.
+            // Give the other candidate time to win, unless its log is behind and may lack committed
+            // entries.
             if raft.raft_log.is_up_to_date(message.index, message.log_term) {
                 let voters = raft.prs().conf().voters().ids().len() as u64;
-                campaign.at = now + voters * TURN_TICKS;
+                campaign.at = now + voters * CAMPAIGN_STAGGER_TICKS;
             }
         }
     }
 
-    /// Campaigns to replace a dead leader, when it is this voter's turn and nobody else leads by now.
+    /// Starts the scheduled campaign if it is due and there is still no leader.
     pub(crate) fn campaign_when_due(&mut self) {
         let Some(Campaign { term, at }) = self.failover.campaign else { return };
         let raft = &self.raw.raft;
         let is_vacant = raft.term == term
             && raft.state == StateRole::Follower
             && raft.leader_id == raft::INVALID_ID;
-        if is_vacant && (self.ticks < at || !guard::settled(&self.raw)) {
+        if is_vacant && (self.ticks < at || !guard::is_log_durable(&self.raw)) {
             return;
         }
         self.failover.campaign = None;
         if is_vacant && seeded_bug("campaign_without_pre_vote") {
             self.raw.raft.campaign(raft::CAMPAIGN_ELECTION);
         } else if is_vacant {
-            // Raft's only error here would be a message of a wrong kind.
+            // Raft fails here only for an invalid message type.
             let _ = self.raw.campaign();
         }
     }
 
-    /// A leader that lost its vote steps down. Raft would let it go on leading and then trip over
-    /// the missing record of itself.
-    pub(crate) fn step_down_without_vote(&mut self) {
+    /// Steps down if this leader is no longer a voter. Raft would keep it as leader and then fail
+    /// on its own missing progress record.
+    pub(crate) fn step_down_if_not_voter(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && !raft.prs().conf().voters().contains(raft.id) {
             // The others should learn at once that the entry which removed this member is committed.
@@ -189,16 +193,16 @@ impl Node {
     }
 
     /// A sole voter needs no other votes and does not wait for a timeout.
-    pub(crate) fn campaign_when_alone(&mut self) {
+    pub(crate) fn campaign_if_sole_voter(&mut self) {
         let follows = self.raw.raft.state == StateRole::Follower;
-        if follows && guard::is_alone(&self.raw) && guard::settled(&self.raw) {
-            // Raft's only error here would be a message of a wrong kind.
+        if follows && guard::is_sole_voter(&self.raw) && guard::is_log_durable(&self.raw) {
+            // Raft fails here only for an invalid message type.
             let _ = self.raw.campaign();
         }
     }
 
-    /// Raft draws its election timeout at random whenever it changes state; this replaces it before
-    /// it can matter, which is at the next tick.
+    /// Replaces the random election timeout that Raft draws on every state change with a
+    /// deterministic one. The timeout is not used before the next tick.
     pub(crate) fn pin_timeout(&mut self) {
         let ticks = self.config.election_ticks as usize;
         let term = Term(self.raw.raft.term);
@@ -206,14 +210,14 @@ impl Node {
         self.raw.raft.set_randomized_election_timeout(timeout);
     }
 
-    /// Where this member is among the voters in the order of their ids, without one that is dead.
+    /// Returns this member's rank among the voters, ordered by ID and excluding `dead`.
     fn voter_index(&self, dead: Option<MemberId>) -> VoterIndex {
-        let own = self.config.id.0;
+        let own_id = self.config.id.0;
         let mut found = VoterIndex { index: 0, voters: 0 };
         for voter in self.raw.raft.prs().conf().voters().ids().iter() {
             let counts = dead != Some(MemberId(voter));
             found.voters += usize::from(counts);
-            found.index += usize::from(counts && voter < own);
+            found.index += usize::from(counts && voter < own_id);
         }
         found
     }

@@ -1,4 +1,4 @@
-//! Log entries, hard state and snapshots as values of our own.
+//! Log entries, hard state and snapshots, independent of the `raft` crate's types.
 
 use bytes::Bytes;
 use raft::eraftpb as pb;
@@ -6,42 +6,43 @@ use raft::eraftpb as pb;
 use crate::ids::{Index, MemberId, Position, Term};
 use crate::membership::Membership;
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryKind {
     /// A proposal of the application, or the empty entry of a new leader.
     Data,
-    /// A change of the membership; the data is this crate's own business.
+    /// A membership change. Its data is private to this crate.
     Membership,
 }
 
 /// One log entry, as it is written to disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Where in the log.
+    /// The entry's index in the log.
     pub index: Index,
     /// The term of the leader that created it.
     pub term: Term,
-    /// What it is for.
+    /// The type of the entry.
     pub kind: EntryKind,
     /// The replicated bytes.
     pub data: Bytes,
-    /// Bytes that travel with the data; by convention they tell a proposer its own entry.
+    /// Opaque bytes replicated with the data. By convention they let a proposer recognize its own
+    /// entry.
     pub context: Bytes,
 }
 
-/// What Raft must never forget (Raft paper, figure 2).
+/// Raft's persistent state (Raft paper, figure 2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct HardState {
     /// The newest term this member has seen.
     pub term: Term,
-    /// For whom it voted in that term.
+    /// The member that it voted for in that term.
     pub vote: Option<MemberId>,
     /// Everything up to here is known to be committed. Only a hint: it may lag.
     pub commit: Index,
 }
 
-/// What a snapshot stands for.
+/// The log position and membership that a snapshot corresponds to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The last entry whose effect the snapshot contains.
@@ -50,28 +51,28 @@ pub struct SnapshotMeta {
     pub membership: Membership,
 }
 
-/// A snapshot that travels inside a Raft message.
+/// A snapshot sent inside a Raft message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// What it stands for.
+    /// The snapshot's position and membership.
     pub meta: SnapshotMeta,
     /// The state, or a handle (a file name, a stream number) that the transport on both sides
     /// understands. Opaque to Raft.
     pub data: Bytes,
 }
 
-/// An entry that is committed: it is on a quorum of disks, and on this one.
+/// A committed entry. It is durable on a quorum and on this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Where in the log. Indexes are handed out without gaps and never twice.
+    /// The entry's index. Entries are delivered without gaps or duplicates.
     pub index: Index,
     /// The term of the leader that created it.
     pub term: Term,
-    /// What to apply.
+    /// The content to apply.
     pub payload: Payload,
 }
 
-/// What a committed entry asks the application to do.
+/// The content of a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
     /// Nothing: a new leader's first entry.
@@ -80,14 +81,14 @@ pub enum Payload {
     Data {
         /// The replicated bytes.
         data: Bytes,
-        /// What the proposer sent along.
+        /// The context passed with the proposal.
         context: Bytes,
     },
-    /// Note the membership; this node already lives by it.
+    /// A membership change, which this node has already applied.
     Membership {
         /// The membership from this entry on.
         now: Membership,
-        /// What the proposer sent along.
+        /// The context passed with the proposal.
         context: Bytes,
     },
 }
@@ -124,7 +125,7 @@ impl Entry {
         entry
     }
 
-    /// Where this entry stands.
+    /// Returns the entry's index and term.
     #[must_use]
     pub fn position(&self) -> Position {
         Position::new(self.index, self.term)

@@ -1,17 +1,18 @@
-//! What a peer message must satisfy before Raft sees it.
+//! Validation of peer messages before they reach Raft.
 //!
-//! The `raft` crate treats an impossible message as a bug and panics. Peers are authenticated, yet
-//! one with a damaged disk, a lost log or an old program must not take this process down with it.
-//! So every message is checked here against the rules that a correct peer keeps:
+//! The `raft` crate treats an impossible message as a bug and panics. Peers are authenticated, but
+//! a peer with a damaged disk, a lost log or an old version must not crash this process. Every
+//! message is therefore checked against the rules that a correct peer follows:
 //!
-//! - only messages that travel between members, addressed to us, with a real sender and term;
-//!   proposals, reads and transfers are never forwarded, and snapshots are never requested;
-//! - appends are one run of entries with growing terms after a named position;
-//! - nobody claims to know more of a log than that log holds;
-//! - snapshots name a possible membership.
+//! - It is of a type that members exchange, is addressed to this member, and has a sender and a
+//!   term. Proposals, reads and transfers are never forwarded, and snapshots are never requested.
+//! - The entries of an append are contiguous, follow the stated position, and have non-decreasing
+//!   terms.
+//! - It does not refer to entries beyond the end of the receiver's log.
+//! - A snapshot has a valid membership.
 //!
-//! **Trusted**, because only a lie could break it: that a message tells the truth about votes,
-//! matches and commits. Raft is not a Byzantine protocol; peers must authenticate (mutual TLS).
+//! The votes, match indexes and commit indexes in a message are **trusted**. Raft does not tolerate
+//! Byzantine faults, so peers must authenticate (mutual TLS).
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -24,53 +25,53 @@ use crate::log::MemoryLog;
 use crate::membership::{Membership, decode_change};
 use crate::wire;
 
-/// Terms and indexes beyond this are nonsense; the margin keeps sums from overflowing.
-const MAX_NUMBER: u64 = 1 << 62;
+/// Upper bound for terms and indexes. The margin keeps sums from overflowing.
+const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 
-/// Why a peer message was not taken. None of these changed the node.
+/// The reason why a peer message was rejected. The node is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum Error {
-    /// Refused unread.
+    /// The message is too large and was not decoded.
     #[error("a message of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Its size.
+        /// The size of the message.
         bytes: usize,
         /// [`crate::Config::max_receive_bytes`].
         limit: usize,
     },
     /// The bytes do not decode, or no correct peer sends this.
-    #[error("not a message of a correct peer: {0}")]
+    #[error("malformed peer message: {0}")]
     Malformed(&'static str),
-    /// Delivered to the wrong member: addresses and member numbers are mixed up.
+    /// The message reached the wrong member, so addresses and member IDs are mixed up.
     #[error("a message for member {to} from member {from} arrived here: check the peer addresses")]
     Misdelivered {
-        /// For whom it was.
+        /// The intended recipient.
         to: MemberId,
-        /// Who sent it.
+        /// The sender of the message.
         from: MemberId,
     },
-    /// An answer of somebody who is not a member (any more).
-    #[error("an answer from {0}, who is not a member")]
+    /// A response came from a node that is not, or is no longer, a member.
+    #[error("a response came from node {0}, which is not a member")]
     Stranger(MemberId),
-    /// The leader knows this member to hold entries that are not here.
+    /// The leader believes that this member stores entries that it does not have.
     #[error(
         "the leader says that this member holds entry {commit}, but its log ends at {last}: acknowledged entries were lost; remove this member, empty its directory and add it again"
     )]
     LogLost {
-        /// What the leader takes as stored here.
+        /// The commit index that the leader sent.
         commit: Index,
         /// The last entry.
         last: Index,
     },
-    /// Votes are counted only while nothing waits to be written. As harmless as a lost message.
-    #[error("a vote arrived while a write was owed")]
+    /// Votes are counted only while no write is pending. This is as harmless as a lost message.
+    #[error("a vote arrived while a write was pending")]
     Unsettled,
     /// The node stopped because a write was not completed.
     #[error("this node has stopped")]
     Stopped,
 }
 
-/// Decodes a message and checks what can be checked without knowing the node.
+/// Decodes a message and runs the checks that do not depend on the node's state.
 pub(crate) fn decode(bytes: &Bytes, limit: usize) -> Result<pb::Message, Error> {
     if bytes.len() > limit {
         return Err(Error::TooLarge { bytes: bytes.len(), limit });
@@ -82,16 +83,16 @@ pub(crate) fn decode(bytes: &Bytes, limit: usize) -> Result<pb::Message, Error> 
     Ok(message)
 }
 
-/// Checks a decoded message against the node that is to take it.
+/// Checks a decoded message against the state of the receiving node.
 pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<(), Error> {
     let raft = &node.raft;
     let from = MemberId(message.from);
     if message.to != raft.id || message.from == raft.id {
         return Err(Error::Misdelivered { to: MemberId(message.to), from });
     }
-    let current = message.term >= raft.term;
+    let is_current = message.term >= raft.term;
     match message.get_msg_type() {
-        MessageType::MsgHeartbeat if current => {
+        MessageType::MsgHeartbeat if is_current => {
             let last = raft.raft_log.last_index();
             if message.commit > last {
                 return Err(Error::LogLost { commit: Index(message.commit), last: Index(last) });
@@ -101,8 +102,8 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
             if raft.prs().get(message.from).is_none() {
                 return Err(Error::Stranger(from));
             }
-            let ours = message.term == raft.term && raft.state == StateRole::Leader;
-            if ours && !message.reject && message.index > raft.raft_log.last_index() {
+            let is_leader_of_term = message.term == raft.term && raft.state == StateRole::Leader;
+            if is_leader_of_term && !message.reject && message.index > raft.raft_log.last_index() {
                 return Err(Error::Malformed("acknowledges entries that were never sent"));
             }
         }
@@ -110,13 +111,13 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
             if raft.prs().get(message.from).is_none() {
                 return Err(Error::Stranger(from));
             }
-            // Raft asserts that a new leader's log is durable, which is so when its own vote
-            // requests went out first. An answer to a request that was not sent yet is no answer.
-            if !settled(node) {
+            // Raft asserts that a new leader's log is durable, which holds once its vote requests
+            // have been sent. A response that arrives before then cannot be for this election.
+            if !is_log_durable(node) {
                 return Err(Error::Unsettled);
             }
         }
-        MessageType::MsgTimeoutNow if is_alone(node) && !settled(node) => {
+        MessageType::MsgTimeoutNow if is_sole_voter(node) && !is_log_durable(node) => {
             return Err(Error::Unsettled);
         }
         _ => {}
@@ -124,15 +125,14 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
     Ok(())
 }
 
-/// Whether everything in Raft's log is durable.
-pub(crate) fn settled(node: &RawNode<MemoryLog>) -> bool {
+/// Returns whether everything in Raft's log is durable.
+pub(crate) fn is_log_durable(node: &RawNode<MemoryLog>) -> bool {
     let log = &node.raft.raft_log;
     log.unstable_snapshot().is_none() && log.persisted == log.last_index()
 }
 
-/// Whether this member wins an election with its own vote: nobody else has one, in the joint
-/// membership neither.
-pub(crate) fn is_alone(node: &RawNode<MemoryLog>) -> bool {
+/// Returns whether this member is the only voter, counting both halves of a joint membership.
+pub(crate) fn is_sole_voter(node: &RawNode<MemoryLog>) -> bool {
     let raft = &node.raft;
     raft.promotable() && raft.prs().conf().voters().ids().iter().all(|id| id == raft.id)
 }
@@ -146,8 +146,8 @@ fn check_form(message: &pb::Message) -> Result<(), &'static str> {
         message.commit_term,
         message.reject_hint,
     ];
-    if numbers.iter().any(|number| *number > MAX_NUMBER) {
-        return Err("a term or index beyond all bounds");
+    if numbers.iter().any(|number| *number > MAX_TERM_OR_INDEX) {
+        return Err("a term or index is out of range");
     }
     if message.from == 0 || message.term == 0 {
         return Err("no sender or no term");
@@ -180,7 +180,7 @@ fn check_form(message: &pb::Message) -> Result<(), &'static str> {
         | MessageType::MsgCheckQuorum
         | MessageType::MsgTransferLeader
         | MessageType::MsgReadIndex
-        | MessageType::MsgReadIndexResp => Err("a kind that does not travel"),
+        | MessageType::MsgReadIndexResp => Err("a message type that members do not exchange"),
     }
 }
 
@@ -191,11 +191,11 @@ fn check_append(message: &pb::Message) -> Result<(), &'static str> {
     }
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in message.get_entries() {
-        if entry.index != index + 1 || entry.index > MAX_NUMBER {
-            return Err("entries that are not one run");
+        if entry.index != index + 1 || entry.index > MAX_TERM_OR_INDEX {
+            return Err("entries that are not contiguous");
         }
         if entry.term < term || entry.term == 0 || entry.term > message.term {
-            return Err("entries whose terms do not fit");
+            return Err("entries with inconsistent terms");
         }
         match entry.get_entry_type() {
             pb::EntryType::EntryNormal => {}
@@ -209,7 +209,11 @@ fn check_append(message: &pb::Message) -> Result<(), &'static str> {
 
 fn check_snapshot(message: &pb::Message) -> Result<(), &'static str> {
     let meta = message.get_snapshot().get_metadata();
-    if meta.index == 0 || meta.index > MAX_NUMBER || meta.term == 0 || meta.term > message.term {
+    if meta.index == 0
+        || meta.index > MAX_TERM_OR_INDEX
+        || meta.term == 0
+        || meta.term > message.term
+    {
         return Err("a snapshot at an impossible position");
     }
     let state = meta.get_conf_state();
@@ -217,7 +221,7 @@ fn check_snapshot(message: &pb::Message) -> Result<(), &'static str> {
     if membership.voters.is_empty() || membership.validate().is_err() {
         return Err("a snapshot with an impossible membership");
     }
-    // A set drops what Raft's lists may repeat.
+    // Raft's lists may contain duplicates, which the conversion to sets drops.
     if membership.to_raft().compute_size() != state.compute_size() {
         return Err("a snapshot that names a member twice");
     }

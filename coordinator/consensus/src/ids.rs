@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The number of one member of the cluster. Zero means "nobody" to Raft and names no member.
+/// The ID of a cluster member. Zero is reserved: Raft uses it for "no member".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct MemberId(pub u64);
 
@@ -10,28 +10,28 @@ pub struct MemberId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
-/// A place in the log. The first entry that can be replicated has index 1; 0 is "before the log".
+/// A log index. The first entry that can be replicated has index 1; 0 means "before the log".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Index(pub u64);
 
-/// An index together with the term of the entry there: it names one entry for good (Log Matching
-/// Property, Raft paper section 5.3).
+/// An index and the term of the entry at that index. Together they identify one entry permanently
+/// (Log Matching Property, Raft paper section 5.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
-    /// Where in the log.
+    /// The entry's index in the log.
     pub index: Index,
-    /// The term in which a leader put the entry there.
+    /// The term in which the entry was created.
     pub term: Term,
 }
 
-/// The caller's number for one linearizable read. It must not be in use twice at a time.
+/// A caller-chosen ID for a linearizable read. It must be unique among pending reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ReadId(pub u64);
 
 // === impl MemberId ===
 
 impl MemberId {
-    /// Raft's zero means that no member is meant.
+    /// Converts a raw Raft ID, in which zero means "no member".
     pub(crate) fn some(raw: u64) -> Option<Self> {
         (raw != 0).then_some(Self(raw))
     }
@@ -70,7 +70,7 @@ impl fmt::Display for Index {
 // === impl Position ===
 
 impl Position {
-    /// The position of the entry at `index` that a leader of `term` put there.
+    /// Creates a position from an index and a term.
     #[must_use]
     pub fn new(index: Index, term: Term) -> Self {
         Self { index, term }

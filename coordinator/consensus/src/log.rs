@@ -1,9 +1,9 @@
-//! The part of the log that is kept in memory, as Raft reads it.
+//! The in-memory part of the log, as Raft reads it.
 //!
-//! It holds everything after the *base*: the last entry that was compacted away, of which only the
-//! position is left. Entries get here when they are durable, so whatever this log answers is on
-//! disk. It also keeps the snapshot that the driver supplied for followers which need entries from
-//! before the base, and remembers which followers asked in vain.
+//! It holds every entry after the *base*, the position of the last compacted entry. Entries are
+//! added only once they are durable, so everything that this log returns is on disk. It also keeps
+//! the snapshot that the driver supplied for followers that need entries from before the base, and
+//! records which followers are still waiting for one.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -21,22 +21,22 @@ pub(crate) struct MemoryLog {
     base: Position,
     entries: VecDeque<pb::Entry>,
     offer: Option<Snapshot>,
-    // Raft asks through a shared reference.
-    wanted_by: RefCell<BTreeSet<MemberId>>,
+    // Raft requests snapshots through a shared reference.
+    snapshot_requests: RefCell<BTreeSet<MemberId>>,
 }
 
 impl MemoryLog {
     /// `start` is what Raft reads once, when it is created; `entries` follow `base` without a gap.
     pub(crate) fn new(start: RaftState, base: Position, entries: VecDeque<pb::Entry>) -> Self {
-        Self { start, base, entries, offer: None, wanted_by: RefCell::default() }
+        Self { start, base, entries, offer: None, snapshot_requests: RefCell::default() }
     }
 
-    /// The last position that is not available as an entry.
+    /// Returns the position of the last compacted entry.
     pub(crate) fn base(&self) -> Position {
         self.base
     }
 
-    /// The last position there is.
+    /// Returns the position of the last entry, or the base if there is none.
     pub(crate) fn last(&self) -> Position {
         self.entries
             .back()
@@ -60,7 +60,7 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Starts over after a snapshot that came from the leader.
+    /// Replaces the log after a snapshot from the leader was installed.
     pub(crate) fn reset(&mut self, at: Position) {
         self.base = at;
         self.entries.clear();
@@ -73,18 +73,18 @@ impl MemoryLog {
         let dropped = (index.0 - self.base.index.0) as usize;
         self.entries.drain(..dropped);
         self.base = Position::new(index, term);
-        // A follower that installs a snapshot from before the base could not go on after it.
+        // A follower could not continue from a snapshot that is older than the base.
         if self.offer.as_ref().is_some_and(|offer| offer.meta.at.index < index) {
             self.offer = None;
         }
     }
 
-    /// Keeps a snapshot for followers that need one. Returns those who had asked.
+    /// Keeps a snapshot for followers that need one. Returns the waiting followers that can use it.
     pub(crate) fn offer(&mut self, snapshot: Snapshot) -> BTreeSet<MemberId> {
-        let asked = std::mem::take(self.wanted_by.get_mut());
-        let served = asked.iter().filter(|to| snapshot.meta.membership.contains(**to));
+        let waiting = std::mem::take(self.snapshot_requests.get_mut());
+        let served = waiting.iter().filter(|to| snapshot.meta.membership.contains(**to));
         let served: BTreeSet<MemberId> = served.copied().collect();
-        *self.wanted_by.get_mut() = &asked - &served;
+        *self.snapshot_requests.get_mut() = &waiting - &served;
         self.offer = Some(snapshot);
         served
     }
@@ -94,14 +94,14 @@ impl MemoryLog {
         self.offer = None;
     }
 
-    /// Followers that asked for a snapshot and got none.
-    pub(crate) fn wanted_by(&self) -> BTreeSet<MemberId> {
-        self.wanted_by.borrow().clone()
+    /// Returns the followers that are waiting for a snapshot.
+    pub(crate) fn snapshot_requests(&self) -> BTreeSet<MemberId> {
+        self.snapshot_requests.borrow().clone()
     }
 
-    /// Forgets who asked.
-    pub(crate) fn forget_wants(&mut self) {
-        self.wanted_by.get_mut().clear();
+    /// Clears the set of followers that are waiting for a snapshot.
+    pub(crate) fn clear_snapshot_requests(&mut self) {
+        self.snapshot_requests.get_mut().clear();
     }
 
     fn slot(&self, index: u64) -> Option<usize> {
@@ -154,7 +154,7 @@ impl Storage for MemoryLog {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<pb::Snapshot> {
         let to = MemberId(to);
-        // A member that is not in the snapshot's membership would ignore it for good.
+        // A member ignores a snapshot whose membership does not include it.
         let usable = |offer: &&Snapshot| {
             offer.meta.at.index.0 >= request_index.max(self.base.index.0)
                 && offer.meta.membership.contains(to)
@@ -162,7 +162,7 @@ impl Storage for MemoryLog {
         match self.offer.as_ref().filter(usable) {
             Some(offer) => Ok(offer.to_raft()),
             None => {
-                self.wanted_by.borrow_mut().insert(to);
+                self.snapshot_requests.borrow_mut().insert(to);
                 Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }

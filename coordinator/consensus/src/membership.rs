@@ -1,8 +1,8 @@
-//! Who belongs to the cluster, and how that may change.
+//! Cluster membership and membership changes.
 //!
-//! A membership is plain or joint. While it is joint, decisions need a majority of `voters` and a
+//! A membership is simple or joint. While it is joint, decisions need a majority of `voters` and a
 //! majority of `outgoing` (joint consensus, Raft thesis section 4.3). Learners receive the log and
-//! have no vote. Its byte form goes into snapshots and logs, so it has a version of its own.
+//! have no vote. The encoded form is stored in snapshots and logs, so it is versioned.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,8 +13,8 @@ use thiserror::Error as ThisError;
 
 use crate::ids::MemberId;
 
-/// The version of the byte form.
-const FORMAT: u8 = 1;
+/// The version of the encoding.
+const FORMAT_VERSION: u8 = 1;
 
 /// The members of a cluster. Empty only in a node that is about to join one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -23,7 +23,7 @@ pub struct Membership {
     pub voters: BTreeSet<MemberId>,
     /// Members without a vote.
     pub learners: BTreeSet<MemberId>,
-    /// The voters before the change under way; empty when the membership is not joint.
+    /// The voters from before the change in progress. Empty unless the membership is joint.
     pub outgoing: BTreeSet<MemberId>,
     /// Outgoing voters that become learners when the joint membership is left.
     pub learners_next: BTreeSet<MemberId>,
@@ -38,31 +38,31 @@ pub enum Step {
     Voter(MemberId),
     /// Adds a learner, or takes a voter's vote away.
     Learner(MemberId),
-    /// Takes a member out.
+    /// Removes a member.
     Remove(MemberId),
 }
 
 /// A change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Takes the steps. One step is done at once where that is safe; several go through a joint
-    /// membership, which the leader leaves on its own as soon as it has taken effect.
+    /// Applies the steps. A single step takes effect directly if that is safe. Several steps go
+    /// through a joint membership, which the leader leaves automatically once it is in effect.
     Now(Vec<Step>),
-    /// Takes the steps through a joint membership that stays until [`Change::LeaveJoint`].
+    /// Applies the steps through a joint membership that lasts until [`Change::LeaveJoint`].
     Joint(Vec<Step>),
     /// Leaves a joint membership.
     LeaveJoint,
 }
 
-/// Why a membership, or its byte form, cannot be right.
+/// An invalid membership or membership encoding.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum Error {
     /// The bytes are not a membership.
     #[error("these bytes are not a membership: {0}")]
     Bytes(&'static str),
-    /// Written by a newer program.
+    /// The membership was written by a newer version.
     #[error(
-        "this membership has format {found} and this program reads up to {FORMAT}: use a newer one"
+        "this membership has format {found} and this program reads up to {FORMAT_VERSION}: use a newer one"
     )]
     Newer {
         /// The version in the bytes.
@@ -76,7 +76,7 @@ pub enum Error {
 // === impl Membership ===
 
 impl Membership {
-    /// A plain membership of voters.
+    /// Returns a non-joint membership that consists of `voters`.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = MemberId>) -> Self {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
@@ -102,12 +102,12 @@ impl Membership {
         self.voters.contains(&member) || self.outgoing.contains(&member)
     }
 
-    /// Checks that the sets fit together.
+    /// Checks that the sets are consistent.
     ///
     /// # Errors
-    /// Says which rule is broken.
+    /// Returns the first rule that is violated.
     pub fn validate(&self) -> Result<(), Error> {
-        let everyone = || {
+        let all_members = || {
             self.voters
                 .iter()
                 .chain(&self.learners)
@@ -115,8 +115,8 @@ impl Membership {
                 .chain(&self.learners_next)
         };
         let rules = [
-            (self.voters.is_empty() && everyone().next().is_some(), "members, but no voter"),
-            (everyone().any(|member| *member == MemberId(0)), "member 0"),
+            (self.voters.is_empty() && all_members().next().is_some(), "members, but no voter"),
+            (all_members().any(|member| *member == MemberId(0)), "member 0"),
             (!self.learners.is_disjoint(&self.voters), "a learner that is also a voter"),
             (!self.learners.is_disjoint(&self.outgoing), "a learner that is also outgoing"),
             (!self.learners_next.is_subset(&self.outgoing), "a next learner that is not outgoing"),
@@ -129,10 +129,11 @@ impl Membership {
         }
     }
 
-    /// The byte form: version, flags, then each set as a count and its members, little endian.
+    /// Encodes the membership: version, flags, then each set as a count and its members, little
+    /// endian.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![FORMAT, u8::from(self.auto_leave)];
+        let mut bytes = vec![FORMAT_VERSION, u8::from(self.auto_leave)];
         for set in [&self.voters, &self.learners, &self.outgoing, &self.learners_next] {
             bytes.extend_from_slice(&(set.len() as u32).to_le_bytes());
             for member in set {
@@ -142,15 +143,15 @@ impl Membership {
         bytes
     }
 
-    /// Reads the byte form.
+    /// Decodes the output of [`Self::to_bytes`].
     ///
     /// # Errors
-    /// When the bytes are cut, too long, from a newer program, or contradict themselves.
+    /// Fails if the bytes are truncated, too long, from a newer version, or inconsistent.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
         let [version, flags, rest @ ..] = bytes else {
             return Err(Error::Bytes("shorter than two bytes"));
         };
-        if *version != FORMAT {
+        if *version != FORMAT_VERSION {
             return Err(Error::Newer { found: *version });
         }
         if *flags > 1 {
@@ -158,11 +159,11 @@ impl Membership {
         }
         let mut rest = rest;
         let mut set = || -> Result<BTreeSet<MemberId>, Error> {
-            let (count, tail) = rest.split_first_chunk::<4>().ok_or(Error::Bytes("cut short"))?;
+            let (count, tail) = rest.split_first_chunk::<4>().ok_or(Error::Bytes("truncated"))?;
             let length = (u32::from_le_bytes(*count) as usize)
                 .checked_mul(8)
                 .filter(|length| *length <= tail.len())
-                .ok_or(Error::Bytes("cut short"))?;
+                .ok_or(Error::Bytes("truncated"))?;
             let (members, tail) = tail.split_at(length);
             rest = tail;
             Ok(members
@@ -180,7 +181,7 @@ impl Membership {
             auto_leave: *flags == 1,
         };
         if !rest.is_empty() {
-            return Err(Error::Bytes("bytes left over"));
+            return Err(Error::Bytes("trailing bytes"));
         }
         membership.validate()?;
         Ok(membership)
@@ -255,7 +256,8 @@ impl Change {
         change
     }
 
-    /// Whether any step names a member that cannot exist, or there is nothing to do.
+    /// Checks that the change has at least one step and that each step names a distinct, nonzero
+    /// member.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         let (Self::Now(steps) | Self::Joint(steps)) = self else { return Ok(()) };
         if steps.is_empty() {
@@ -275,9 +277,9 @@ impl Change {
     }
 }
 
-/// Reads the data of a membership entry, which a peer or a disk delivered.
+/// Decodes the data of a membership entry from a peer or from disk.
 pub(crate) fn decode_change(data: &[u8]) -> Option<pb::ConfChangeV2> {
-    crate::wire::check_flat(data).ok()?;
+    crate::wire::check_conf_change(data).ok()?;
     let mut change = pb::ConfChangeV2::default();
     change.merge_from_bytes(data).ok()?;
     Some(change)

@@ -1,4 +1,4 @@
-//! Messages on their way to peers.
+//! Outgoing peer messages.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -10,12 +10,12 @@ use crate::wire::MAX_ENTRIES;
 /// A message for one peer. Raft survives its loss, delay, reordering and duplication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// For whom.
+    /// The recipient of the message.
     pub to: MemberId,
-    /// The encoded message; the receiver's [`crate::Node::step`] takes it.
+    /// The encoded message, to be passed to the recipient's [`crate::Node::step`].
     pub bytes: Bytes,
-    /// When it carries a snapshot: that snapshot's index. The leader sends this peer nothing else
-    /// until the driver calls [`crate::Node::report_snapshot`].
+    /// The index of the snapshot that the message carries, if any. The leader sends this peer
+    /// nothing else until the driver calls [`crate::Node::report_snapshot`].
     pub snapshot: Option<Index>,
 }
 
@@ -42,8 +42,8 @@ fn encode(message: &pb::Message) -> Message {
     }
 }
 
-/// Raft adds new entries to an append that still waits to be sent, without regard to its size.
-/// Cutting it into consecutive appends says the same: each part names the entry before it.
+/// Splits an append into consecutive appends of bounded size, each of which names the entry before
+/// it. Raft adds new entries to an unsent append without checking its size.
 fn split(mut message: pb::Message, max_bytes: usize, encoded: &mut Vec<Message>) {
     let mut entries = message.take_entries().into_iter().peekable();
     loop {

@@ -1,4 +1,4 @@
-//! The node: what goes in. What comes out is in [`crate::Ready`].
+//! The node and its inputs. Its outputs are in [`crate::Ready`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,77 +12,78 @@ use crate::boot::{self, Boot};
 use crate::config::{self, Config};
 use crate::election::Failover;
 use crate::entry::{Entry, EntryKind, HardState, Snapshot};
+use crate::error::{ChangeError, CompactError, ProposeError, ReadError, SupplyError};
 use crate::guard;
 use crate::ids::{Index, MemberId, Position, ReadId, Term};
 use crate::log::MemoryLog;
 use crate::membership::{Change, Membership, decode_change};
 use crate::ready::Ready;
-use crate::refusal::{ChangeError, CompactError, ProposeError, ReadError, SupplyError};
 use crate::status::{Leadership, Status};
 
 /// Why a node cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum Error {
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] config::Error),
-    /// What was recovered is not the state of a healthy member.
+    /// The recovered state is inconsistent.
     #[error(transparent)]
     Boot(#[from] boot::Error),
-    /// Raft itself refuses.
+    /// The `raft` crate failed to create the node.
     #[error("Raft cannot start: {0}")]
     Raft(String),
 }
 
-/// How the sending of a snapshot to a member ended.
+/// The result of sending a snapshot to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotOutcome {
-    /// The member has it.
+    /// The member received the snapshot.
     Delivered,
-    /// The member does not have it, or nobody knows.
+    /// The transfer failed, or its result is unknown.
     Failed,
 }
 
 /// A follower needs a snapshot, because the entries it lacks were compacted away.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotRequest {
-    /// Who needs it.
+    /// The followers that are waiting.
     pub members: BTreeSet<MemberId>,
-    /// It must stand at this entry or later, so that its membership names them.
+    /// The minimum index of the snapshot, so that its membership includes those followers.
     pub at_least: Index,
 }
 
-/// One member of the Raft group: inputs are method calls, outputs come from [`Node::ready`].
+/// One member of the Raft group. Inputs are method calls, and outputs come from [`Node::ready`].
 ///
-/// Equal calls in equal order have equal outputs, on every machine.
+/// The same sequence of calls produces the same outputs on every machine.
 pub struct Node {
     pub(crate) raw: RawNode<MemoryLog>,
     pub(crate) config: Config,
-    /// What was last told through [`Ready::leadership`].
-    pub(crate) told: Leadership,
-    /// What was last handed out to be written.
+    /// The leadership last reported through [`Ready::leadership`].
+    pub(crate) reported_leadership: Leadership,
+    /// The hard state last passed to the driver for writing.
     pub(crate) written: HardState,
-    /// The entry or snapshot that brought the present membership.
+    /// The index of the entry or snapshot that established the current membership.
     pub(crate) membership_since: Index,
-    /// Set when a [`Ready`] was dropped: what it carried is lost, so the node falls silent.
+    /// Set when a [`Ready`] was dropped. Its contents are lost, so the node stops responding.
     pub(crate) stopped: bool,
-    /// How many ticks have passed, and at which one each member was last heard of. Raft's own record is cleared at every
-    /// quorum check, and says of healthy members that they are silent until they speak again.
+    /// The number of ticks so far. `last_heard` holds the tick of each member's latest message.
+    /// Raft's own activity flags are cleared at every quorum check, so they show healthy members as
+    /// inactive until their next message.
     pub(crate) ticks: u64,
-    heard: BTreeMap<MemberId, u64>,
+    last_heard: BTreeMap<MemberId, u64>,
     pub(crate) failover: Failover,
 }
 
 // === impl Node: starting ===
 
 impl Node {
-    /// Starts a member from what its store recovered.
+    /// Starts a member from the state that its store recovered.
     ///
-    /// The only voter of a cluster becomes leader at once; its first [`Ready`] writes the new term
-    /// and the first entry of it.
+    /// The only voter of a cluster becomes leader at once. Its first [`Ready`] writes the new term
+    /// and that term's first entry.
     ///
     /// # Errors
-    /// When the configuration cannot work, or the recovered state is not that of a healthy member.
+    /// Fails if the configuration is invalid or the recovered state is inconsistent.
     pub fn new(config: Config, boot: Boot) -> Result<Self, Error> {
         config.validate()?;
         boot.validate()?;
@@ -94,19 +95,20 @@ impl Node {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config(&config, boot.applied), log, &logger)
             .map_err(|error| Error::Raft(error.to_string()))?;
-        let told = Leadership::of(&raw);
+        let reported_leadership = Leadership::of(&raw);
         let mut node = Self {
             raw,
             config,
-            told,
+            reported_leadership,
             written: boot.hard_state,
             membership_since: snapshot.at.index,
             stopped: false,
             ticks: 0,
-            heard: BTreeMap::new(),
+            last_heard: BTreeMap::new(),
             failover: Failover::default(),
         };
-        // The state already contains the entries up to `applied`; the membership has yet to follow.
+        // The application has already applied the entries up to `applied`, but their membership
+        // changes must be replayed.
         let applied = |entry: &&Entry| {
             entry.kind == EntryKind::Membership
                 && entry.index > snapshot.at.index
@@ -115,7 +117,7 @@ impl Node {
         for entry in boot.entries.iter().filter(applied) {
             node.change_membership(entry.index, &entry.data);
         }
-        node.campaign_when_alone();
+        node.campaign_if_sole_voter();
         node.pin_timeout();
         Ok(node)
     }
@@ -124,11 +126,11 @@ impl Node {
 // === impl Node: inputs ===
 
 impl Node {
-    /// Time passes: one tick.
+    /// Advances the node's clock by one tick.
     pub fn tick(&mut self) {
         // A sole voter would win at once, and a leader's log must be durable up to its election.
-        let wins = guard::is_alone(&self.raw) && self.raw.raft.state != StateRole::Leader;
-        if self.stopped || (wins && !guard::settled(&self.raw)) {
+        let wins = guard::is_sole_voter(&self.raw) && self.raw.raft.state != StateRole::Leader;
+        if self.stopped || (wins && !guard::is_log_durable(&self.raw)) {
             return;
         }
         self.ticks += 1;
@@ -137,11 +139,11 @@ impl Node {
         self.pin_timeout();
     }
 
-    /// Takes a message from a peer, as its node encoded it.
+    /// Handles an encoded message from a peer.
     ///
     /// # Errors
-    /// The message was not taken and the node is as before. [`guard::Error::LogLost`] asks for a
-    /// person; the others are worth a counter.
+    /// The message was rejected and the node is unchanged. [`guard::Error::LogLost`] needs an
+    /// operator's attention; the other errors only need to be counted.
     pub fn step(&mut self, message: &Bytes) -> Result<(), guard::Error> {
         if self.stopped {
             return Err(guard::Error::Stopped);
@@ -149,18 +151,18 @@ impl Node {
         let message = guard::decode(message, self.config.max_receive_bytes)?;
         guard::check(&self.raw, &message)?;
         let from = MemberId(message.from);
-        self.heard.insert(from, self.ticks);
-        self.check_report(from);
-        self.compare_candidate(&message);
+        self.last_heard.insert(from, self.ticks);
+        self.detect_false_report(from);
+        self.observe_pre_vote(&message);
         let result = self.raw.step(message);
         self.campaign_when_due();
         self.pin_timeout();
-        // The guard has refused what Raft would answer with another error.
+        // The guard has already rejected the messages that cause Raft's other errors.
         result.map_err(|_| guard::Error::Stranger(from))
     }
 
-    /// Proposes an entry. It has come true when it is handed out as committed at the returned
-    /// position; when another entry is handed out at that index, it is lost.
+    /// Proposes an entry. The proposal succeeded if an entry is later committed at the returned
+    /// position, and is lost if an entry of another term is committed at that index.
     ///
     /// # Errors
     /// The entry is not in the log, and never will be.
@@ -177,8 +179,8 @@ impl Node {
         self.propose_entry(pb::Entry { data, context, ..pb::Entry::default() })
     }
 
-    /// Proposes a change of the membership. It takes effect on each node when that node hands the
-    /// entry out.
+    /// Proposes a membership change. It takes effect on each node when that node delivers the entry
+    /// as committed.
     ///
     /// # Errors
     /// The change is not in the log, and never will be.
@@ -187,7 +189,7 @@ impl Node {
         change: &Change,
         context: Bytes,
     ) -> Result<Position, ChangeError> {
-        // Who does not lead knows neither whether a change is pending nor how things stand.
+        // Only the leader knows the latest membership and whether a change is pending.
         self.check_leader()?;
         let raft = &self.raw.raft;
         if raft.has_pending_conf() {
@@ -212,9 +214,9 @@ impl Node {
         Ok(self.propose_entry(entry)?)
     }
 
-    /// Starts a linearizable read. When [`Ready::take_reads`] brings the number back, the state that
-    /// has applied the index told there is fresh enough. Reads are forgotten when this node stops
-    /// leading; a number that is still in use is ignored.
+    /// Starts a linearizable read. Once [`Ready::take_reads`] returns the ID, the read can be
+    /// served from any state that has applied the accompanying index. Pending reads are dropped
+    /// when this node loses leadership. An ID that is already pending is ignored.
     ///
     /// # Errors
     /// The read was not started.
@@ -233,7 +235,7 @@ impl Node {
         Ok(())
     }
 
-    /// The transport could not deliver to a member: messages to it are probably lost.
+    /// Reports that the transport could not reach a member, so messages to it are probably lost.
     pub fn report_unreachable(&mut self, member: MemberId) {
         if !self.stopped {
             self.raw.report_unreachable(member.0);
@@ -241,8 +243,8 @@ impl Node {
         }
     }
 
-    /// The sending of a snapshot to a member has ended. Must follow every [`crate::Message`] that
-    /// carries one: until then the member is sent nothing else.
+    /// Reports the result of a snapshot transfer. Must be called for every [`crate::Message`] that
+    /// carries a snapshot, because the member is sent nothing else until then.
     pub fn report_snapshot(&mut self, member: MemberId, outcome: SnapshotOutcome) {
         if !self.stopped {
             let status = match outcome {
@@ -254,11 +256,11 @@ impl Node {
         }
     }
 
-    /// Gives the node a durable snapshot to send to followers that need one, in place of any
-    /// earlier one. It is kept until it is withdrawn or the log is compacted beyond it.
+    /// Gives the node a durable snapshot to send to followers that need one, replacing any earlier
+    /// one. It is kept until it is withdrawn or the log is compacted beyond it.
     ///
     /// # Errors
-    /// A follower could not go on from it.
+    /// Fails if a follower could not continue from the snapshot.
     pub fn supply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), SupplyError> {
         let at = snapshot.meta.at;
         let log = &self.raw.raft.raft_log;
@@ -267,9 +269,9 @@ impl Node {
         if !fits || at.index == Index(0) || snapshot.meta.membership.validate().is_err() {
             return Err(SupplyError { at, base, applied });
         }
-        let asked = self.raw.mut_store().offer(snapshot);
+        let waiting = self.raw.mut_store().offer(snapshot);
         if self.raw.raft.state == StateRole::Leader && !self.stopped {
-            for member in asked {
+            for member in waiting {
                 if self.raw.raft.prs().get(member.0).is_some() {
                     self.raw.raft.send_append(member.0);
                 }
@@ -278,16 +280,16 @@ impl Node {
         Ok(())
     }
 
-    /// The snapshot that was supplied is not there any more: a follower that needs one asks for another.
+    /// Withdraws the supplied snapshot. A follower that needs one will request another.
     pub fn withdraw_snapshot(&mut self) {
         self.raw.mut_store().withdraw();
     }
 
-    /// Forgets the entries up to and including `to`. The caller has a durable snapshot at or after
-    /// it. Going back is no error and does nothing.
+    /// Discards the entries up to and including `to`. The caller must have a durable snapshot at or
+    /// after `to`. Does nothing if those entries are already compacted.
     ///
     /// # Errors
-    /// Those entries are not even applied.
+    /// Fails if `to` has not been applied.
     pub fn compact(&mut self, to: Index) -> Result<(), CompactError> {
         let applied = Index(self.raw.raft.raft_log.applied);
         if to > applied {
@@ -304,9 +306,9 @@ impl Node {
 // === impl Node: outputs ===
 
 impl Node {
-    /// What there is to do now, if anything. Call it after each input (or several) until it answers
-    /// `None`. While the [`Ready`] lives, the node takes no input; dropping it without
-    /// [`Ready::persisted`] stops the node for good.
+    /// Returns the pending work, if any. Call this after one or more inputs until it returns
+    /// `None`. The node accepts no input while the [`Ready`] exists, and dropping it without
+    /// calling [`Ready::persisted`] stops the node permanently.
     pub fn ready(&mut self) -> Option<Ready<'_>> {
         if self.stopped || !self.raw.has_ready() {
             return None;
@@ -317,18 +319,18 @@ impl Node {
     /// Followers that wait for [`Node::supply_snapshot`], if this node leads and any do.
     #[must_use]
     pub fn snapshot_wanted(&self) -> Option<SnapshotRequest> {
-        let members = self.raw.store().wanted_by();
+        let members = self.raw.store().snapshot_requests();
         (!members.is_empty() && !self.stopped)
             .then_some(SnapshotRequest { members, at_least: self.membership_since })
     }
 
-    /// Whether [`Node::ready`] would bring something.
+    /// Returns whether [`Node::ready`] would return work.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         !self.stopped && self.raw.has_ready()
     }
 
-    /// This member.
+    /// Returns the ID of this member.
     #[must_use]
     pub fn id(&self) -> MemberId {
         self.config.id
@@ -340,12 +342,12 @@ impl Node {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// How the node stands.
+    /// Returns the node's current status.
     #[must_use]
     pub fn status(&self) -> Status {
-        let silence = u64::from(self.config.election_ticks);
+        let active_window = u64::from(self.config.election_ticks);
         Status::of(&self.raw, |peer| {
-            self.heard.get(&peer).is_some_and(|at| self.ticks - at < silence)
+            self.last_heard.get(&peer).is_some_and(|at| self.ticks - at < active_window)
         })
     }
 
@@ -355,13 +357,13 @@ impl Node {
         Leadership::of(&self.raw)
     }
 
-    /// The membership as of the last entry handed out.
+    /// Returns the membership as of the last delivered entry.
     #[must_use]
     pub fn membership(&self) -> Membership {
         Membership::from_raft(&self.raw.raft.prs().conf().to_conf_state())
     }
 
-    /// Whether a write was not completed, so that the node fell silent.
+    /// Returns whether the node has stopped because a write was not completed.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
         self.stopped
@@ -371,8 +373,8 @@ impl Node {
 // === impl Node: within the crate ===
 
 impl Node {
-    /// A committed membership entry takes effect. One that does not fit any more, or cannot be read,
-    /// changes nothing; that depends on the log alone, so all members agree about it.
+    /// Applies a committed membership entry. An entry that is no longer valid or cannot be decoded
+    /// changes nothing. That outcome depends only on the log, so all members agree on it.
     pub(crate) fn change_membership(&mut self, at: Index, data: &[u8]) {
         let change = decode_change(data);
         if change.is_some_and(|change| self.raw.apply_conf_change(&change).is_ok()) {
@@ -403,7 +405,7 @@ impl Node {
         message.set_msg_type(pb::MessageType::MsgPropose);
         message.from = self.config.id.0;
         message.mut_entries().push(entry);
-        // A leader drops a proposal for one reason that is left: too much waits already.
+        // The only remaining reason for a leader to drop a proposal is too much uncommitted data.
         self.raw
             .raft
             .step(message)
@@ -424,9 +426,9 @@ fn raft_config(config: &Config, applied: Index) -> raft::Config {
         check_quorum: true,
         pre_vote: true,
         batch_append: true,
-        // Followers hear what is committed with the next entries, or with the next heartbeat. To tell them at once would
-        // be a message and an answer more for each write and follower. Whoever needs them to know asks for a read, whose
-        // heartbeat tells them.
+        // Followers learn the commit index from the next append or heartbeat. Broadcasting it at
+        // once would cost an extra round trip per write and follower. A caller that needs followers
+        // to know sooner can start a read, which sends a heartbeat.
         skip_bcast_commit: true,
         max_uncommitted_size: config.max_uncommitted_bytes as u64,
         max_committed_size_per_ready: config.max_apply_bytes as u64,

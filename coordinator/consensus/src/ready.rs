@@ -1,9 +1,9 @@
-//! What a node has for its driver to do, in an order that the types enforce.
+//! The work that a node gives its driver, in an order that the types enforce.
 //!
-//! A [`Ready`] borrows the node, so nothing can be put in while it is worked on. It is used up by
-//! [`Ready::persisted`], which is the driver's word that [`Write`] is durable, and which alone gives
-//! out what may only happen after that. A driver that cannot keep its word drops the [`Ready`]
-//! instead: the node then falls silent, as if it had crashed, and has to be started again from disk.
+//! A [`Ready`] borrows the node, so the node gets no input while the work is in progress. The
+//! driver consumes it with [`Ready::persisted`] to confirm that the [`Write`] is durable; only that
+//! call returns the work that must follow the write. If the write fails, the driver drops the
+//! [`Ready`] instead. The node then stops as if it had crashed and must be restarted from disk.
 
 use bytes::Bytes;
 use raft::eraftpb as pb;
@@ -14,49 +14,49 @@ use crate::message::{Message, encode_all};
 use crate::node::Node;
 use crate::status::{Leadership, Role};
 
-/// What has to be made durable, all of it before [`Ready::persisted`].
+/// The state to make durable before calling [`Ready::persisted`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Write {
-    /// A snapshot of the leader, which replaces the whole log and the application's state. It comes
-    /// before the entries.
+    /// A snapshot from the leader, which replaces the whole log and the application's state. Write
+    /// it before the entries.
     pub snapshot: Option<Snapshot>,
-    /// Entries to append. The first may overwrite what is already there, which then drops everything
-    /// after it as well.
+    /// Entries to append. If the first overwrites an existing entry, all later existing entries are
+    /// dropped too.
     pub entries: Vec<Entry>,
     /// The hard state, when it has changed.
     pub hard_state: Option<HardState>,
-    /// Whether it must have reached the disk. When not, only the commit index has moved, and the
-    /// write may be late, or lost, or left out.
+    /// Whether the write must be synced. If not, only the commit index has changed, and the write
+    /// may be delayed, lost or skipped.
     pub sync: bool,
 }
 
 /// A read that may be answered now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadReady {
-    /// The caller's number for it.
+    /// The ID passed to [`Node::read_index`].
     pub id: ReadId,
-    /// Answer it from a state that has applied this entry.
+    /// The read must be served from a state that has applied this index.
     pub index: Index,
 }
 
-/// Work for the driver. See the module and the crate for the order of things.
+/// Work for the driver. The crate documentation shows the order of the steps.
 #[must_use = "dropping a Ready stops the node; call `persisted` when its write is durable"]
 pub struct Ready<'n> {
     node: &'n mut Node,
-    /// Raft's own record of this round; taken when the driver has kept its word.
+    /// Raft's own `Ready`. [`Ready::persisted`] takes it.
     round: Option<raft::Ready>,
     messages: Vec<Message>,
     committed: Vec<Committed>,
     reads: Vec<ReadReady>,
     leadership: Option<Leadership>,
     write: Write,
-    /// Messages that must not overtake the write.
+    /// Messages that must not be sent before the write is durable.
     held: Vec<pb::Message>,
     /// Committed entries that wait because one of them changes the membership.
     deferred: Vec<pb::Entry>,
 }
 
-/// What may happen now that the write is durable.
+/// The work that may be done once the write is durable.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[must_use = "messages must be sent and committed entries applied"]
 pub struct Persisted {
@@ -79,7 +79,7 @@ impl Write {
 // === impl Ready ===
 
 impl<'n> Ready<'n> {
-    /// The node has something to do.
+    /// Takes the node's pending work. The caller has checked that there is some.
     pub(crate) fn take(node: &'n mut Node) -> Self {
         let mut round = node.raw.ready();
         let hard_state = HardState::from_raft(&node.raw.raft.hard_state());
@@ -90,22 +90,22 @@ impl<'n> Ready<'n> {
             node.written = hard_state;
         }
         let leadership = Leadership::of(&node.raw);
-        let told = (leadership != node.told).then_some(leadership);
-        node.told = leadership;
+        let changed_leadership = (leadership != node.reported_leadership).then_some(leadership);
+        node.reported_leadership = leadership;
         if leadership.role != Role::Leader {
-            node.raw.mut_store().forget_wants();
+            node.raw.mut_store().clear_snapshot_requests();
         }
-        // Raft lets a leader send before it has written. It may, because its term is durable by
-        // then; but the only voter of a cluster (with learners) starts to lead in the same round
-        // that brings the term. Forgetting that term in a crash, it could use it twice.
-        let (mut now, mut held) = (round.take_messages(), round.take_persisted_messages());
+        // Raft lets a leader send before writing, because its term is normally durable by then.
+        // However, a sole voter with learners becomes leader in the same round that starts the
+        // term. If it lost that term in a crash, it could use the term twice.
+        let (mut immediate, mut held) = (round.take_messages(), round.take_persisted_messages());
         if new_vote {
-            held.splice(..0, now.drain(..));
+            held.splice(..0, immediate.drain(..));
         }
         let mut deferred = round.take_committed_entries();
         let mut committed = Vec::new();
-        let plain = |entry: &pb::Entry| entry.get_entry_type() == pb::EntryType::EntryNormal;
-        if deferred.iter().all(plain) {
+        let is_data = |entry: &pb::Entry| entry.get_entry_type() == pb::EntryType::EntryNormal;
+        if deferred.iter().all(is_data) {
             committed = deferred.drain(..).map(data_entry).collect();
         }
         let reads = round
@@ -116,22 +116,21 @@ impl<'n> Ready<'n> {
                 Some(ReadReady { id, index: Index(read.index) })
             })
             .collect();
-        let messages = encode_all(now, node.config.max_message_bytes);
+        let messages = encode_all(immediate, node.config.max_message_bytes);
         Self {
             node,
             round: Some(round),
             messages,
             committed,
             reads,
-            leadership: told,
+            leadership: changed_leadership,
             write,
             held,
             deferred,
         }
     }
 
-    /// Messages to send, at best before or while writing: they carry nothing that the write must
-    /// precede.
+    /// Takes the messages that do not depend on the write. Send them before or during the write.
     pub fn take_messages(&mut self) -> Vec<Message> {
         std::mem::take(&mut self.messages)
     }
@@ -153,13 +152,13 @@ impl<'n> Ready<'n> {
         self.leadership
     }
 
-    /// What has to be made durable.
+    /// Returns the state to make durable.
     #[must_use]
     pub fn write(&self) -> &Write {
         &self.write
     }
 
-    /// The driver's word that the write is durable (or that there was nothing to sync).
+    /// Confirms that the write is durable, or that it needed no sync.
     pub fn persisted(mut self) -> Persisted {
         let round = self.round.take().expect("only this method takes the round, and it takes self");
         let node = &mut *self.node;
@@ -180,8 +179,8 @@ impl<'n> Ready<'n> {
         // The order matters: Raft leaves a joint membership when the entry that entered it is both
         // in effect and counted as applied.
         node.raw.advance_apply();
-        node.step_down_without_vote();
-        node.campaign_when_alone();
+        node.step_down_if_not_voter();
+        node.campaign_if_sole_voter();
         node.campaign_when_due();
         node.pin_timeout();
         Persisted { messages: encode_all(messages, node.config.max_message_bytes), committed }
@@ -204,8 +203,8 @@ fn write(round: &raft::Ready, hard_state: Option<HardState>) -> Write {
         hard_state: None,
         sync: round.must_sync(),
     };
-    // The commit index may have moved after the last round, which Raft does not tell. It rides along
-    // with the next write, so that what is on disk does not lag for long.
+    // Raft does not report a commit index that advanced after the last round. Include it in the
+    // next write so that the stored value does not lag for long.
     if round.hs().is_some() || !write.is_empty() {
         write.hard_state = hard_state;
     }

@@ -1,4 +1,4 @@
-//! How a node stands.
+//! The status of a node.
 
 use raft::{ProgressState, RawNode, StateRole};
 
@@ -6,38 +6,38 @@ use crate::ids::{Index, MemberId, Term};
 use crate::log::MemoryLog;
 use crate::membership::Membership;
 
-/// What a member does at the moment.
+/// A member's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether an election could be won, without disturbing anybody.
+    /// Collects pre-votes to learn whether it could win an election, without raising its term.
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Replicates the log to the other members.
     Leader,
 }
 
 /// Role, term and leader: what changes with an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
-    /// What this member does.
+    /// This member's role.
     pub role: Role,
-    /// In which term.
+    /// The current term.
     pub term: Term,
-    /// Who leads, as far as this member knows.
+    /// The current leader, if known.
     pub leader: Option<MemberId>,
 }
 
-/// A full account, for people and metrics.
+/// A detailed status report, for operators and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// This member.
+    /// The ID of this member.
     pub id: MemberId,
     /// Role, term and leader.
     pub leadership: Leadership,
-    /// The membership as of the last entry handed out.
+    /// The membership as of the last delivered entry.
     pub membership: Membership,
     /// The first entry in memory.
     pub first: Index,
@@ -47,18 +47,19 @@ pub struct Status {
     pub durable: Index,
     /// The last entry known to be committed.
     pub commit: Index,
-    /// The last entry handed out to be applied.
+    /// The last entry delivered for applying.
     pub applied: Index,
-    /// To whom leadership is being handed.
+    /// The target of the leadership transfer in progress.
     pub transferring: Option<MemberId>,
-    /// On a leader: how far each other member is, by member.
+    /// The replication progress of the other members, ordered by ID. Empty unless this member
+    /// leads.
     pub peers: Vec<PeerStatus>,
 }
 
 /// What a leader knows about another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The member.
+    /// The ID of the member.
     pub id: MemberId,
     /// The last entry known to be durable there.
     pub matched: Index,
@@ -66,7 +67,7 @@ pub struct PeerStatus {
     pub next: Index,
     /// How entries are sent.
     pub sending: Sending,
-    /// Whether it was heard of within the shortest election timeout.
+    /// Whether a message from it arrived within the shortest election timeout.
     pub active: bool,
 }
 
@@ -98,7 +99,7 @@ impl Leadership {
 // === impl Status ===
 
 impl Status {
-    /// `is_active` tells of whom the node has heard lately.
+    /// `is_active` returns whether a member has sent a message recently.
     pub(crate) fn of(raw: &RawNode<MemoryLog>, is_active: impl Fn(MemberId) -> bool) -> Self {
         let raft = &raw.raft;
         let log = &raft.raft_log;

@@ -1,24 +1,26 @@
 //! Election timeouts without a random number generator.
 //!
-//! Raft wants timeouts that differ between members and between elections (Raft paper, section 5.2).
-//! A hash of seed, member and term gives that, and the same run twice.
+//! Raft needs timeouts that differ between members and between elections (Raft paper, section 5.2).
+//! A hash of the seed, member and term provides that and keeps runs reproducible.
 
 use crate::ids::Term;
 
-/// Which of a cluster's voters one is, in the order of their ids.
+/// A voter's rank among the cluster's voters, ordered by ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VoterIndex {
-    /// How many come before it.
+    /// The number of voters with a lower ID.
     pub(crate) index: usize,
-    /// How many there are.
+    /// The total number of voters.
     pub(crate) voters: usize,
 }
 
-/// The ticks without a leader after which a voter campaigns in `term`: in `(ticks, 2 * ticks)`.
+/// Returns the number of ticks without a leader after which a voter campaigns in `term`, in
+/// `(ticks, 2 * ticks)`.
 ///
-/// Two that campaign at once take each other's votes away, and all wait for another timeout. So each voter has a part of the
-/// range to itself, another one in each term. The range begins one tick late, because a voter that has heard of the leader
-/// less than `ticks` ago ignores whoever campaigns, and clocks tick at different times.
+/// Simultaneous campaigns split the vote and cost another timeout, so each voter gets its own part
+/// of the range, a different one in each term. The range begins one tick late because a voter
+/// ignores campaigns for `ticks` after it last heard from the leader, and the members' ticks are
+/// not aligned.
 pub(crate) fn election_ticks(seed: u64, voter: VoterIndex, term: Term, ticks: usize) -> usize {
     let VoterIndex { index, voters } = voter;
     let (voters, range) = (voters.max(1), ticks.saturating_sub(1).max(1));
@@ -60,9 +62,9 @@ mod tests {
     #[test]
     fn no_two_voters_campaign_at_the_same_tick() {
         for voters in 2..=7 {
-            for (one, other) in (0..voters).flat_map(|a| (0..a).map(move |b| (a, b))) {
-                let mut both = row(3, one, voters).zip(row(3, other, voters));
-                assert!(both.all(|(a, b)| a != b), "{one} and {other} of {voters}");
+            for (voter, other) in (0..voters).flat_map(|a| (0..a).map(move |b| (a, b))) {
+                let mut both = row(3, voter, voters).zip(row(3, other, voters));
+                assert!(both.all(|(a, b)| a != b), "{voter} and {other} of {voters}");
             }
         }
     }
@@ -85,9 +87,9 @@ mod tests {
 
     #[test]
     fn the_function_is_pinned() {
-        assert_eq!(row(42, 2, 3).take(8).collect::<Vec<_>>(), PINNED);
+        assert_eq!(row(42, 2, 3).take(8).collect::<Vec<_>>(), GOLDEN_TIMEOUTS);
     }
 
-    /// Recorded runs replay only as long as this holds.
-    const PINNED: [usize; 8] = [11, 18, 19, 11, 16, 15, 12, 12];
+    /// Recorded runs can be replayed only while these values stay the same.
+    const GOLDEN_TIMEOUTS: [usize; 8] = [11, 18, 19, 11, 16, 15, 12, 12];
 }

@@ -1,4 +1,4 @@
-//! A look at the bytes of a peer message before they are decoded.
+//! Structural checks on the bytes of a peer message before they are decoded.
 //!
 //! The decoder underneath (protobuf 2.28) recurses without a limit through the deprecated *group*
 //! wire types, so that a few kilobytes of nested groups overflow the stack (RUSTSEC-2024-0437). No
@@ -10,26 +10,27 @@
 /// More entries than this in one message are refused; the sender never packs so many.
 pub(crate) const MAX_ENTRIES: usize = 1 << 16;
 
-/// How the fields of a message nest. Only these are looked into; other fields are skipped whole.
+/// The nesting of a message's fields. Only the listed fields are inspected; the others are skipped.
 struct Shape {
     nested: &'static [(u64, &'static Shape)],
     counted: Option<u64>,
 }
 
-const FLAT: Shape = Shape { nested: &[], counted: None };
-const METADATA: Shape = Shape { nested: &[(1, &FLAT)], counted: None };
-const SNAPSHOT: Shape = Shape { nested: &[(2, &METADATA)], counted: None };
-const MESSAGE: Shape = Shape { nested: &[(7, &FLAT), (9, &SNAPSHOT)], counted: Some(7) };
-const CHANGE: Shape = Shape { nested: &[(2, &FLAT)], counted: Some(2) };
+const FLAT_SHAPE: Shape = Shape { nested: &[], counted: None };
+const METADATA_SHAPE: Shape = Shape { nested: &[(1, &FLAT_SHAPE)], counted: None };
+const SNAPSHOT_SHAPE: Shape = Shape { nested: &[(2, &METADATA_SHAPE)], counted: None };
+const MESSAGE_SHAPE: Shape =
+    Shape { nested: &[(7, &FLAT_SHAPE), (9, &SNAPSHOT_SHAPE)], counted: Some(7) };
+const CHANGE_SHAPE: Shape = Shape { nested: &[(2, &FLAT_SHAPE)], counted: Some(2) };
 
 /// Checks the bytes of an `eraftpb.Message`.
 pub(crate) fn check_message(bytes: &[u8]) -> Result<(), &'static str> {
-    check(bytes, &MESSAGE)
+    check(bytes, &MESSAGE_SHAPE)
 }
 
 /// Checks the bytes of an `eraftpb.ConfChangeV2`.
-pub(crate) fn check_flat(bytes: &[u8]) -> Result<(), &'static str> {
-    check(bytes, &CHANGE)
+pub(crate) fn check_conf_change(bytes: &[u8]) -> Result<(), &'static str> {
+    check(bytes, &CHANGE_SHAPE)
 }
 
 // The recursion is as deep as the constants above nest: three levels.
@@ -69,14 +70,14 @@ fn check(mut bytes: &[u8], shape: &Shape) -> Result<(), &'static str> {
 }
 
 fn skip(bytes: &mut &[u8], length: usize) -> Result<(), &'static str> {
-    *bytes = bytes.get(length..).ok_or("cut short")?;
+    *bytes = bytes.get(length..).ok_or("truncated")?;
     Ok(())
 }
 
 fn varint(bytes: &mut &[u8]) -> Result<u64, &'static str> {
     let mut value = 0u64;
     for shift in (0..70).step_by(7) {
-        let (byte, rest) = bytes.split_first().ok_or("cut short")?;
+        let (byte, rest) = bytes.split_first().ok_or("truncated")?;
         *bytes = rest;
         if shift < 64 {
             value |= u64::from(byte & 0x7f) << shift;
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn cut_and_overlong_bytes_are_refused() {
-        assert_eq!(check_message(&[0x08]), Err("cut short"));
+        assert_eq!(check_message(&[0x08]), Err("truncated"));
         assert_eq!(check_message(&[7 << 3 | 2, 5, 0]), Err("a length beyond the message"));
         assert_eq!(check_message(&[0xff; 11]), Err("a number longer than ten bytes"));
         assert_eq!(check_message(&[0x0f]), Err("an unknown wire type"));

@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use muster_model::{CheckpointId, JobId, LaunchSpec, Rank, ReplicaId};
 use muster_state::{Change, Changes};
 
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 use crate::wire::Key;
 
-const NAME: &str = "checkpoints are whole";
+const INVARIANT: &str = "checkpoints are whole";
 
-/// What is on the disk, and what was committed.
+/// The shards on disk and the committed checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
-    /// Whether each shard stays whole. One that does not is torn after it was acknowledged.
+    /// Whether each shard stays intact. A shard that does not is torn after it was acknowledged.
     shards: BTreeMap<(ReplicaId, CheckpointId), bool>,
     sizes: BTreeMap<(JobId, CheckpointId), u32>,
     kept: BTreeMap<JobId, Vec<CheckpointId>>,
-    /// Each with the size of the gang that wrote it.
+    /// The committed checkpoints, each with the size of the gang that wrote it.
     pub(crate) committed: BTreeMap<(JobId, CheckpointId), u32>,
-    /// How often a rank has resumed from another checkpoint than the newest.
+    /// How often a rank has resumed from a checkpoint other than the newest.
     pub(crate) fallbacks: usize,
 }
 
@@ -40,7 +40,7 @@ impl Files {
         checkpoint: CheckpointId,
     ) -> Result<(), Violation> {
         self.shards.remove(&(id, checkpoint));
-        demand(!self.committed.contains_key(&(id.job, checkpoint)), NAME, || {
+        ensure(!self.committed.contains_key(&(id.job, checkpoint)), INVARIANT, || {
             format!("{id} discards its shard of {checkpoint}, which is committed")
         })
     }
@@ -51,29 +51,32 @@ impl Files {
         from: Option<CheckpointId>,
     ) -> Result<(), Violation> {
         let kept = self.kept.get(&id.job).map_or(&[][..], Vec::as_slice);
-        let is_whole = |one: &CheckpointId| {
-            replicas(id.job, self.committed[&(id.job, *one)]).all(|id| self.is_whole(id, *one))
+        let is_whole = |checkpoint: &CheckpointId| {
+            replicas(id.job, self.committed[&(id.job, *checkpoint)])
+                .all(|id| self.is_whole(id, *checkpoint))
         };
-        let right = kept.iter().copied().rfind(is_whole);
+        let expected = kept.iter().copied().rfind(is_whole);
         self.fallbacks += usize::from(from.as_ref() != kept.last());
-        demand(from == right && from.is_none() == kept.is_empty(), NAME, || {
-            format!("{id} resumes from {from:?} under {fence}, and not from {right:?} of {kept:?}")
+        ensure(from == expected && from.is_none() == kept.is_empty(), INVARIANT, || {
+            format!(
+                "{id} resumes from {from:?} under {fence}, and not from {expected:?} of {kept:?}"
+            )
         })
     }
 
     pub(crate) fn hold(&mut self, changes: &Changes) -> Result<(), Violation> {
         for change in changes.iter() {
             let Change::Training(job, Some(training)) = change else { continue };
-            self.kept.insert(*job, training.kept.iter().map(|one| one.id).collect());
-            for one in &training.kept {
-                let size = self.sizes[&(*job, one.id)];
-                if self.committed.insert((*job, one.id), size).is_some() {
+            self.kept.insert(*job, training.kept.iter().map(|kept| kept.id).collect());
+            for kept in &training.kept {
+                let size = self.sizes[&(*job, kept.id)];
+                if self.committed.insert((*job, kept.id), size).is_some() {
                     continue;
                 }
                 let missing =
-                    replicas(*job, size).find(|id| !self.shards.contains_key(&(*id, one.id)));
-                demand(missing.is_none(), NAME, || {
-                    format!("{} is committed without {missing:?}", one.id)
+                    replicas(*job, size).find(|id| !self.shards.contains_key(&(*id, kept.id)));
+                ensure(missing.is_none(), INVARIANT, || {
+                    format!("{} is committed without {missing:?}", kept.id)
                 })?;
             }
         }

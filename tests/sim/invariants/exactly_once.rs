@@ -1,15 +1,15 @@
-//! Every acknowledged request is there, exactly once, however often it was sent.
+//! Every acknowledged request takes effect exactly once, however often it was sent.
 
 use muster_state::{Accepted, Change, Changes};
 
-use crate::client::{Op, What, request_id};
+use crate::client::{Op, Operation, request_id};
 use crate::history::History;
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 
-const PROMISE: &str = "a request has its effect once";
+const INVARIANT: &str = "a request has its effect once";
 
-/// Counts which requests have made or changed jobs, and notes which have removed nodes. Call after the entry was taken into
-/// the history.
+/// Counts the requests that created or changed jobs, and records those that removed nodes. Call
+/// this after the entry was added to the history.
 pub(crate) fn counts(history: &mut History, changes: &Changes) -> Result<(), Violation> {
     note_removals(history, changes);
     for change in changes.iter() {
@@ -24,14 +24,14 @@ pub(crate) fn counts(history: &mut History, changes: &Changes) -> Result<(), Vio
         let count = history.effects_of.entry(job.manifest.clone()).or_default();
         *count += 1;
         let count = *count;
-        demand(count == 1, PROMISE, || {
+        ensure(count == 1, INVARIANT, || {
             format!("request {} was done {count} times, the last time to job {id}", job.manifest)
         })?;
     }
     Ok(())
 }
 
-/// A request is remembered in the entry that has its effect.
+/// A request is recorded in the same entry as its effect.
 fn note_removals(history: &mut History, changes: &Changes) {
     let mut removed = Vec::new();
     for change in changes.iter() {
@@ -49,7 +49,7 @@ fn note_removals(history: &mut History, changes: &Changes) {
     }
 }
 
-/// A client was told that its request is done.
+/// Checks that a request that was acknowledged to a client has taken effect.
 pub(crate) fn is_done(
     history: &History,
     client: usize,
@@ -59,18 +59,18 @@ pub(crate) fn is_done(
     let name = format!("{client}/{}", op.number);
     let done = history.effects_of.get(&name).copied().unwrap_or_default();
     let holds = match (&op.what, accepted) {
-        (What::Create(..) | What::Suspend(..), Accepted::Applied(_)) => done == 1,
-        (What::Delete(_), Accepted::Deleted(id)) => {
+        (Operation::Create(..) | Operation::Suspend(..), Accepted::Applied(_)) => done == 1,
+        (Operation::Delete(_), Accepted::Deleted(id)) => {
             history.state.job(*id).is_none_or(|job| job.deleting.is_some())
         }
-        (What::AddMember(_) | What::RemoveMember(_), Accepted::Member(_))
-        | (What::Series(_) | What::EndSeries(_), Accepted::Done) => true,
-        (What::RemoveNode(name), Accepted::Done) => {
+        (Operation::AddMember(_) | Operation::RemoveMember(_), Accepted::Member(_))
+        | (Operation::Series(_) | Operation::EndSeries(_), Accepted::Done) => true,
+        (Operation::RemoveNode(name), Accepted::Done) => {
             history.removals.contains(&(request_id(client, op.number), name.clone()))
         }
         _ => false,
     };
-    demand(holds, PROMISE, || {
+    ensure(holds, INVARIANT, || {
         let id = request_id(client, op.number);
         format!(
             "request {name} ({id}, {:?}) was answered with {accepted:?} and was done {done} times",

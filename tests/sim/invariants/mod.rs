@@ -1,4 +1,5 @@
-//! What must hold, one file each. A check sees everything: all members, all machines, all that was ever told to anybody.
+//! The invariants, one per file. A check can see all members, all machines and every reply that a
+//! client has received.
 
 pub(crate) mod checkpoints;
 pub(crate) mod exactly_once;

@@ -4,35 +4,36 @@
 use muster_state::Digest;
 
 use crate::history::{Applied, History};
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 
-const PROMISE: &str = "all members have one history";
+const INVARIANT: &str = "all members have one history";
 
-/// Before an entry is taken into the history.
+/// Checks that an entry follows the member's previous one. Call this before it is added to the
+/// history.
 pub(crate) fn continues(history: &mut History, applied: &Applied<'_>) -> Result<(), Violation> {
     let (member, index) = (applied.member, applied.at.index.0);
     if let Some(last) = history.reached.insert(member, index) {
-        demand(index == last + 1, PROMISE, || {
+        ensure(index == last + 1, INVARIANT, || {
             format!("member {member} applies {index} after {last}")
         })?;
     }
     let known = history.state.applied().0;
-    demand(index <= known + 1, PROMISE, || {
+    ensure(index <= known + 1, INVARIANT, || {
         format!("member {member} applies {index}, and nobody has applied {}", known + 1)
     })
 }
 
-/// After it was taken.
+/// Checks that an entry matches the history. Call this after it was added.
 pub(crate) fn agrees(history: &History, applied: &Applied<'_>) -> Result<(), Violation> {
     let own = (applied.at.term.0, applied.digest);
     let first = history.entries.get(&applied.at.index.0);
-    demand(first == Some(&own), PROMISE, || {
+    ensure(first == Some(&own), INVARIANT, || {
         let (member, at) = (applied.member, applied.at);
         format!("member {member} has {own:?} at {at}, the first one there had {first:?}")
     })
 }
 
-/// A snapshot was installed.
+/// Checks that an installed snapshot matches the history.
 pub(crate) fn installed(
     history: &mut History,
     member: u64,
@@ -42,7 +43,7 @@ pub(crate) fn installed(
     history.reached.insert(member, index);
     history.installs += 1;
     let first = history.entries.get(&index).map(|(_, digest)| *digest);
-    demand(first == Some(digest), PROMISE, || {
+    ensure(first == Some(digest), INVARIANT, || {
         format!("member {member} has {digest} in a snapshot at {index}, the history {first:?}")
     })
 }

@@ -5,12 +5,13 @@ use muster_model::ReplicaId;
 
 use crate::agent::Agent;
 use crate::history::History;
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 use crate::wire::Key;
 
-const PROMISE: &str = "a job has one live attempt";
+const INVARIANT: &str = "a job has one live attempt";
 
-/// A program is about to start, or has adopted a generation. Paused ones are in none.
+/// Checks a program that is about to start or has adopted a generation. Paused programs belong to
+/// no generation.
 pub(crate) fn holds(
     history: &History,
     agents: &[Agent],
@@ -19,12 +20,12 @@ pub(crate) fn holds(
 ) -> Result<(), Violation> {
     let (id, fence) = key;
     let present = history.state.gang(id.job).map(muster_state::Gang::fence);
-    demand(present == Some(fence), PROMISE, || {
+    ensure(present == Some(fence), INVARIANT, || {
         format!("{id} starts on agent {agent} under {fence}, and the gang is at {present:?}")
     })?;
     let placed = history.state.replica(id).and_then(|replica| history.state.node(replica.node));
     let name = placed.map(|node| node.name.clone());
-    demand(name.as_ref() == Some(&agents[agent].name), PROMISE, || {
+    ensure(name.as_ref() == Some(&agents[agent].name), INVARIANT, || {
         format!("{id} starts on agent {agent}, and its place is {name:?}")
     })?;
     for other in agents {
@@ -33,7 +34,7 @@ pub(crate) fn holds(
             let Some(under) = &shim.under else { continue };
             let is_itself = (other.index, *rank, *under) == (agent, id, fence);
             let is_other_rank: fn(ReplicaId, ReplicaId) -> bool = |a, b| a.rank != b.rank;
-            demand(is_itself || (*under == fence && is_other_rank(*rank, id)), PROMISE, || {
+            ensure(is_itself || (*under == fence && is_other_rank(*rank, id)), INVARIANT, || {
                 format!(
                     "{id} starts on agent {agent} under {fence} while {rank} runs on agent {} under {under}",
                     other.index

@@ -1,5 +1,5 @@
-//! What is committed about a replica has really happened under that fence: one that counts as ready was prepared, one
-//! that runs was started, and of one that has ended nothing is left. A stale report has no effect.
+//! A replica's committed phase is true under its fence: a ready replica was prepared, a running one
+//! was started, and an exited one has no process left. A stale report has no effect.
 
 use std::collections::BTreeSet;
 
@@ -8,19 +8,19 @@ use muster_state::{Change, Changes, Survivor};
 
 use crate::agent::Agent;
 use crate::history::History;
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 use crate::wire::Key;
 
-const PROMISE: &str = "what is committed about a replica is true";
+const INVARIANT: &str = "what is committed about a replica is true";
 
-/// What has really happened, over the whole run.
+/// The replicas that were actually prepared and started during the run.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
     pub(crate) prepared: BTreeSet<Key>,
     pub(crate) started: BTreeSet<Key>,
 }
 
-/// Call after the entry was taken into the history.
+/// Call this after the entry was added to the history.
 pub(crate) fn hold(
     facts: &Facts,
     history: &History,
@@ -33,7 +33,7 @@ pub(crate) fn hold(
         let left = left.filter(|(_, fence)| new.as_ref().is_none_or(|new| new.fence != *fence));
         for agent in agents {
             let lives = |key| agent.processes.shims.get(&key).is_some_and(|shim| !shim.has_ended());
-            demand(!left.is_some_and(lives), PROMISE, || {
+            ensure(!left.is_some_and(lives), INVARIANT, || {
                 format!("{left:?} is given up, and still lives on {}", agent.name)
             })?;
         }
@@ -49,7 +49,7 @@ pub(crate) fn hold(
             ReplicaPhase::Running { .. } => facts.started.contains(&key),
             ReplicaPhase::Exited { .. } => shims().all(crate::processes::Shim::has_ended),
         };
-        demand(holds, PROMISE, || {
+        ensure(holds, INVARIANT, || {
             let stages: Vec<_> = shims().map(|shim| shim.stage.clone()).collect();
             format!("{id} under {} is {:?}, and really {stages:?}", replica.fence, replica.phase)
         })?;

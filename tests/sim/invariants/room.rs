@@ -1,11 +1,11 @@
-//! Nothing is sold twice: what really runs on a machine, or is prepared there, fits into it.
+//! No resource is overcommitted: the replicas that run or are prepared on a machine fit into it.
 
 use crate::agent::Agent;
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 
 pub(crate) fn suffices(agent: &Agent) -> Result<(), Violation> {
     let in_use = agent.processes.in_use();
-    demand(agent.capacity.covers(&in_use), "no resource is sold twice", || {
+    ensure(agent.capacity.covers(&in_use), "no resource is overcommitted", || {
         let live = agent.processes.shims.iter().filter(|(_, shim)| !shim.has_ended());
         let live: Vec<String> = live
             .map(|((id, fence), shim)| {

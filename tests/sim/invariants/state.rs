@@ -1,6 +1,7 @@
-//! The state machine's own invariants, in every state that was ever committed and over every step: gangs are whole, the ledger
-//! is the sum of what replicas hold, no node is oversold, phases move along their graphs, fences only grow, what has ended
-//! holds nothing, timers and indexes fit.
+//! The state machine's own invariants, in every committed state and across every step: gangs are
+//! whole, the ledger is the sum of the replicas' requests, no node is overcommitted, phases follow
+//! their graphs, fences only grow, finished jobs hold no resources, and timers and indexes are
+//! consistent.
 
 use muster_state::invariants::{check, check_capacity, check_step};
 

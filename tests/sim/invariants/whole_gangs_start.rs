@@ -6,11 +6,11 @@ use std::ops::Range;
 use muster_model::{Rank, ReplicaId};
 use muster_state::State;
 
-use crate::violation::{Violation, demand};
+use crate::violation::{Violation, ensure};
 use crate::wire::Key;
 
-/// `prepared`: everything that was ever ready. `together`: the ranks that start together, the whole gang unless it runs some
-/// at a time.
+/// `prepared` holds every replica that was ever ready. `together` holds the ranks that must start
+/// together: the whole gang, unless it runs only some at a time.
 pub(crate) fn holds(
     prepared: &BTreeSet<Key>,
     state: &State,
@@ -20,10 +20,10 @@ pub(crate) fn holds(
     let is_ready = |rank| {
         let id = ReplicaId { job: id.job, rank: Rank(rank) };
         prepared.contains(&(id, fence))
-            || state.replica(id).is_some_and(|one| one.kept_for == Some(fence))
+            || state.replica(id).is_some_and(|replica| replica.kept_for == Some(fence))
     };
     let missing: Vec<u32> = together.clone().filter(|rank| !is_ready(*rank)).collect();
-    demand(missing.is_empty() && together.contains(&id.rank.0), "gangs start whole", || {
+    ensure(missing.is_empty() && together.contains(&id.rank.0), "gangs start whole", || {
         format!("{id} of {together:?} starts under {fence} before ranks {missing:?} were ready")
     })
 }

@@ -85,7 +85,7 @@ fn a_heartbeat_beyond_the_log_says_that_the_log_was_lost() {
     heartbeat.commit = 6;
     let lost = Error::LogLost { commit: Index(6), last: Index(5) };
     assert_eq!(refusal(&heartbeat), Some(lost));
-    // Of an old leader it means nothing.
+    // A heartbeat from an old leader is not checked.
     heartbeat.term = 1;
     assert_eq!(refusal(&heartbeat), None);
 }
@@ -99,7 +99,7 @@ fn senseless_appends_are_refused() {
         append
     };
     assert_eq!(refusal(&change(b"")), None);
-    for senseless in [
+    for invalid in [
         append((9, 0), &[(10, 3)]),
         append((0, 2), &[]),
         append((5, 4), &[]),
@@ -111,7 +111,7 @@ fn senseless_appends_are_refused() {
         append((1 << 62, 2), &[((1 << 62) + 1, 3)]),
         change(b"\x12\x7f"),
     ] {
-        assert!(matches!(refusal(&senseless), Some(Error::Malformed(_))), "{senseless:?}");
+        assert!(matches!(refusal(&invalid), Some(Error::Malformed(_))), "{invalid:?}");
     }
 }
 
@@ -188,7 +188,8 @@ fn a_snapshot_must_name_a_possible_membership() {
 fn a_vote_before_the_vote_request_is_written_does_not_count() {
     let mut node = node();
     node.step(&bytes(&append((5, 2), &[(6, 3)]))).expect("an append");
-    // Told to campaign before the append is durable, and a vote that nobody can have given yet.
+    // The node is told to campaign before the append is durable, then gets a vote that it has not
+    // requested yet.
     node.step(&bytes(&message(MessageType::MsgTimeoutNow))).expect("taken");
     let mut vote = message(MessageType::MsgRequestVoteResponse);
     vote.term = 4;
@@ -204,7 +205,7 @@ fn a_message_over_the_limit_is_refused_unread() {
     assert!(matches!(node().step(&huge), Err(Error::TooLarge { .. })));
 }
 
-/// A message with every field in a range where it may hit something.
+/// Generates messages whose fields are in ranges that are likely to reach the node's logic.
 fn any_message() -> impl Strategy<Value = pb::Message> {
     let small = || prop_oneof![9 => 0u64..9, 1 => Just(u64::MAX), 1 => Just(1 << 61)];
     let run = (vec(0u64..5, 0..4), any::<bool>(), 0u8..9);
@@ -255,7 +256,7 @@ fn any_message() -> impl Strategy<Value = pb::Message> {
 }
 
 #[derive(Debug, Clone)]
-enum Act {
+enum Action {
     Step(pb::Message),
     Tick(u8),
     Settle,
@@ -275,16 +276,16 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn any_act() -> impl Strategy<Value = Act> {
+fn any_action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        8 => any_message().prop_map(Act::Step),
-        1 => (1u8..25).prop_map(Act::Tick),
-        2 => Just(Act::Settle),
-        1 => Just(Act::Propose),
-        1 => vec(any_step(), 1..3).prop_map(Act::Change),
-        1 => Just(Act::LeaveJoint),
-        1 => Just(Act::Compact),
-        1 => Just(Act::Campaign),
+        8 => any_message().prop_map(Action::Step),
+        1 => (1u8..25).prop_map(Action::Tick),
+        2 => Just(Action::Settle),
+        1 => Just(Action::Propose),
+        1 => vec(any_step(), 1..3).prop_map(Action::Change),
+        1 => Just(Action::LeaveJoint),
+        1 => Just(Action::Compact),
+        1 => Just(Action::Campaign),
     ]
 }
 
@@ -320,30 +321,30 @@ fn any_node() -> impl Strategy<Value = fn() -> Node> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
 
-    /// Also messages that lie: what they may do is mislead the node, not take the process down.
+    /// Dishonest messages may mislead the node, but must not crash the process.
     #[test]
     fn no_sequence_of_messages_makes_the_node_panic(
         start in any_node(),
-        acts in vec(any_act(), 1..30),
+        actions in vec(any_action(), 1..30),
     ) {
         let mut node = start();
-        for act in acts {
-            match act {
-                Act::Step(message) => drop(node.step(&bytes(&message))),
-                Act::Tick(ticks) => (0..ticks).for_each(|_| node.tick()),
-                Act::Settle => settle(&mut node),
-                Act::Propose => drop(node.propose(b"data"[..].into(), Bytes::new())),
-                Act::Change(steps) => {
+        for action in actions {
+            match action {
+                Action::Step(message) => drop(node.step(&bytes(&message))),
+                Action::Tick(ticks) => (0..ticks).for_each(|_| node.tick()),
+                Action::Settle => settle(&mut node),
+                Action::Propose => drop(node.propose(b"data"[..].into(), Bytes::new())),
+                Action::Change(steps) => {
                     drop(node.propose_membership(&Change::Now(steps), Bytes::new()));
                 }
-                Act::LeaveJoint => {
+                Action::LeaveJoint => {
                     drop(node.propose_membership(&Change::LeaveJoint, Bytes::new()));
                 }
-                Act::Compact => {
+                Action::Compact => {
                     let applied = node.status().applied;
                     node.compact(applied).expect("what is applied can be compacted");
                 }
-                Act::Campaign => drop(node.campaign()),
+                Action::Campaign => drop(node.campaign()),
             }
         }
         settle(&mut node);

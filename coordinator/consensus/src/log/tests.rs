@@ -78,19 +78,19 @@ fn a_snapshot_is_asked_for_until_a_usable_one_is_offered() {
     let unavailable = || Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
     let mut log = log(10, &[1, 1, 1]);
     assert_eq!(log.snapshot(0, 3), unavailable());
-    assert_eq!(log.wanted_by(), BTreeSet::from([MemberId(3)]));
-    // Member 3 is not in it, so it would ignore it.
+    assert_eq!(log.snapshot_requests(), BTreeSet::from([MemberId(3)]));
+    // Member 3 is not in the snapshot's membership, so it would ignore the snapshot.
     assert_eq!(log.offer(snapshot(11, &[1, 2])), BTreeSet::new());
     assert_eq!(log.snapshot(0, 3), unavailable());
     assert_eq!(log.offer(snapshot(12, &[1, 2, 3])), BTreeSet::from([MemberId(3)]));
     assert_eq!(log.snapshot(0, 3).map(|s| s.get_metadata().index), Ok(12));
-    assert_eq!(log.wanted_by(), BTreeSet::new());
+    assert_eq!(log.snapshot_requests(), BTreeSet::new());
     log.withdraw();
     assert_eq!(log.snapshot(0, 3), unavailable());
     assert_eq!(log.offer(snapshot(12, &[1, 2, 3])), BTreeSet::from([MemberId(3)]));
-    // Compacted beyond it: a follower could not continue after it.
+    // The log is compacted beyond the snapshot, so a follower could not continue from it.
     log.compact(Index(13));
     assert_eq!(log.snapshot(0, 3), unavailable());
-    log.forget_wants();
-    assert_eq!(log.wanted_by(), BTreeSet::new());
+    log.clear_snapshot_requests();
+    assert_eq!(log.snapshot_requests(), BTreeSet::new());
 }

@@ -30,7 +30,7 @@ fn any_membership() -> impl Strategy<Value = Membership> {
     )
 }
 
-/// Mostly possible ones: every member gets one of the parts that it can play.
+/// Generates mostly valid memberships by giving every member one of the possible roles.
 fn possible_membership() -> impl Strategy<Value = Membership> {
     (proptest::collection::vec(0u8..6, 1..7), any::<bool>()).prop_map(|(parts, auto_leave)| {
         let mut membership = Membership::default();
@@ -75,11 +75,11 @@ fn cut_long_and_newer_bytes_are_refused() {
         assert!(matches!(Membership::from_bytes(&bytes[..length]), Err(Error::Bytes(_))));
     }
     let longer = [bytes.as_slice(), &[0]].concat();
-    assert_eq!(Membership::from_bytes(&longer), Err(Error::Bytes("bytes left over")));
-    let newer = [&[FORMAT + 1], &bytes[1..]].concat();
-    assert_eq!(Membership::from_bytes(&newer), Err(Error::Newer { found: FORMAT + 1 }));
-    let huge = [&[FORMAT, 0][..], &[0xff; 4]].concat();
-    assert_eq!(Membership::from_bytes(&huge), Err(Error::Bytes("cut short")));
+    assert_eq!(Membership::from_bytes(&longer), Err(Error::Bytes("trailing bytes")));
+    let newer = [&[FORMAT_VERSION + 1], &bytes[1..]].concat();
+    assert_eq!(Membership::from_bytes(&newer), Err(Error::Newer { found: FORMAT_VERSION + 1 }));
+    let huge = [&[FORMAT_VERSION, 0][..], &[0xff; 4]].concat();
+    assert_eq!(Membership::from_bytes(&huge), Err(Error::Bytes("truncated")));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn senseless_changes_are_refused() {
 }
 
 proptest! {
-    /// Raft panics on a configuration that it cannot rebuild, so what passes here must be one.
+    /// Raft panics on a configuration that it cannot restore, so validation must reject those.
     #[test]
     fn raft_can_restore_every_membership_that_is_valid(membership in possible_membership()) {
         prop_assume!(membership.validate().is_ok());

@@ -8,11 +8,11 @@ use crate::world::member::Mistake;
 use crate::world::{Faults, Load, Plan, World};
 
 /// Ticks under faults.
-const STORM: u64 = 400;
+const FAULT_TICKS: u64 = 400;
 /// Ticks that a healed cluster may take to converge.
-const PATIENCE: u64 = 600;
+const CONVERGENCE_TICKS: u64 = 600;
 
-/// What a run was worth.
+/// Statistics of one run.
 #[derive(Debug, PartialEq, Eq)]
 struct Report {
     trace: u64,
@@ -29,11 +29,11 @@ fn plan(seed: u64, members: u64, spares: u64) -> Plan {
     Plan { seed, members, spares, faults, load, mistake: Mistake::None }
 }
 
-fn storm(plan: Plan) -> Result<Report, Violation> {
+fn run_with_faults(plan: Plan) -> Result<Report, Violation> {
     let mut world = World::new(plan);
-    world.run(STORM)?;
+    world.run(FAULT_TICKS)?;
     world.heal();
-    if !world.run_until(PATIENCE, World::has_converged)? {
+    if !world.run_until(CONVERGENCE_TICKS, World::has_converged)? {
         let leaderships: Vec<_> = world
             .members
             .values()
@@ -47,7 +47,9 @@ fn storm(plan: Plan) -> Result<Report, Violation> {
     node.propose(b"after the storm"[..].into(), b""[..].into())
         .map_err(|error| Violation::Liveness(format!("the leader refuses work: {error}")))?;
     world.drain(leader)?;
-    if !world.run_until(PATIENCE, |world| world.ledger.last() > before && world.has_converged())? {
+    if !world.run_until(CONVERGENCE_TICKS, |world| {
+        world.ledger.last() > before && world.has_converged()
+    })? {
         return Err(Violation::Liveness("work after the storm is not done".into()));
     }
     Ok(Report {
@@ -62,17 +64,17 @@ fn storm(plan: Plan) -> Result<Report, Violation> {
 }
 
 /// Runs the seeds and says which one failed.
-fn storms(seeds: std::ops::Range<u64>, members: u64, spares: u64) -> Vec<Report> {
+fn run_seeds(seeds: std::ops::Range<u64>, members: u64, spares: u64) -> Vec<Report> {
     let run = |seed| {
-        storm(plan(seed, members, spares)).unwrap_or_else(|violation| {
+        run_with_faults(plan(seed, members, spares)).unwrap_or_else(|violation| {
             panic!("seed {seed} with {members}+{spares} members: {violation:?}")
         })
     };
     seeds.map(run).collect()
 }
 
-/// A storm in which nothing happens would prove nothing.
-fn demand_work(reports: &[Report]) {
+/// Asserts that enough happened in the runs for them to prove something.
+fn assert_enough_activity(reports: &[Report]) {
     let runs = reports.len() as u64;
     let sum = |what: fn(&Report) -> u64| reports.iter().map(what).sum::<u64>();
     let work = [
@@ -90,18 +92,18 @@ fn demand_work(reports: &[Report]) {
 
 #[test]
 fn three_members_stay_safe_in_the_storm_and_recover_after_it() {
-    demand_work(&storms(0..25, 3, 0));
+    assert_enough_activity(&run_seeds(0..25, 3, 0));
 }
 
 #[test]
 fn five_members_stay_safe_in_the_storm_and_recover_after_it() {
-    demand_work(&storms(100..115, 5, 0));
+    assert_enough_activity(&run_seeds(100..115, 5, 0));
 }
 
 #[test]
 fn changing_memberships_stay_safe_in_the_storm_and_recover_after_it() {
-    let reports = storms(200..225, 3, 2);
-    demand_work(&reports);
+    let reports = run_seeds(200..225, 3, 2);
+    assert_enough_activity(&reports);
     let changes: usize = reports.iter().map(|report| report.memberships).sum();
     assert!(changes > 2 * reports.len(), "only {changes} changes");
 }
@@ -109,38 +111,39 @@ fn changing_memberships_stay_safe_in_the_storm_and_recover_after_it() {
 #[test]
 fn a_sole_member_loses_nothing_in_power_cuts() {
     for seed in 300..320 {
-        let report = storm(plan(seed, 1, 0)).unwrap_or_else(|v| panic!("seed {seed}: {v:?}"));
+        let report =
+            run_with_faults(plan(seed, 1, 0)).unwrap_or_else(|v| panic!("seed {seed}: {v:?}"));
         assert!(report.committed > Index(50), "seed {seed}: only {}", report.committed);
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
-    let once = storms(7..9, 3, 2);
-    let again = storms(7..9, 3, 2);
+    let once = run_seeds(7..9, 3, 2);
+    let again = run_seeds(7..9, 3, 2);
     assert_eq!(once, again);
     assert_ne!(once[0].trace, once[1].trace);
 }
 
-/// Whether any of a hundred storms shows the mistake.
-fn is_noticed(mistake: Mistake) -> bool {
+/// Returns whether any of a hundred runs detects the mistake.
+fn is_detected(mistake: Mistake) -> bool {
     (0..100).any(|seed| {
         let mut faults = Faults::many();
         faults.cut = 30;
         let mut load = Load::full();
         load.snapshot_every = u64::MAX;
         load.change = 0;
-        let end = storm(Plan { mistake, faults, load, ..plan(seed, 3, 0) });
+        let end = run_with_faults(Plan { mistake, faults, load, ..plan(seed, 3, 0) });
         matches!(end, Err(Violation::Safety(_)))
     })
 }
 
 #[test]
 fn a_disk_that_forgets_acknowledged_writes_is_noticed() {
-    assert!(is_noticed(Mistake::ForgetsWrites));
+    assert!(is_detected(Mistake::ForgetsWrites));
 }
 
 #[test]
 fn a_driver_that_answers_before_it_writes_is_noticed() {
-    assert!(is_noticed(Mistake::AnswersFirst));
+    assert!(is_detected(Mistake::AnswersFirst));
 }

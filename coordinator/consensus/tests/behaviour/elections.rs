@@ -1,12 +1,12 @@
-//! Who leads, and how that changes.
+//! Elections and leadership transfers.
 
 use bytes::Bytes;
 use muster_consensus::{ElectionError, MemberId, ProposeError, Role};
 
 use crate::world::{Plan, World};
 
-/// A calm cluster that has just agreed on a leader.
-pub(crate) fn agreed(seed: u64, members: u64) -> World {
+/// Returns a fault-free cluster that has just elected a leader.
+pub(crate) fn converged_cluster(seed: u64, members: u64) -> World {
     let mut world = World::new(Plan::calm(seed, members));
     assert_eq!(world.run_until(100, World::has_converged), Ok(true));
     world
@@ -22,7 +22,7 @@ fn three_members_elect_one_leader_within_a_few_timeouts() {
 
 #[test]
 fn a_calm_cluster_keeps_its_leader() {
-    let mut world = agreed(1, 5);
+    let mut world = converged_cluster(1, 5);
     let (leader, elections) = (world.leader(), world.ledger.elections());
     world.run(500).expect("nothing breaks");
     assert_eq!((world.leader(), world.ledger.elections()), (leader, elections));
@@ -30,7 +30,7 @@ fn a_calm_cluster_keeps_its_leader() {
 
 #[test]
 fn another_leader_takes_over_when_the_leader_dies_and_nothing_is_lost() {
-    let mut world = agreed(2, 3);
+    let mut world = converged_cluster(2, 3);
     let first = world.leader().expect("agreed");
     let node = world.member(first.0).node.as_mut().expect("up");
     node.propose(Bytes::from_static(b"data"), Bytes::new()).expect("the leader proposes");
@@ -46,7 +46,7 @@ fn another_leader_takes_over_when_the_leader_dies_and_nothing_is_lost() {
 
 #[test]
 fn a_leader_without_its_quorum_steps_down() {
-    let mut world = agreed(3, 3);
+    let mut world = converged_cluster(3, 3);
     let leader = world.leader().expect("agreed");
     world.isolate(leader, 100);
     let stepped_down = |world: &World| {
@@ -58,7 +58,7 @@ fn a_leader_without_its_quorum_steps_down() {
 
 #[test]
 fn a_member_that_was_cut_off_comes_back_without_disturbing_the_leader() {
-    let mut world = agreed(4, 3);
+    let mut world = converged_cluster(4, 3);
     let leader = world.leader().expect("agreed");
     let term = world.member(leader.0).node.as_ref().expect("up").leadership().term;
     let other = MemberId(leader.0 % 3 + 1);
@@ -71,7 +71,7 @@ fn a_member_that_was_cut_off_comes_back_without_disturbing_the_leader() {
 
 #[test]
 fn leadership_is_handed_over_on_request_and_proposals_wait_meanwhile() {
-    let mut world = agreed(5, 3);
+    let mut world = converged_cluster(5, 3);
     let leader = world.leader().expect("agreed");
     let to = MemberId(leader.0 % 3 + 1);
     let node = world.member(leader.0).node.as_mut().expect("up");
@@ -84,7 +84,7 @@ fn leadership_is_handed_over_on_request_and_proposals_wait_meanwhile() {
 
 #[test]
 fn a_handover_that_cannot_succeed_is_refused_or_given_up() {
-    let mut world = agreed(6, 3);
+    let mut world = converged_cluster(6, 3);
     let leader = world.leader().expect("agreed");
     let to = MemberId(leader.0 % 3 + 1);
     let node = world.member(leader.0).node.as_mut().expect("up");
@@ -104,7 +104,7 @@ fn a_handover_that_cannot_succeed_is_refused_or_given_up() {
 
 #[test]
 fn a_follower_names_the_leader_when_it_refuses() {
-    let mut world = agreed(7, 3);
+    let mut world = converged_cluster(7, 3);
     let leader = world.leader().expect("agreed");
     let follower = world.member(leader.0 % 3 + 1).node.as_mut().expect("up");
     let refused = follower.propose(Bytes::from_static(b"data"), Bytes::new());

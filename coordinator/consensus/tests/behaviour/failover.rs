@@ -1,12 +1,12 @@
-//! Leaders whose process has died, and leaders of whom that is only said.
+//! Fast failover after true and false reports of a leader's death.
 
 use muster_consensus::{Leadership, MemberId, Role};
 
-use crate::elections::agreed;
+use crate::elections::converged_cluster;
 use crate::world::World;
 
-/// Well below the shortest election timeout, which is 11 ticks. A message takes one.
-const SOON: u64 = 8;
+/// Well below the shortest election timeout of 11 ticks. Delivering a message takes one tick.
+const FAILOVER_TICKS: u64 = 8;
 
 fn others(world: &World, leader: MemberId) -> Vec<MemberId> {
     world.members.keys().copied().filter(|id| *id != leader).collect()
@@ -23,10 +23,10 @@ fn another_leads(world: &World, first: MemberId) -> bool {
 #[test]
 fn a_leader_whose_process_died_is_replaced_before_its_silence_would_tell() {
     for (seed, members) in (0..20).flat_map(|seed| [(seed, 3), (seed, 5)]) {
-        let mut world = agreed(seed, members);
+        let mut world = converged_cluster(seed, members);
         let first = world.leader().expect("agreed");
         world.kill(first, 200);
-        let replaced = world.run_until(SOON, |world| another_leads(world, first));
+        let replaced = world.run_until(FAILOVER_TICKS, |world| another_leads(world, first));
         assert_eq!(replaced, Ok(true), "seed {seed}, {members} members");
     }
 }
@@ -34,7 +34,7 @@ fn a_leader_whose_process_died_is_replaced_before_its_silence_would_tell() {
 #[test]
 fn it_does_not_matter_who_hears_of_it_first() {
     for (seed, first_to_hear) in (0..10).flat_map(|seed| [(seed, 0), (seed, 1)]) {
-        let mut world = agreed(seed, 3);
+        let mut world = converged_cluster(seed, 3);
         let leader = world.leader().expect("agreed");
         let others = others(&world, leader);
         world.power_cut(leader, 200);
@@ -42,7 +42,7 @@ fn it_does_not_matter_who_hears_of_it_first() {
         world.run(4).expect("nothing breaks");
         assert_eq!(world.leader(), None, "the other one still counts on the leader");
         world.report_dead(others[1 - first_to_hear], leader);
-        let replaced = world.run_until(SOON, |world| world.leader().is_some());
+        let replaced = world.run_until(FAILOVER_TICKS, |world| world.leader().is_some());
         assert_eq!(replaced, Ok(true), "seed {seed}");
     }
 }
@@ -50,7 +50,7 @@ fn it_does_not_matter_who_hears_of_it_first() {
 #[test]
 fn the_one_with_the_longer_log_takes_over_also_when_it_is_not_its_turn() {
     for seed in 0..10 {
-        let mut world = agreed(seed, 3);
+        let mut world = converged_cluster(seed, 3);
         let leader = world.leader().expect("agreed");
         let others = others(&world, leader);
         let (behind, ahead) = (others[seed as usize % 2], others[1 - seed as usize % 2]);
@@ -60,13 +60,16 @@ fn the_one_with_the_longer_log_takes_over_also_when_it_is_not_its_turn() {
         world.drain(leader).expect("nothing breaks");
         world.run(4).expect("nothing breaks");
         world.kill(leader, 200);
-        assert_eq!(world.run_until(SOON, |world| world.leader() == Some(ahead)), Ok(true));
+        assert_eq!(
+            world.run_until(FAILOVER_TICKS, |world| world.leader() == Some(ahead)),
+            Ok(true)
+        );
     }
 }
 
 #[test]
 fn a_false_report_to_one_member_deposes_nobody() {
-    let mut world = agreed(1, 3);
+    let mut world = converged_cluster(1, 3);
     let leader = world.leader().expect("agreed");
     let before = leadership(&world, leader);
     let other = others(&world, leader)[0];
@@ -81,7 +84,7 @@ fn a_false_report_to_one_member_deposes_nobody() {
 #[test]
 fn false_reports_to_everybody_bring_no_series_of_elections() {
     let elections = |seed| {
-        let mut world = agreed(seed, 3);
+        let mut world = converged_cluster(seed, 3);
         let before = world.ledger.elections();
         for _ in 0..500 {
             if let Some(leader) = world.leader() {
@@ -99,7 +102,7 @@ fn false_reports_to_everybody_bring_no_series_of_elections() {
 
 #[test]
 fn reports_about_others_than_the_leader_change_nothing() {
-    let mut world = agreed(3, 3);
+    let mut world = converged_cluster(3, 3);
     let leader = world.leader().expect("agreed");
     let others = others(&world, leader);
     world.report_dead(leader, others[0]);

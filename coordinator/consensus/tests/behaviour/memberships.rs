@@ -1,4 +1,4 @@
-//! Members come and go.
+//! Membership changes.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ fn ids(ids: &[u64]) -> BTreeSet<MemberId> {
     ids.iter().copied().map(MemberId).collect()
 }
 
-/// A calm cluster with spare members that has agreed on a leader, some entries and snapshots.
-fn busy(seed: u64, members: u64, spares: u64) -> World {
+/// Returns a fault-free cluster with spare members that has a leader, some entries and snapshots.
+fn cluster_with_history(seed: u64, members: u64, spares: u64) -> World {
     let mut plan = Plan { spares, ..Plan::calm(seed, members) };
     plan.load = Load { propose: 500, snapshot_every: 10, ..Load::none() };
     let mut world = World::new(plan);
@@ -39,7 +39,7 @@ fn becomes(world: &mut World, membership: &Membership) -> bool {
 
 #[test]
 fn a_new_member_is_brought_up_by_a_snapshot_and_gets_a_vote() {
-    let mut world = busy(1, 3, 1);
+    let mut world = cluster_with_history(1, 3, 1);
     assert_eq!(world.applied(4), Index(0));
     change(&mut world, &Change::Now(vec![Step::Learner(MemberId(4))])).expect("possible");
     let learner = Membership { learners: ids(&[4]), ..Membership::of_voters((1..4).map(MemberId)) };
@@ -52,7 +52,7 @@ fn a_new_member_is_brought_up_by_a_snapshot_and_gets_a_vote() {
 
 #[test]
 fn members_are_replaced_through_a_joint_membership_that_is_left_by_itself() {
-    let mut world = busy(2, 3, 2);
+    let mut world = cluster_with_history(2, 3, 2);
     let steps = vec![
         Step::Voter(MemberId(4)),
         Step::Voter(MemberId(5)),
@@ -67,10 +67,11 @@ fn members_are_replaced_through_a_joint_membership_that_is_left_by_itself() {
 
 #[test]
 fn a_joint_membership_on_purpose_stays_until_it_is_left() {
-    let mut world = busy(3, 3, 1);
+    let mut world = cluster_with_history(3, 3, 1);
     change(&mut world, &Change::Joint(vec![Step::Voter(MemberId(4))])).expect("possible");
     world.run(60).expect("nothing breaks");
-    // The world leaves it as soon as it is in effect, since nothing else is under way.
+    // The test harness leaves the joint membership once it is in effect, since no other change is
+    // running.
     let membership = Membership::of_voters((1..5).map(MemberId));
     assert!(becomes(&mut world, &membership));
     let refused = change(&mut world, &Change::LeaveJoint);
@@ -80,7 +81,7 @@ fn a_joint_membership_on_purpose_stays_until_it_is_left() {
 #[test]
 fn a_leader_that_removes_itself_steps_down_and_the_others_go_on() {
     for seed in 10..20 {
-        let mut world = busy(seed, 3, 0);
+        let mut world = cluster_with_history(seed, 3, 0);
         let leader = world.leader().expect("agreed");
         change(&mut world, &Change::Now(vec![Step::Remove(leader)])).expect("possible");
         let rest = Membership::of_voters((1..4).map(MemberId).filter(|id| *id != leader));
@@ -93,7 +94,7 @@ fn a_leader_that_removes_itself_steps_down_and_the_others_go_on() {
 
 #[test]
 fn a_cluster_can_shrink_to_one_and_grow_again() {
-    let mut world = busy(4, 3, 0);
+    let mut world = cluster_with_history(4, 3, 0);
     let leader = world.leader().expect("agreed");
     let others: Vec<_> = (1..4).map(MemberId).filter(|id| *id != leader).collect();
     let steps = others.iter().copied().map(Step::Remove).collect();
@@ -106,7 +107,7 @@ fn a_cluster_can_shrink_to_one_and_grow_again() {
 
 #[test]
 fn the_last_voter_left_takes_over_without_waiting() {
-    let mut world = busy(5, 2, 0);
+    let mut world = cluster_with_history(5, 2, 0);
     let leader = world.leader().expect("agreed");
     let other = MemberId(3 - leader.0);
     change(&mut world, &Change::Now(vec![Step::Remove(leader)])).expect("possible");
@@ -116,7 +117,7 @@ fn the_last_voter_left_takes_over_without_waiting() {
 
 #[test]
 fn a_second_change_waits_for_the_first() {
-    let mut world = busy(6, 3, 2);
+    let mut world = cluster_with_history(6, 3, 2);
     let leader = world.leader().expect("agreed");
     let node = world.member(leader.0).node.as_mut().expect("up");
     let add = |member| Change::Now(vec![Step::Learner(MemberId(member))]);
@@ -127,7 +128,7 @@ fn a_second_change_waits_for_the_first() {
 
 #[test]
 fn impossible_changes_are_refused_before_they_reach_the_log() {
-    let mut world = busy(7, 2, 1);
+    let mut world = cluster_with_history(7, 2, 1);
     let last = world.ledger.last();
     let everyone = (1..3).map(MemberId).map(Step::Remove).collect();
     for impossible in [
@@ -146,7 +147,7 @@ fn impossible_changes_are_refused_before_they_reach_the_log() {
 
 #[test]
 fn a_restarted_member_finds_its_membership_in_snapshot_and_log() {
-    let mut world = busy(8, 3, 1);
+    let mut world = cluster_with_history(8, 3, 1);
     change(&mut world, &Change::Now(vec![Step::Voter(MemberId(4))])).expect("possible");
     let membership = Membership::of_voters((1..5).map(MemberId));
     assert!(becomes(&mut world, &membership));

@@ -1,4 +1,4 @@
-//! What may leave a node before its write, and what only after it.
+//! Which messages a node may send before its write is durable, and which only afterwards.
 
 use bytes::Bytes;
 use muster_consensus::{
@@ -6,7 +6,7 @@ use muster_consensus::{
     StepError,
 };
 
-fn trio() -> Vec<Node> {
+fn three_nodes() -> Vec<Node> {
     let membership = Membership::of_voters((1..=3).map(MemberId));
     (1..=3)
         .map(|id| Node::new(Config::new(MemberId(id)), Boot::first_start(membership.clone())))
@@ -14,7 +14,7 @@ fn trio() -> Vec<Node> {
         .expect("healthy members")
 }
 
-/// Lets a node do everything; returns what it sends.
+/// Processes all of a node's pending work and returns the messages that it sends.
 fn settle(node: &mut Node) -> Vec<Message> {
     let mut outbox = Vec::new();
     while let Some(mut ready) = node.ready() {
@@ -24,7 +24,7 @@ fn settle(node: &mut Node) -> Vec<Message> {
     outbox
 }
 
-/// Carries messages until there are none.
+/// Delivers messages until none are left.
 fn exchange(nodes: &mut [Node], mut outbox: Vec<Message>) {
     while !outbox.is_empty() {
         let mut next = Vec::new();
@@ -37,8 +37,8 @@ fn exchange(nodes: &mut [Node], mut outbox: Vec<Message>) {
     }
 }
 
-fn trio_with_leader() -> Vec<Node> {
-    let mut nodes = trio();
+fn three_nodes_with_leader() -> Vec<Node> {
+    let mut nodes = three_nodes();
     nodes[0].campaign().expect("a voter");
     let outbox = settle(&mut nodes[0]);
     exchange(&mut nodes, outbox);
@@ -48,7 +48,7 @@ fn trio_with_leader() -> Vec<Node> {
 
 #[test]
 fn a_leader_sends_its_appends_before_its_own_write() {
-    let mut nodes = trio_with_leader();
+    let mut nodes = three_nodes_with_leader();
     nodes[0].propose(Bytes::from_static(b"data"), Bytes::new()).expect("the leader proposes");
     let mut ready = nodes[0].ready().expect("an entry");
     assert_eq!(ready.take_messages().len(), 2);
@@ -58,7 +58,7 @@ fn a_leader_sends_its_appends_before_its_own_write() {
 
 #[test]
 fn a_follower_acknowledges_only_after_its_write() {
-    let mut nodes = trio_with_leader();
+    let mut nodes = three_nodes_with_leader();
     nodes[0].propose(Bytes::from_static(b"data"), Bytes::new()).expect("the leader proposes");
     let append = settle(&mut nodes[0]).remove(0);
     let follower = &mut nodes[append.to.0 as usize - 1];
@@ -70,7 +70,7 @@ fn a_follower_acknowledges_only_after_its_write() {
 
 #[test]
 fn a_vote_is_told_only_after_it_is_written() {
-    let mut nodes = trio();
+    let mut nodes = three_nodes();
     nodes[0].campaign().expect("a voter");
     let mut requests = settle(&mut nodes[0]);
     let answers: Vec<_> = requests
@@ -99,7 +99,7 @@ fn a_vote_is_told_only_after_it_is_written() {
 
 #[test]
 fn a_commit_alone_needs_no_sync() {
-    let mut nodes = trio_with_leader();
+    let mut nodes = three_nodes_with_leader();
     nodes[0].propose(Bytes::from_static(b"data"), Bytes::new()).expect("the leader proposes");
     let appends = settle(&mut nodes[0]);
     for append in appends {
@@ -118,7 +118,7 @@ fn a_commit_alone_needs_no_sync() {
 
 #[test]
 fn a_node_whose_write_was_not_done_falls_silent() {
-    let mut nodes = trio_with_leader();
+    let mut nodes = three_nodes_with_leader();
     nodes[0].propose(Bytes::from_static(b"data"), Bytes::new()).expect("the leader proposes");
     drop(nodes[0].ready().expect("an entry"));
     let node = &mut nodes[0];
@@ -132,7 +132,7 @@ fn a_node_whose_write_was_not_done_falls_silent() {
 
 #[test]
 fn a_burst_of_proposals_travels_in_messages_of_bounded_size() {
-    let mut nodes = trio_with_leader();
+    let mut nodes = three_nodes_with_leader();
     let data = Bytes::from(vec![7; 400 << 10]);
     for _ in 0..10 {
         nodes[0].propose(data.clone(), Bytes::new()).expect("the leader proposes");
@@ -152,7 +152,7 @@ fn a_burst_of_proposals_travels_in_messages_of_bounded_size() {
 
 #[test]
 fn proposals_over_the_limits_are_refused() {
-    let mut nodes = trio_with_leader();
+    let mut nodes = three_nodes_with_leader();
     let limit = Config::default().max_entry_bytes;
     let large = Bytes::from(vec![0; limit]);
     let context = Bytes::from_static(b"x");

@@ -1,4 +1,4 @@
-//! Compaction, and followers that need what was compacted away.
+//! Compaction, and followers that need compacted entries.
 
 use bytes::Bytes;
 use muster_consensus::{
@@ -7,7 +7,7 @@ use muster_consensus::{
 
 use crate::world::{Load, Plan, World};
 
-fn busy(seed: u64) -> World {
+fn cluster_under_load(seed: u64) -> World {
     let mut plan = Plan::calm(seed, 3);
     plan.load = Load { propose: 800, snapshot_every: 15, ..Load::none() };
     let mut world = World::new(plan);
@@ -17,7 +17,7 @@ fn busy(seed: u64) -> World {
 
 #[test]
 fn a_member_that_was_down_for_long_is_brought_up_by_a_snapshot() {
-    let mut world = busy(1);
+    let mut world = cluster_under_load(1);
     let leader = world.leader().expect("elected");
     let other = MemberId(leader.0 % 3 + 1);
     world.power_cut(other, 150);
@@ -31,7 +31,7 @@ fn a_member_that_was_down_for_long_is_brought_up_by_a_snapshot() {
 
 #[test]
 fn memory_holds_only_the_log_after_the_compaction() {
-    let mut world = busy(2);
+    let mut world = cluster_under_load(2);
     world.run(300).expect("nothing breaks");
     for member in world.members.values() {
         let status = member.node.as_ref().expect("up").status();
@@ -41,7 +41,7 @@ fn memory_holds_only_the_log_after_the_compaction() {
 
 #[test]
 fn what_is_not_applied_cannot_be_compacted() {
-    let mut world = busy(3);
+    let mut world = cluster_under_load(3);
     let node = world.member(1).node.as_mut().expect("up");
     let applied = node.status().applied;
     let to = applied.next();
@@ -51,7 +51,7 @@ fn what_is_not_applied_cannot_be_compacted() {
 
 #[test]
 fn a_snapshot_from_which_nobody_could_go_on_is_refused() {
-    let mut world = busy(4);
+    let mut world = cluster_under_load(4);
     world.run(50).expect("nothing breaks");
     let node = world.member(1).node.as_mut().expect("up");
     let status = node.status();

@@ -1,4 +1,4 @@
-//! A cluster of one goes the same road as any other, without waiting for anybody.
+//! A single-member cluster uses the same steps as any other, without waiting for peers.
 
 use bytes::Bytes;
 use muster_consensus::{
@@ -46,7 +46,7 @@ fn a_proposal_is_committed_by_its_own_write_and_not_before() {
     let entry = &ready.write().entries[0];
     assert_eq!((entry.position(), entry.kind), (at, EntryKind::Data));
     assert_eq!((&entry.data, &entry.context), (&data, &context));
-    // The commit of the entry before rides along.
+    // The write also carries the commit index of the previous entry.
     assert_eq!(ready.write().hard_state.map(|state| state.commit), Some(Index(2)));
     let committed = ready.persisted().committed;
     assert_eq!(committed.len(), 1);

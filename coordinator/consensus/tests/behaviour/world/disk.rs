@@ -1,4 +1,4 @@
-//! What a member has on disk: exactly what a crash leaves behind.
+//! A member's simulated disk: the state that survives a crash.
 
 use bytes::Bytes;
 use muster_consensus::{Boot, Entry, HardState, Index, Position, SnapshotMeta, Write};
@@ -7,8 +7,8 @@ use muster_consensus::{Boot, Entry, HardState, Index, Position, SnapshotMeta, Wr
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
     hard_state: HardState,
-    /// A hard state that was written without a sync: a crash may take it.
-    lazy: Option<HardState>,
+    /// A hard state that was written without a sync and may be lost in a crash.
+    unsynced: Option<HardState>,
     base: Position,
     entries: Vec<Entry>,
     pub(crate) snapshot: SnapshotMeta,
@@ -19,7 +19,7 @@ impl Disk {
     pub(crate) fn new(boot: Boot, data: Bytes) -> Self {
         Self {
             hard_state: boot.hard_state,
-            lazy: None,
+            unsynced: None,
             base: boot.base,
             entries: boot.entries,
             snapshot: boot.snapshot,
@@ -42,8 +42,8 @@ impl Disk {
             self.entries.extend(write.entries.iter().cloned());
         }
         match write.hard_state {
-            Some(state) if write.sync => (self.hard_state, self.lazy) = (state, None),
-            Some(state) => self.lazy = Some(state),
+            Some(state) if write.sync => (self.hard_state, self.unsynced) = (state, None),
+            Some(state) => self.unsynced = Some(state),
             None => {}
         }
     }
@@ -61,14 +61,14 @@ impl Disk {
         }
     }
 
-    /// The power goes; a write without a sync survives or not.
-    pub(crate) fn crash(&mut self, lazy_survives: bool) {
-        if let Some(state) = self.lazy.take().filter(|_| lazy_survives) {
+    /// Simulates a power cut, which an unsynced write may or may not survive.
+    pub(crate) fn crash(&mut self, unsynced_survives: bool) {
+        if let Some(state) = self.unsynced.take().filter(|_| unsynced_survives) {
             self.hard_state = state;
         }
     }
 
-    /// What the next start finds, for a state that has applied entries up to `applied`.
+    /// Returns the boot state for an application that has applied entries up to `applied`.
     pub(crate) fn boot(&self, applied: Index) -> Boot {
         Boot {
             hard_state: self.hard_state,

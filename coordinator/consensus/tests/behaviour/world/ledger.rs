@@ -1,13 +1,13 @@
-//! What must hold across all members, checked at every step.
+//! Invariants across all members, checked at every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_consensus::{Committed, Index, Leadership, MemberId, Payload, ReadId, Role, Term};
 
-use super::dice::fold;
 use super::machine::{Machine, fingerprint};
+use super::rng::fold;
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Violation {
     /// Never acceptable, whatever the faults.
@@ -24,7 +24,7 @@ pub(crate) struct Ledger {
     /// The state after each index.
     chains: BTreeMap<Index, u64>,
     leaders: BTreeMap<Term, MemberId>,
-    /// What was committed when each read began.
+    /// The commit index at the start of each read.
     reads: BTreeMap<ReadId, Index>,
     pub(crate) reads_answered: u64,
     pub(crate) snapshots_installed: u64,
@@ -54,13 +54,13 @@ impl Ledger {
         member: MemberId,
         entry: &Committed,
     ) -> Result<(), Violation> {
-        let print = fingerprint(entry);
-        self.note(print ^ member.0);
+        let hash = fingerprint(entry);
+        self.note(hash ^ member.0);
         if matches!(entry.payload, Payload::Membership { .. }) {
             self.memberships.insert(entry.index);
         }
-        let first = *self.committed.entry(entry.index).or_insert(print);
-        if first == print {
+        let first = *self.committed.entry(entry.index).or_insert(hash);
+        if first == hash {
             return Ok(());
         }
         Err(Violation::Safety(format!(

@@ -1,18 +1,18 @@
-//! What happens besides faults: work, elections on request, changes, snapshots.
+//! The workload: proposals, reads, leadership transfers, membership changes and snapshots.
 
 use bytes::Bytes;
 use muster_consensus::{Change, MemberId, ReadId, Step};
 
 use super::World;
-use super::dice::Dice;
 use super::ledger::Violation;
+use super::rng::Rng;
 
-/// What happens besides faults, in a thousand a tick.
+/// The workload. Rates are probabilities per tick, in thousandths.
 #[derive(Debug, Clone)]
 pub(crate) struct Load {
-    /// Proposals on whoever leads.
+    /// Proposals to the current leader.
     pub(crate) propose: u64,
-    /// Linearizable reads on whoever leads.
+    /// Linearizable reads on the current leader.
     pub(crate) read: u64,
     /// Leadership transfers.
     pub(crate) transfer: u64,
@@ -33,46 +33,46 @@ impl Load {
 }
 
 impl World {
-    pub(super) fn some_load(&mut self) -> Result<(), Violation> {
+    pub(super) fn apply_random_load(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else { return Ok(()) };
         let load = self.plan.load.clone();
-        let mut dice = self.load_dice.clone();
-        if dice.hits(load.propose) {
-            for _ in 0..=dice.below(3) {
-                let data = vec![dice.next() as u8; 1 + dice.below(300) as usize];
-                let context = Bytes::copy_from_slice(&dice.next().to_le_bytes());
-                self.lead(leader, |node| drop(node.propose(data.into(), context)));
+        let mut rng = self.load_rng.clone();
+        if rng.hits(load.propose) {
+            for _ in 0..=rng.below(3) {
+                let data = vec![rng.next() as u8; 1 + rng.below(300) as usize];
+                let context = Bytes::copy_from_slice(&rng.next().to_le_bytes());
+                self.with_node(leader, |node| drop(node.propose(data.into(), context)));
             }
         }
-        if dice.hits(load.read) {
+        if rng.hits(load.read) {
             self.reads += 1;
             let read = ReadId(self.reads);
-            // The promise is about what was committed before the read began.
+            // A read must see everything that was committed before it began.
             self.ledger.read_begins(read);
-            self.lead(leader, |node| drop(node.read_index(read)));
+            self.with_node(leader, |node| drop(node.read_index(read)));
         }
-        if dice.hits(load.transfer)
-            && let Some(to) = dice.pick(&self.ids())
+        if rng.hits(load.transfer)
+            && let Some(to) = rng.pick(&self.ids())
         {
-            self.lead(leader, |node| drop(node.transfer_leader(to)));
+            self.with_node(leader, |node| drop(node.transfer_leader(to)));
         }
-        // A joint membership that was entered on purpose is left on purpose.
+        // A joint membership that was entered explicitly must be left explicitly.
         let stuck = load.change == 0
             && self.leader_membership().is_some_and(|now| now.is_joint() && !now.auto_leave);
-        if stuck || dice.hits(load.change) {
-            self.some_change(leader, &mut dice);
+        if stuck || rng.hits(load.change) {
+            self.propose_random_change(leader, &mut rng);
         }
-        self.load_dice = dice;
+        self.load_rng = rng;
         self.drain(leader)
     }
 
-    fn lead(&mut self, leader: MemberId, act: impl FnOnce(&mut muster_consensus::Node)) {
+    fn with_node(&mut self, leader: MemberId, act: impl FnOnce(&mut muster_consensus::Node)) {
         if let Some(node) = self.members.get_mut(&leader).and_then(|member| member.node.as_mut()) {
             act(node);
         }
     }
 
-    fn some_change(&mut self, leader: MemberId, dice: &mut Dice) {
+    fn propose_random_change(&mut self, leader: MemberId, rng: &mut Rng) {
         let Some(node) = self.members.get_mut(&leader).and_then(|member| member.node.as_mut())
         else {
             return;
@@ -83,21 +83,21 @@ impl World {
             everyone.iter().copied().filter(|member| !now.contains(*member)).collect();
         let voters: Vec<_> = now.voters.iter().copied().collect();
         let learners: Vec<_> = now.learners.iter().copied().collect();
-        let change = match (dice.below(6), dice.pick(&outside), dice.pick(&learners)) {
+        let change = match (rng.below(6), rng.pick(&outside), rng.pick(&learners)) {
             _ if now.is_joint() => Change::LeaveJoint,
             (0, Some(new), _) => Change::Now(vec![Step::Learner(new)]),
             (1, Some(new), _) => Change::Now(vec![Step::Voter(new)]),
             (2, _, Some(learner)) => Change::Now(vec![Step::Voter(learner)]),
             (3, Some(new), _) if voters.len() > 1 => {
-                let old = dice.pick(&voters).expect("there are voters");
+                let old = rng.pick(&voters).expect("there are voters");
                 Change::Now(vec![Step::Voter(new), Step::Remove(old)])
             }
             (4, _, Some(learner)) => {
-                let old = dice.pick(&voters).expect("there are voters");
+                let old = rng.pick(&voters).expect("there are voters");
                 Change::Joint(vec![Step::Voter(learner), Step::Learner(old)])
             }
             (5, ..) if voters.len() > 2 => {
-                Change::Now(vec![Step::Remove(dice.pick(&voters).expect("there are voters"))])
+                Change::Now(vec![Step::Remove(rng.pick(&voters).expect("there are voters"))])
             }
             _ => return,
         };
@@ -112,11 +112,11 @@ impl World {
         (1..=self.plan.members + self.plan.spares).map(MemberId)
     }
 
-    /// Snapshots, compaction, and now and then a state that is kept.
+    /// Takes snapshots, compacts logs, and occasionally persists the application state.
     pub(super) fn housekeeping(&mut self) -> Result<(), Violation> {
         let every = self.plan.load.snapshot_every;
         for id in self.ids() {
-            let (keeps, trail) = (self.load_dice.hits(30), self.load_dice.below(30));
+            let (keeps, trail) = (self.load_rng.hits(30), self.load_rng.below(30));
             let Some(member) = self.members.get_mut(&id) else { continue };
             let Some(node) = &member.node else { continue };
             let wanted =

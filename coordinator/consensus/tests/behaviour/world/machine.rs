@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use muster_consensus::{Committed, Index, Membership, Payload, SnapshotMeta};
 
-use super::dice::{fold, fold_bytes};
+use super::rng::{fold, fold_bytes};
 
 /// The state of one member's application.
 #[derive(Debug, Clone)]

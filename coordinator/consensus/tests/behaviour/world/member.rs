@@ -8,17 +8,17 @@ use super::disk::Disk;
 use super::ledger::{Ledger, Violation};
 use super::machine::Machine;
 
-/// A mistake of a driver that the world must notice, or it would prove nothing.
+/// A deliberate driver bug that the checks must detect, to show that they work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mistake {
     None,
-    /// Says that a write is durable and forgets the entries in a crash.
+    /// Confirms that a write is durable but loses it in a crash.
     ForgetsWrites,
     /// Answers peers before it writes.
     AnswersFirst,
 }
 
-/// When the power goes, relative to the write of a round.
+/// The moment of a power cut, relative to a round's write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cut {
     Never,
@@ -34,9 +34,9 @@ pub(crate) struct Member {
     pub(crate) machine: Machine,
     config: Config,
     mistake: Mistake,
-    /// The state as its record store last kept it, which may be behind.
-    kept: Machine,
-    /// What the disk would be had the last write not happened.
+    /// The state that the record store last persisted, which may lag.
+    stored: Machine,
+    /// The disk as it was before the last write.
     before_write: Option<Disk>,
 }
 
@@ -45,35 +45,35 @@ impl Member {
         let machine = Machine::at_start(&boot.snapshot);
         let disk = Disk::new(boot, machine.to_snapshot());
         let id = config.id;
-        let kept = machine.clone();
-        Self { id, node: None, disk, machine, config, mistake, kept, before_write: None }
+        let stored = machine.clone();
+        Self { id, node: None, disk, machine, config, mistake, stored, before_write: None }
     }
 
     pub(crate) fn start(&mut self) {
         let snapshot = Machine::from_snapshot(&self.disk.snapshot, &self.disk.snapshot_data);
         self.machine =
-            if self.kept.applied >= snapshot.applied { self.kept.clone() } else { snapshot };
+            if self.stored.applied >= snapshot.applied { self.stored.clone() } else { snapshot };
         let boot = self.disk.boot(self.machine.applied);
         let node = Node::new(self.config.clone(), boot).expect("the disk holds a healthy member");
         assert_eq!(node.membership(), self.machine.membership);
         self.node = Some(node);
     }
 
-    pub(crate) fn crash(&mut self, lazy_survives: bool) {
+    pub(crate) fn crash(&mut self, unsynced_survives: bool) {
         self.node = None;
         if self.mistake == Mistake::ForgetsWrites
             && let Some(before) = self.before_write.take()
         {
-            // Only the log is forgotten: the state must not be ahead of it.
-            self.kept = Machine::from_snapshot(&before.snapshot, &before.snapshot_data);
+            // Roll the state back too, because it must not be ahead of the log.
+            self.stored = Machine::from_snapshot(&before.snapshot, &before.snapshot_data);
             self.disk = before;
         }
-        self.disk.crash(lazy_survives);
+        self.disk.crash(unsynced_survives);
     }
 
-    /// Lets the record store keep the present state.
+    /// Persists the current state in the record store.
     pub(crate) fn keep_state(&mut self) {
-        self.kept = self.machine.clone();
+        self.stored = self.machine.clone();
     }
 
     pub(crate) fn tick(&mut self) {
@@ -89,7 +89,7 @@ impl Member {
         }
     }
 
-    /// Does everything that the node has to do. Returns the messages to send.
+    /// Processes all of the node's pending work. Returns the messages to send.
     pub(crate) fn drain(
         &mut self,
         cut: Cut,
@@ -151,7 +151,7 @@ impl Member {
         Ok(outbox)
     }
 
-    /// Makes a snapshot of the present state, and forgets the log up to `keep` entries before it.
+    /// Takes a snapshot of the current state and compacts the log up to `keep` entries before it.
     pub(crate) fn snapshot(&mut self, keep: u64) {
         let Some(node) = &mut self.node else { return };
         let entries = self.disk.boot(self.machine.applied).entries;

@@ -1,38 +1,38 @@
 //! A whole cluster in one thread: members, a network and faults, all from one seed.
 
-pub(crate) mod dice;
 pub(crate) mod disk;
 pub(crate) mod ledger;
 pub(crate) mod load;
 pub(crate) mod machine;
 pub(crate) mod member;
+pub(crate) mod rng;
 
 use std::collections::BTreeMap;
 
 use muster_consensus::{Boot, Config, Index, MemberId, Membership, Message, Role, SnapshotOutcome};
 
-use dice::{Dice, fold_bytes};
 use ledger::{Ledger, Violation};
 pub(crate) use load::Load;
 use member::{Cut, Member, Mistake};
+use rng::{Rng, fold_bytes};
 
 /// The network counts time in tenths of a tick.
-const TICK: u64 = 10;
+const TIME_PER_TICK: u64 = 10;
 
-/// How often things go wrong, in a thousand.
+/// Fault rates, as probabilities in thousandths.
 #[derive(Debug, Clone)]
 pub(crate) struct Faults {
-    /// Messages that vanish.
+    /// The rate of lost messages.
     pub(crate) loss: u64,
-    /// Messages that arrive twice.
+    /// The rate of duplicated messages.
     pub(crate) duplicate: u64,
-    /// The longest delay of a message, in tenths of a tick; delays differ, so messages overtake.
+    /// The maximum delay of a message, in tenths of a tick. Delays vary, so messages are reordered.
     pub(crate) delay: u64,
-    /// Rounds that end in a power cut before or after their write.
+    /// The rate of rounds that end in a power cut before or after their write.
     pub(crate) cut: u64,
-    /// Ticks in which one link direction, or one member, is cut off for a while.
+    /// The rate of ticks that start a partition of one link direction or one member.
     pub(crate) partition: u64,
-    /// Ticks in which one member is told that another one has died, though it lives.
+    /// The rate of ticks in which a member gets a false report of another member's death.
     pub(crate) false_death: u64,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Faults {
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
-    /// The voters of the first start.
+    /// The number of initial voters.
     pub(crate) members: u64,
     /// Members that wait to be added.
     pub(crate) spares: u64,
@@ -56,16 +56,16 @@ pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) power_cuts: u64,
     plan: Plan,
-    /// Messages under way, by arrival and sequence.
+    /// Messages in flight, keyed by arrival time and sequence number.
     network: BTreeMap<(u64, u64), (MemberId, Message)>,
     sequence: u64,
     reads: u64,
     /// Separate streams, so that more of one fault does not reshuffle the others.
-    network_dice: Dice,
-    fault_dice: Dice,
-    load_dice: Dice,
-    death_dice: Dice,
-    /// Until when a member stays down, or a link (from, to) is cut.
+    network_rng: Rng,
+    fault_rng: Rng,
+    load_rng: Rng,
+    death_rng: Rng,
+    /// The time until which a member stays down, or a link (from, to) stays cut.
     down: BTreeMap<MemberId, u64>,
     cut_links: BTreeMap<(MemberId, MemberId), u64>,
 }
@@ -111,7 +111,7 @@ impl World {
             member.start();
             members.insert(id, member);
         }
-        let mut seeds = Dice::new(plan.seed);
+        let mut seeds = Rng::new(plan.seed);
         Self {
             members,
             ledger: Ledger::default(),
@@ -120,10 +120,10 @@ impl World {
             network: BTreeMap::new(),
             sequence: 0,
             reads: 0,
-            network_dice: Dice::new(seeds.next()),
-            fault_dice: Dice::new(seeds.next()),
-            load_dice: Dice::new(seeds.next()),
-            death_dice: Dice::new(seeds.next()),
+            network_rng: Rng::new(seeds.next()),
+            fault_rng: Rng::new(seeds.next()),
+            load_rng: Rng::new(seeds.next()),
+            death_rng: Rng::new(seeds.next()),
             down: BTreeMap::new(),
             cut_links: BTreeMap::new(),
             plan,
@@ -134,7 +134,7 @@ impl World {
         self.members.get_mut(&MemberId(id)).expect("a member of the plan")
     }
 
-    /// Whoever leads in the newest term.
+    /// Returns the leader of the newest term.
     pub(crate) fn leader(&self) -> Option<MemberId> {
         let leaderships = self.members.iter().filter_map(|(id, member)| {
             let leadership = member.node.as_ref()?.leadership();
@@ -143,7 +143,7 @@ impl World {
         leaderships.max().map(|(_, id)| id)
     }
 
-    /// Runs for so many ticks.
+    /// Runs for `ticks` ticks.
     pub(crate) fn run(&mut self, ticks: u64) -> Result<(), Violation> {
         for _ in 0..ticks {
             self.tick()?;
@@ -151,7 +151,7 @@ impl World {
         Ok(())
     }
 
-    /// Runs until the condition holds. Says whether it did within so many ticks.
+    /// Runs until the condition holds, for at most `ticks` ticks. Returns whether it held.
     pub(crate) fn run_until(
         &mut self,
         ticks: u64,
@@ -166,17 +166,18 @@ impl World {
         Ok(condition(self))
     }
 
-    /// Ends all faults and all load, and starts everybody who is down.
+    /// Ends all faults and all load, and restarts the members that are down.
     pub(crate) fn heal(&mut self) {
         self.plan.faults = Faults::none();
         let snapshot_every = self.plan.load.snapshot_every;
         self.plan.load = Load { snapshot_every, ..Load::none() };
         self.down.clear();
         self.cut_links.clear();
-        self.start_those_due();
+        self.restart_due_members();
     }
 
-    /// Whether one leader leads a plain membership whose members all hold the whole history.
+    /// Returns whether there is a leader of a non-joint membership whose members have all applied
+    /// the whole log.
     pub(crate) fn has_converged(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(node) = self.members.get(&leader).and_then(|member| member.node.as_ref()) else {
@@ -194,7 +195,7 @@ impl World {
             })
     }
 
-    /// The process of one member is killed and starts again after so many ticks. The others are told.
+    /// Kills a member's process, reports its death to the others, and restarts it after `ticks`.
     pub(crate) fn kill(&mut self, id: MemberId, ticks: u64) {
         self.power_cut(id, ticks);
         for other in self.ids() {
@@ -202,38 +203,38 @@ impl World {
         }
     }
 
-    /// Tells one member, if it runs, that another one has died.
+    /// Reports the death of `dead` to the member `to`, if that is running.
     pub(crate) fn report_dead(&mut self, to: MemberId, dead: MemberId) {
         if let Some(node) = self.members.get_mut(&to).and_then(|member| member.node.as_mut()) {
             node.report_dead(dead);
         }
     }
 
-    /// The power of one member goes, and comes back after so many ticks. Nobody is told.
+    /// Cuts a member's power for `ticks` ticks. The others are not notified.
     pub(crate) fn power_cut(&mut self, id: MemberId, ticks: u64) {
-        let lazy_survives = self.fault_dice.hits(500);
+        let unsynced_survives = self.fault_rng.hits(500);
         if let Some(member) = self.members.get_mut(&id) {
-            member.crash(lazy_survives);
+            member.crash(unsynced_survives);
         }
         self.ledger.note(id.0);
         self.power_cuts += 1;
-        self.down.insert(id, self.now + ticks * TICK);
+        self.down.insert(id, self.now + ticks * TIME_PER_TICK);
     }
 
-    /// Cuts a member off from all others, both ways, for so many ticks.
+    /// Partitions a member from all others, in both directions, for `ticks` ticks.
     pub(crate) fn isolate(&mut self, id: MemberId, ticks: u64) {
-        let until = self.now + ticks * TICK;
+        let until = self.now + ticks * TIME_PER_TICK;
         for other in self.members.keys().filter(|other| **other != id) {
             self.cut_links.insert((id, *other), until);
             self.cut_links.insert((*other, id), until);
         }
     }
 
-    /// Sends what a member has to say, and lets it do what it has to do.
+    /// Processes a member's pending work and sends its messages.
     pub(crate) fn drain(&mut self, id: MemberId) -> Result<(), Violation> {
-        let cut = match self.fault_dice.hits(self.plan.faults.cut) {
+        let cut = match self.fault_rng.hits(self.plan.faults.cut) {
             false => Cut::Never,
-            true if self.fault_dice.hits(500) => Cut::BeforeWrite,
+            true if self.fault_rng.hits(500) => Cut::BeforeWrite,
             true => Cut::AfterWrite,
         };
         let Some(member) = self.members.get_mut(&id).filter(|member| member.node.is_some()) else {
@@ -245,8 +246,8 @@ impl World {
             self.send(id, message);
         }
         if died {
-            let ticks = 1 + self.fault_dice.below(60);
-            match self.death_dice.hits(500) {
+            let ticks = 1 + self.fault_rng.below(60);
+            match self.death_rng.hits(500) {
                 true => self.kill(id, ticks),
                 false => self.power_cut(id, ticks),
             }
@@ -255,10 +256,10 @@ impl World {
     }
 
     fn tick(&mut self) -> Result<(), Violation> {
-        self.now += TICK;
-        self.start_those_due();
-        self.some_partition();
-        self.some_false_death();
+        self.now += TIME_PER_TICK;
+        self.restart_due_members();
+        self.maybe_partition();
+        self.maybe_report_false_death();
         while let Some(entry) = self.network.first_entry().filter(|entry| entry.key().0 <= self.now)
         {
             let (from, message) = entry.remove();
@@ -270,7 +271,7 @@ impl World {
             }
             self.drain(id)?;
         }
-        self.some_load()?;
+        self.apply_random_load()?;
         self.housekeeping()
     }
 
@@ -278,7 +279,7 @@ impl World {
         self.members.keys().copied().collect()
     }
 
-    fn start_those_due(&mut self) {
+    fn restart_due_members(&mut self) {
         let now = self.now;
         for (id, member) in &mut self.members {
             let due = self.down.get(id).is_none_or(|until| *until <= now);
@@ -289,39 +290,39 @@ impl World {
         self.cut_links.retain(|_, until| *until > now);
     }
 
-    fn some_partition(&mut self) {
-        if !self.fault_dice.hits(self.plan.faults.partition) {
+    fn maybe_partition(&mut self) {
+        if !self.fault_rng.hits(self.plan.faults.partition) {
             return;
         }
         let ids = self.ids();
-        let ticks = 5 + self.fault_dice.below(80);
-        let (one, other) = (self.fault_dice.pick(&ids), self.fault_dice.pick(&ids));
-        match (one, other) {
-            (Some(one), Some(other)) if one != other => {
-                self.cut_links.insert((one, other), self.now + ticks * TICK);
+        let ticks = 5 + self.fault_rng.below(80);
+        let (first, second) = (self.fault_rng.pick(&ids), self.fault_rng.pick(&ids));
+        match (first, second) {
+            (Some(first), Some(second)) if first != second => {
+                self.cut_links.insert((first, second), self.now + ticks * TIME_PER_TICK);
             }
-            (Some(one), _) => self.isolate(one, ticks),
+            (Some(first), _) => self.isolate(first, ticks),
             _ => {}
         }
     }
 
-    fn some_false_death(&mut self) {
-        if !self.death_dice.hits(self.plan.faults.false_death) {
+    fn maybe_report_false_death(&mut self) {
+        if !self.death_rng.hits(self.plan.faults.false_death) {
             return;
         }
         let ids = self.ids();
-        if let (Some(to), Some(about)) = (self.death_dice.pick(&ids), self.death_dice.pick(&ids)) {
+        if let (Some(to), Some(about)) = (self.death_rng.pick(&ids), self.death_rng.pick(&ids)) {
             self.report_dead(to, about);
         }
     }
 
     fn send(&mut self, from: MemberId, message: Message) {
-        let (faults, dice) = (&self.plan.faults, &mut self.network_dice);
-        let copies = 1 + u64::from(dice.hits(faults.duplicate));
-        let lost = dice.hits(faults.loss) || self.cut_links.contains_key(&(from, message.to));
+        let (faults, rng) = (&self.plan.faults, &mut self.network_rng);
+        let copies = 1 + u64::from(rng.hits(faults.duplicate));
+        let lost = rng.hits(faults.loss) || self.cut_links.contains_key(&(from, message.to));
         let mut delays = Vec::new();
         for _ in 0..copies {
-            delays.push(1 + dice.below(faults.delay));
+            delays.push(1 + rng.below(faults.delay));
         }
         if lost {
             self.report(from, &message, SnapshotOutcome::Failed);
@@ -340,8 +341,8 @@ impl World {
             return Ok(());
         }
         self.ledger.note(fold_bytes(from.0 ^ message.to.0 << 8, &message.bytes));
-        // A guard that refuses what correct peers send would show as a cluster that stands still,
-        // but it is better to hear of it.
+        // A guard that rejects valid messages would eventually stall the cluster, but failing here
+        // gives a clearer error.
         match member.step(message) {
             Ok(()) | Err(muster_consensus::StepError::Unsettled) => {}
             Err(muster_consensus::StepError::Stranger(_)) => {}
@@ -365,13 +366,13 @@ impl World {
         }
     }
 
-    /// Members of the membership that the leader lives by.
+    /// Returns the leader's current membership.
     pub(crate) fn leader_membership(&self) -> Option<Membership> {
         let leader = self.members.get(&self.leader()?)?;
         Some(leader.node.as_ref()?.membership())
     }
 
-    /// Everything applied by a member so far.
+    /// Returns the index that a member has applied.
     pub(crate) fn applied(&self, id: u64) -> Index {
         self.members.get(&MemberId(id)).map_or(Index(0), |member| member.machine.applied)
     }

@@ -1,39 +1,40 @@
-//! Why the node does not do what its driver asks, as values that the driver can act on.
+//! Errors for the requests that a driver makes of a node.
 
 use thiserror::Error as ThisError;
 
 use crate::ids::{Index, MemberId, Position};
 
-/// Why a proposal was not put into the log. It has left no trace, so trying again is safe.
+/// The reason why a proposal was rejected. The log is unchanged, so retrying is safe.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum ProposeError {
     /// Only the leader proposes.
-    #[error("this member is not the leader{}", known(*leader))]
+    #[error("this member is not the leader{}", leader_hint(*leader))]
     NotLeader {
-        /// Whom to ask instead, when known.
+        /// The current leader, if known.
         leader: Option<MemberId>,
     },
     /// Larger than [`crate::Config::max_entry_bytes`].
     #[error("a proposal of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Data and context together.
+        /// The combined size of data and context.
         bytes: usize,
         /// The limit.
         limit: usize,
     },
-    /// An entry without data and context is what a new leader writes; it could not be told apart.
+    /// An entry without data and context would be indistinguishable from a new leader's first
+    /// entry.
     #[error("a proposal needs data or a context")]
     Empty,
-    /// The leader hands over and takes nothing new meanwhile.
+    /// The leader accepts no proposals during a leadership transfer.
     #[error("leadership is being handed to member {to}; try again shortly")]
     Transferring {
         /// The next leader.
         to: MemberId,
     },
-    /// Too much waits to be committed.
+    /// Too much data is waiting to be committed.
     #[error("{waiting} bytes of proposals wait to be committed already; try again later")]
     Busy {
-        /// Bytes of data that wait.
+        /// The size of the uncommitted data in bytes.
         waiting: usize,
     },
     /// The node stopped because a write was not completed.
@@ -44,7 +45,7 @@ pub enum ProposeError {
 /// Why a membership change was not put into the log.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum ChangeError {
-    /// As for any proposal.
+    /// The change was rejected for a reason that applies to all proposals.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// One change at a time (Raft thesis, section 4.1): an earlier one, or an entry from before
@@ -53,10 +54,10 @@ pub enum ChangeError {
         "an earlier membership change may still be under way; try again when entry {until} is applied"
     )]
     Pending {
-        /// What has to be applied first.
+        /// The index that must be applied first.
         until: Index,
     },
-    /// The change does not fit the membership.
+    /// The change is invalid for the current membership.
     #[error("the membership cannot change like this: {0}")]
     Impossible(String),
 }
@@ -65,9 +66,9 @@ pub enum ChangeError {
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum ReadError {
     /// Only the leader knows what is committed.
-    #[error("this member is not the leader{}", known(*leader))]
+    #[error("this member is not the leader{}", leader_hint(*leader))]
     NotLeader {
-        /// Whom to ask instead, when known.
+        /// The current leader, if known.
         leader: Option<MemberId>,
     },
     /// A new leader does not know what is committed until its first entry is (Raft thesis,
@@ -79,20 +80,20 @@ pub enum ReadError {
     Stopped,
 }
 
-/// Why leadership is not handed over, or not sought.
+/// The reason why a leadership transfer or a campaign was not started.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum ElectionError {
-    /// Only the leader hands over.
-    #[error("this member is not the leader{}", known(*leader))]
+    /// Only the leader can transfer leadership.
+    #[error("this member is not the leader{}", leader_hint(*leader))]
     NotLeader {
-        /// Whom to ask instead, when known.
+        /// The current leader, if known.
         leader: Option<MemberId>,
     },
     /// Only a voter can lead.
     #[error("member {0} has no vote, so it cannot lead")]
     NotVoter(MemberId),
-    /// A write is owed first.
-    #[error("what is written to the log must be durable before this member can campaign")]
+    /// A pending write must complete first.
+    #[error("pending log writes must be durable before this member can campaign")]
     Unsettled,
     /// The node stopped because a write was not completed.
     #[error("this node has stopped")]
@@ -101,29 +102,29 @@ pub enum ElectionError {
 
 /// Why the log cannot be compacted to an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ThisError)]
-#[error("cannot compact to {to}: only {applied} entries were handed out to be applied")]
+#[error("cannot compact to {to}: the log is only applied up to {applied}")]
 pub struct CompactError {
-    /// What was asked.
+    /// The requested index.
     pub to: Index,
-    /// The last entry handed out.
+    /// The last entry delivered for applying.
     pub applied: Index,
 }
 
 /// Why a snapshot cannot be sent to followers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ThisError)]
 #[error(
-    "the snapshot at {at} is not a point of the applied log that followers could go on from, {base} to {applied}"
+    "the snapshot at {at} is outside the applied log ({base} to {applied}), so followers could not continue from it"
 )]
 pub struct SupplyError {
-    /// Where the snapshot stands.
+    /// The position of the snapshot.
     pub at: Position,
-    /// The first position from which the log can be followed.
+    /// The earliest position from which a follower can continue.
     pub base: Position,
-    /// The last entry handed out.
+    /// The last entry delivered for applying.
     pub applied: Index,
 }
 
-fn known(leader: Option<MemberId>) -> String {
+fn leader_hint(leader: Option<MemberId>) -> String {
     leader.map_or_else(
         || "; no leader is known at the moment".to_owned(),
         |leader| format!("; member {leader} is"),

@@ -1,6 +1,6 @@
 //! Seeded randomness: SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, OOPSLA 2014).
 //!
-//! Every kind of fault draws from a stream of its own, so that another kind does not reshuffle what old seeds do.
+//! Every kind of fault has its own stream, so that adding a kind does not change the runs of existing seeds.
 
 use std::hash::Hasher;
 
@@ -8,12 +8,12 @@ use crate::time::Span;
 
 /// A stream of numbers that depends on its seed and its name alone.
 #[derive(Debug, Clone)]
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
-    /// The stream of this name.
+impl Rng {
+    /// Creates the stream with this name.
     pub(crate) fn new(seed: u64, name: &str) -> Self {
-        let mut hash = Fold(mix(seed.wrapping_add(0x9e37_79b9_7f4a_7c15)));
+        let mut hash = StableHasher(mix(seed.wrapping_add(0x9e37_79b9_7f4a_7c15)));
         hash.write(name.as_bytes());
         Self(hash.finish())
     }
@@ -33,7 +33,7 @@ impl Dice {
         Span(self.between(low.0, high.0))
     }
 
-    /// True so many times in ten thousand.
+    /// Returns true with a probability of `of_ten_thousand` in 10,000.
     pub(crate) fn hits(&mut self, of_ten_thousand: u64) -> bool {
         self.next() % 10_000 < of_ten_thousand
     }
@@ -45,11 +45,11 @@ impl Dice {
     }
 }
 
-/// A hash that is the same in every process: what traces are compared by.
+/// A hash that is the same in every process, for comparing traces.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fold(u64);
+pub(crate) struct StableHasher(u64);
 
-impl Hasher for Fold {
+impl Hasher for StableHasher {
     fn finish(&self) -> u64 {
         self.0
     }

@@ -2,9 +2,9 @@
 
 /// A stream of numbers that depends on its seed alone.
 #[derive(Debug, Clone)]
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -19,7 +19,7 @@ impl Dice {
         self.next() % bound
     }
 
-    /// True so many times in a thousand.
+    /// Returns true with a probability of `per_mille` in 1000.
     pub(crate) fn hits(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
