@@ -13,7 +13,7 @@ pub enum Error {
     /// The disk is full. Nothing was written: the log is unchanged, and retrying later is safe.
     #[error("the disk of {} is full: {needed} bytes are needed and {free} are free; free some space there, and the member will continue", dir.display())]
     DiskFull {
-        /// The directory.
+        /// The directory on the full disk.
         dir: PathBuf,
         /// How much is needed, in bytes.
         needed: u64,
@@ -26,9 +26,9 @@ pub enum Error {
     /// must end, and reads the disk at its next start.
     #[error("cannot make {} durable: {source}; check the disk, then start this member again", path.display())]
     SyncFailed {
-        /// The file.
+        /// The file that could not be synced.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// After an earlier error the contents of the disk are unknown.
@@ -37,17 +37,17 @@ pub enum Error {
     /// Another I/O error.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Another process uses the directory.
     #[error("{} is in use by {}; stop it first, or use another directory for this member", dir.display(), holder(*pid))]
     Locked {
-        /// The directory.
+        /// The locked directory.
         dir: PathBuf,
         /// That process, if known.
         pid: Option<u32>,
@@ -55,55 +55,55 @@ pub enum Error {
     /// The log is corrupt. Truncating it there would lose acknowledged entries.
     #[error("the log is damaged: {} at byte {offset}: {what}. This is not a torn write from a crash. Do not delete single files: restore the directory from a backup, or, if the other members are healthy, remove this member, empty the directory and add it again", file.display())]
     Damaged {
-        /// The file.
+        /// The damaged file.
         file: PathBuf,
         /// The position in the file, in bytes.
         offset: u64,
-        /// What was found.
+        /// A description of the damage.
         what: String,
     },
     /// Written by a newer version.
     #[error("{} has format {found}, and this version reads up to {supported}: start it with the newer version of Muster that wrote it", file.display())]
     NewerFormat {
-        /// The file.
+        /// The file with the newer format.
         file: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
         /// The newest supported version.
         supported: u32,
     },
-    /// The files of another cluster.
+    /// A file belongs to another cluster.
     #[error("{} belongs to cluster {found}, and this member to {expected}: check its data directory", file.display())]
     WrongCluster {
-        /// The file.
+        /// The file of the other cluster.
         file: PathBuf,
-        /// In the file.
+        /// The cluster ID in the file.
         found: ClusterId,
-        /// In the configuration.
+        /// The cluster ID in the configuration.
         expected: ClusterId,
     },
     /// There are snapshots but no log.
     #[error("{} has snapshots but no log: its files were deleted or moved. Restore them, or, if the other members are healthy, remove this member, empty the directory and add it again", dir.display())]
     LogMissing {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
     },
     /// No snapshot matches the log.
     #[error("{} has no intact snapshot between entries {base} and {last}, the first and last of its log. Restore one from a backup, or, if the other members are healthy, remove this member, empty the directory and add it again", dir.display())]
     NoSnapshot {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
         /// The start of the log.
         base: Index,
-        /// Its end.
+        /// The end of the log.
         last: Index,
     },
     /// A snapshot file is damaged; others may be intact.
     #[error("the snapshot {} is damaged: {what}", file.display())]
     DamagedSnapshot {
-        /// The file.
+        /// The damaged file.
         file: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         what: &'static str,
     },
     /// The caller's request is invalid, which is a bug. Nothing was written.

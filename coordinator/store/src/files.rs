@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::error::Error;
 
 /// Zeros are written in pieces of this size.
-const PIECE: usize = 1 << 20;
+const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
 /// Makes creations, renames and removals in a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
@@ -51,12 +51,12 @@ pub(crate) fn create_zeroed(path: &Path, length: u64) -> io::Result<File> {
 
 /// Writes zeros at the file's current position.
 pub(crate) fn write_zeros(file: &mut File, length: u64) -> io::Result<()> {
-    let piece = vec![0; PIECE.min(usize::try_from(length).unwrap_or(PIECE))];
-    let mut left = length;
-    while left > 0 {
-        let now = usize::try_from(left).unwrap_or(PIECE).min(piece.len());
-        file.write_all(&piece[..now])?;
-        left -= now as u64;
+    let zeros = vec![0; ZERO_CHUNK_BYTES.min(usize::try_from(length).unwrap_or(ZERO_CHUNK_BYTES))];
+    let mut remaining = length;
+    while remaining > 0 {
+        let count = usize::try_from(remaining).unwrap_or(ZERO_CHUNK_BYTES).min(zeros.len());
+        file.write_all(&zeros[..count])?;
+        remaining -= count as u64;
     }
     Ok(())
 }
@@ -66,10 +66,10 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// The space available to this user on a directory's file system, in bytes.
+/// Returns the space available to this user on a directory's file system, in bytes.
 ///
 /// # Errors
-/// When the file system does not tell.
+/// Fails if `statvfs` fails.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))

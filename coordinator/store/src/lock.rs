@@ -19,7 +19,7 @@ pub(crate) struct DirLock {
 // === impl DirLock ===
 
 impl DirLock {
-    pub(crate) fn take(dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn acquire(dir: &Path) -> Result<Self, Error> {
         let path = dir.join("LOCK");
         let mut file = OpenOptions::new()
             .read(true)
@@ -38,12 +38,12 @@ impl DirLock {
             Err(error) => return Err(Error::io("lock", &path)(error.into())),
         }
         // Only for the message above, so it need not be durable.
-        let note = |file: &mut File| {
+        let write_pid = |file: &mut File| {
             file.set_len(0)?;
             file.rewind()?;
             writeln!(file, "{}", std::process::id())
         };
-        note(&mut file).map_err(Error::io("write", &path))?;
+        write_pid(&mut file).map_err(Error::io("write", &path))?;
         Ok(Self { file })
     }
 }

@@ -39,9 +39,9 @@ const REBUILD_BATCH: usize = 1000;
 /// sled's threads keep a store's files open for a moment after it was dropped, so that opening the same
 /// folder again fails. If it fails for longer than this, another process has locked it.
 const LOCK_ATTEMPTS: u32 = 200;
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
-/// sled's message for that; it does not keep the error kind.
-const LOCK_TEXT: &str = "could not acquire lock";
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// sled's message for a locked folder. sled does not preserve the error kind.
+const LOCK_ERROR_TEXT: &str = "could not acquire lock";
 
 /// A table number, defined by the caller.
 pub type TableId = u8;
@@ -49,20 +49,20 @@ pub type TableId = u8;
 /// One record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// The table.
+    /// The table that holds the record.
     pub table: TableId,
-    /// Its key.
+    /// The key within the table.
     pub key: Bytes,
-    /// Its value.
+    /// The encoded value.
     pub value: Bytes,
 }
 
 /// One change of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordWrite {
-    /// The table.
+    /// The table that holds the record.
     pub table: TableId,
-    /// Its key.
+    /// The key within the table.
     pub key: Bytes,
     /// The new value; `None` deletes.
     pub value: Option<Bytes>,
@@ -89,22 +89,25 @@ pub struct Reach {
 /// Why records have to be rebuilt, which happens automatically.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 pub enum Rebuild {
-    /// There are none.
+    /// There are no records yet.
     #[error("there are no applied records yet")]
     Missing,
-    /// They cannot be read, or not completely.
+    /// The records cannot be read completely.
     #[error("the applied records are damaged: {0}")]
     Damaged(String),
     /// Written by a version with another format.
-    #[error("the applied records have format {found}, and this version uses {}", keys::VERSION)]
+    #[error(
+        "the applied records have format {found}, and this version uses {}",
+        keys::FORMAT_VERSION
+    )]
     Format {
-        /// Their version.
+        /// The format version of the records.
         found: u32,
     },
-    /// From another cluster.
+    /// The records belong to another cluster.
     #[error("the applied records belong to cluster {0}")]
     Cluster(ClusterId),
-    /// They include entries that the log does not have.
+    /// The records include entries that the log does not have.
     #[error(
         "the records are applied up to entry {applied}, ahead of the log, which ends at {last}"
     )]
@@ -114,12 +117,12 @@ pub enum Rebuild {
         /// The last entry of the log.
         last: Index,
     },
-    /// The snapshot is newer.
+    /// The snapshot is newer than the records.
     #[error("the records are applied up to entry {applied}, and the snapshot to {snapshot}")]
     Behind {
         /// The last applied entry.
         applied: Index,
-        /// The snapshot.
+        /// The index of the snapshot.
         snapshot: Index,
     },
 }
@@ -133,9 +136,9 @@ pub enum Error {
     /// An error from sled or the file system.
     #[error("cannot {action} the applied records in {}: {what}", dir.display())]
     Failed {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// The folder.
+        /// The records' folder.
         dir: PathBuf,
         /// The error message.
         what: String,
@@ -174,9 +177,9 @@ impl RecordStore {
     /// # Errors
     /// If the folder cannot be used at all, for example because another process has locked it.
     pub fn open(dir: &Path, cluster: ClusterId, reach: Reach) -> Result<Opened, Error> {
-        let vacant = |why| {
+        let vacant = |reason| {
             let vacancy = Vacancy { dir: dir.to_owned(), cluster };
-            Ok(Opened::Vacant(vacancy, why))
+            Ok(Opened::Vacant(vacancy, reason))
         };
         if !dir.exists() {
             return vacant(Rebuild::Missing);
@@ -186,7 +189,7 @@ impl RecordStore {
             Err(SledError::Damage(what)) => return vacant(Rebuild::Damaged(what)),
             Err(error) => return Err(error.during("open", dir)),
         };
-        let stamp = match caught(|| store.db.get(keys::STAMP)) {
+        let stamp = match catch_sled(|| store.db.get(keys::STAMP_KEY)) {
             Ok(Some(bytes)) => Stamp::read(&bytes),
             Ok(None) => return vacant(Rebuild::Damaged("a rebuild was not finished".into())),
             Err(error) => return vacant(Rebuild::Damaged(error.text())),
@@ -194,7 +197,7 @@ impl RecordStore {
         let Some(stamp) = stamp else {
             return vacant(Rebuild::Damaged("its stamp is invalid".into()));
         };
-        if stamp.version != keys::VERSION {
+        if stamp.version != keys::FORMAT_VERSION {
             return vacant(Rebuild::Format { found: stamp.version });
         }
         if stamp.cluster != cluster {
@@ -215,8 +218,8 @@ impl RecordStore {
     /// # Errors
     /// [`Rebuild::Damaged`]: the records visited so far must not be used.
     pub fn load(&self, mut visit: impl FnMut(Record)) -> Result<(), Rebuild> {
-        let all = || {
-            for item in self.db.scan_prefix([keys::RECORDS]) {
+        let scan = || {
+            for item in self.db.scan_prefix([keys::RECORD_PREFIX]) {
                 let (key, value) = item?;
                 let Some((table, key)) = split_key(&key) else {
                     return Ok(false);
@@ -226,7 +229,7 @@ impl RecordStore {
             }
             Ok(true)
         };
-        match caught(all) {
+        match catch_sled(scan) {
             Ok(true) => Ok(()),
             Ok(false) => Err(Rebuild::Damaged("a key without a table".into())),
             Err(error) => Err(Rebuild::Damaged(error.text())),
@@ -246,8 +249,8 @@ impl RecordStore {
                 None => batch.remove(key),
             }
         }
-        batch.insert(keys::STAMP, self.stamp(applied));
-        caught(|| self.db.apply_batch(batch)).map_err(|error| error.during("write", &self.dir))
+        batch.insert(keys::STAMP_KEY, self.stamp(applied));
+        catch_sled(|| self.db.apply_batch(batch)).map_err(|error| error.during("write", &self.dir))
     }
 
     /// Syncs everything written so far, as far as sled and an additional fdatasync can.
@@ -255,7 +258,7 @@ impl RecordStore {
     /// # Errors
     /// See [`Error`].
     pub fn flush(&self) -> Result<(), Error> {
-        caught(|| self.db.flush()).map_err(|error| error.during("flush", &self.dir))?;
+        catch_sled(|| self.db.flush()).map_err(|error| error.during("flush", &self.dir))?;
         // sled stores everything but large values in this file, and does not fsync it.
         let synced = fs::File::open(self.dir.join("db")).and_then(|file| file.sync_data());
         synced.map_err(|error| failed("flush", &self.dir, error.to_string()))
@@ -275,11 +278,11 @@ impl RecordStore {
             .mode(sled::Mode::LowSpace);
         let mut attempts = LOCK_ATTEMPTS;
         loop {
-            match caught(|| config.open()) {
-                Err(SledError::Failure(what)) if what.contains(LOCK_TEXT) && attempts > 0 => {
+            match catch_sled(|| config.open()) {
+                Err(SledError::Failure(what)) if what.contains(LOCK_ERROR_TEXT) && attempts > 0 => {
                     attempts -= 1;
                     // sled does not report when its threads have closed the files.
-                    std::thread::park_timeout(LOCK_PAUSE);
+                    std::thread::park_timeout(LOCK_RETRY_INTERVAL);
                 }
                 result => return Ok(Self { db: result?, dir: dir.to_owned(), cluster }),
             }
@@ -287,7 +290,8 @@ impl RecordStore {
     }
 
     fn stamp(&self, applied: &Applied) -> Vec<u8> {
-        Stamp { version: keys::VERSION, cluster: self.cluster, applied: applied.clone() }.to_bytes()
+        Stamp { version: keys::FORMAT_VERSION, cluster: self.cluster, applied: applied.clone() }
+            .to_bytes()
     }
 }
 
@@ -304,9 +308,9 @@ impl Vacancy {
         applied: &Applied,
     ) -> Result<RecordStore, Error> {
         let Self { dir, cluster } = self;
-        let io = |what: std::io::Error| match is_full(&what) {
+        let io = |error: std::io::Error| match is_full(&error) {
             true => Error::DiskFull(dir.clone()),
-            false => failed("replace", &dir, what.to_string()),
+            false => failed("replace", &dir, error.to_string()),
         };
         if dir.exists() {
             fs::remove_dir_all(&dir).map_err(io)?;
@@ -322,7 +326,7 @@ impl Vacancy {
             for record in records.by_ref().take(REBUILD_BATCH) {
                 batch.insert(record_key(record.table, &record.key), &record.value[..]);
             }
-            caught(|| store.db.apply_batch(batch))
+            catch_sled(|| store.db.apply_batch(batch))
                 .map_err(|error| error.during("rebuild", &dir))?;
         }
         // The stamp is written last: without it the rebuild counts as unfinished.
@@ -360,7 +364,7 @@ impl SledError {
 
 /// Calls sled, treating a panic as corruption. The call shares no state with us, so a panic cannot leave any
 /// half changed.
-fn caught<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, SledError> {
+fn catch_sled<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, SledError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Io(error))) if is_full(&error) => Err(SledError::Full),

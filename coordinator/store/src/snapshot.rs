@@ -35,7 +35,7 @@ pub use reader::SnapshotReader;
 pub use writer::SnapshotWriter;
 
 /// How many snapshots are kept.
-const KEEP: usize = 2;
+const RETAINED_SNAPSHOTS: usize = 2;
 
 const SUFFIX: &str = "snap";
 
@@ -59,14 +59,14 @@ pub struct Snapshots {
 struct Shared {
     dir: PathBuf,
     cluster: ClusterId,
-    kept: Mutex<Kept>,
+    catalog: Mutex<Catalog>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Catalog {
     /// Durable snapshots, oldest first.
     files: BTreeMap<Position, PathBuf>,
-    /// The one that the log continues from; never deleted.
+    /// The snapshot that the log continues from. It is never deleted.
     anchor: Option<Position>,
 }
 
@@ -75,10 +75,10 @@ struct Kept {
 impl Snapshots {
     pub(crate) fn open(dir: &Path, cluster: ClusterId) -> Result<Self, Error> {
         make_dir(dir)?;
-        let mut kept = Kept::default();
+        let mut catalog = Catalog::default();
         for path in list(dir)? {
             match position(&path) {
-                Some(at) => drop(kept.files.insert(at, path)),
+                Some(at) => drop(catalog.files.insert(at, path)),
                 // An incomplete file from before a crash.
                 None if path.extension().is_some_and(|suffix| suffix == "tmp") => {
                     fs::remove_file(&path).map_err(Error::io("remove", &path))?;
@@ -86,7 +86,7 @@ impl Snapshots {
                 None => {}
             }
         }
-        let shared = Shared { dir: dir.to_owned(), cluster, kept: Mutex::new(kept) };
+        let shared = Shared { dir: dir.to_owned(), cluster, catalog: Mutex::new(catalog) };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -143,7 +143,7 @@ impl Snapshots {
         self.positions().into_iter().rev().find(|at| is_in_log(*at))
     }
 
-    /// The log continues from this snapshot from now on.
+    /// Records that the log now continues from this snapshot.
     pub(crate) fn set_anchor(&self, at: Position) {
         self.lock().anchor = Some(at);
         self.prune();
@@ -153,23 +153,23 @@ impl Snapshots {
         self.shared.dir.join(format!("{:020}-{:020}.{SUFFIX}", at.index.0, at.term.0))
     }
 
-    /// Called when a snapshot is durable.
-    fn finished(&self, at: Position, path: PathBuf) {
+    /// Adds a snapshot that has become durable.
+    fn register(&self, at: Position, path: PathBuf) {
         self.lock().files.insert(at, path);
         self.prune();
     }
 
     fn prune(&self) {
-        let mut kept = self.lock();
-        let surplus = kept.files.len().saturating_sub(KEEP);
-        let anchor = kept.anchor;
+        let mut catalog = self.lock();
+        let surplus = catalog.files.len().saturating_sub(RETAINED_SNAPSHOTS);
+        let anchor = catalog.anchor;
         let old: Vec<_> =
-            kept.files.keys().copied().take(surplus).filter(|at| Some(*at) != anchor).collect();
+            catalog.files.keys().copied().take(surplus).filter(|at| Some(*at) != anchor).collect();
         for at in old {
-            let Some(path) = kept.files.get(&at) else { continue };
+            let Some(path) = catalog.files.get(&at) else { continue };
             // If the removal is not durable, the file is removed again after the next start.
             match fs::remove_file(path) {
-                Ok(()) => drop(kept.files.remove(&at)),
+                Ok(()) => drop(catalog.files.remove(&at)),
                 Err(error) => {
                     warn!(path = %path.display(), %error, "cannot delete an old snapshot")
                 }
@@ -177,8 +177,8 @@ impl Snapshots {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.shared.kept.lock().expect("nothing that holds this lock panics")
+    fn lock(&self) -> MutexGuard<'_, Catalog> {
+        self.shared.catalog.lock().expect("nothing that holds this lock panics")
     }
 }
 

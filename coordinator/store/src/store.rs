@@ -9,7 +9,7 @@ use crate::files::make_dir;
 use crate::lock::DirLock;
 use crate::snapshot::{SnapshotMeta, Snapshots};
 use crate::types::{Batch, ClusterId, Entry, HardState, Index, Position};
-use crate::wal::{Cut, MIN_SEGMENT, Wal};
+use crate::wal::{Cut, MIN_SEGMENT_BYTES, Wal};
 
 /// A store's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,14 +24,14 @@ pub struct Options {
 /// Invalid options.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 #[error(
-    "store options: `segment_bytes` is {0} and must be a multiple of {MIN_SEGMENT}, at most 1 GiB"
+    "store options: `segment_bytes` is {0} and must be a multiple of {MIN_SEGMENT_BYTES}, at most 1 GiB"
 )]
 pub struct OptionsError(u64);
 
 /// A member's state at start, read from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// The hard state.
+    /// The last hard state that was written.
     pub hard_state: HardState,
     /// The position before the first entry.
     pub base: Position,
@@ -70,12 +70,13 @@ impl Options {
     /// Checks the options.
     ///
     /// # Errors
-    /// Says what is wrong.
+    /// Fails if `segment_bytes` is invalid.
     pub fn validate(&self) -> Result<(), OptionsError> {
         let bytes = self.segment_bytes;
-        let possible =
-            bytes >= MIN_SEGMENT && bytes.is_multiple_of(MIN_SEGMENT) && bytes <= 1 << 30;
-        if possible { Ok(()) } else { Err(OptionsError(bytes)) }
+        let is_valid = bytes >= MIN_SEGMENT_BYTES
+            && bytes.is_multiple_of(MIN_SEGMENT_BYTES)
+            && bytes <= 1 << 30;
+        if is_valid { Ok(()) } else { Err(OptionsError(bytes)) }
     }
 }
 
@@ -91,7 +92,7 @@ impl LogStore {
     pub fn open(dir: &Path, options: &Options) -> Result<(Self, Option<Recovered>), Error> {
         options.validate().map_err(|error| Error::Refused(error.to_string()))?;
         make_dir(dir)?;
-        let lock = DirLock::take(dir)?;
+        let lock = DirLock::acquire(dir)?;
         let (cluster, wal_dir) = (options.cluster, dir.join("wal"));
         let snapshots = Snapshots::open(&dir.join("snapshots"), cluster)?;
         if !wal_dir.exists() && !snapshots.positions().is_empty() {
@@ -99,7 +100,7 @@ impl LogStore {
         }
         let (wal, found) = Wal::open(&wal_dir, cluster, options.segment_bytes)?;
         let store = Self { dir: dir.to_owned(), wal, snapshots, _lock: lock };
-        if !found.begun {
+        if !found.is_initialized {
             return Ok((store, None));
         }
         let snapshot = store.snapshots.anchor(|at| store.is_in_log(at))?;
@@ -128,7 +129,7 @@ impl LogStore {
         state: &[u8],
         hard_state: HardState,
     ) -> Result<(), Error> {
-        if self.wal.has_begun() {
+        if self.wal.is_initialized() {
             let dir = self.dir.display();
             return Err(Error::Refused(format!("{dir} already has the log of a member")));
         }

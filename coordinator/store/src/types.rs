@@ -15,7 +15,7 @@ pub struct Term(pub u64);
 /// An index and the term of its entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
-    /// The index.
+    /// The index of the entry.
     pub index: Index,
     /// The term of its entry.
     pub term: Term,
@@ -24,13 +24,13 @@ pub struct Position {
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its index.
+    /// The entry's index in the log.
     pub index: Index,
     /// The term in which it was created.
     pub term: Term,
     /// Its type, defined by the caller.
     pub kind: u8,
-    /// The payload.
+    /// The opaque payload.
     pub data: Bytes,
     /// Additional data for the payload.
     pub context: Bytes,
@@ -108,7 +108,7 @@ impl fmt::Display for Position {
 // === impl Entry ===
 
 impl Entry {
-    /// Its position.
+    /// Returns the entry's index and term.
     #[must_use]
     pub fn position(&self) -> Position {
         Position::new(self.index, self.term)

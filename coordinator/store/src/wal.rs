@@ -44,16 +44,16 @@ use replay::Segment;
 use segment_pool::{SegmentPool, SpareSegment};
 
 /// The largest batch in bytes.
-const MAX_BATCH: usize = 1 << 30;
+const MAX_BATCH_BYTES: usize = 1 << 30;
 
 /// The smallest segment in bytes.
-pub(crate) const MIN_SEGMENT: u64 = 4096;
+pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
 
 /// The contents of an opened log.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct Contents {
     /// Whether it was initialised by a reset.
-    pub(crate) begun: bool,
+    pub(crate) is_initialized: bool,
     pub(crate) hard_state: HardState,
     pub(crate) entries: VecDeque<Entry>,
     pub(crate) cut: Option<Cut>,
@@ -74,7 +74,7 @@ pub(crate) struct Wal {
     /// Every batch up to this number is durable.
     durable: u64,
     /// Whether the log was initialised by a reset.
-    begun: bool,
+    is_initialized: bool,
     base: Position,
     last: Index,
     hard_state: HardState,
@@ -109,7 +109,7 @@ impl Wal {
         dir: &Path,
         cluster: ClusterId,
         segment_bytes: u64,
-    ) -> Result<(Self, Found), Error> {
+    ) -> Result<(Self, Contents), Error> {
         make_dir(dir)?;
         let replayed = match replay::replay(dir, cluster)? {
             Some(replayed) => replayed,
@@ -141,7 +141,7 @@ impl Wal {
             next_batch: replayed.next_batch,
             previous: replayed.previous,
             durable: replayed.next_batch - 1,
-            begun: image.begun,
+            is_initialized: image.is_initialized,
             base: image.base,
             last,
             hard_state: image.hard_state,
@@ -152,17 +152,17 @@ impl Wal {
         };
         // After a crash between a compaction mark and its deletions.
         wal.delete_compacted();
-        let found = Found {
-            begun: image.begun,
+        let contents = Contents {
+            is_initialized: image.is_initialized,
             hard_state: image.hard_state,
             entries: image.entries,
             cut: replayed.cut,
         };
-        Ok((wal, found))
+        Ok((wal, contents))
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
-        self.begun
+    pub(crate) fn is_initialized(&self) -> bool {
+        self.is_initialized
     }
 
     pub(crate) fn base(&self) -> Position {
@@ -190,10 +190,10 @@ impl Wal {
     pub(crate) fn append(&mut self, batch: &Batch<'_>) -> Result<(), Error> {
         self.check(batch)?;
         let sync = batch.sync || batch.reset.is_some();
-        let keep = usize::from(!batch.entries.is_empty());
-        self.write(&Content::Batch(*batch), keep, sync)?;
+        let reserved = usize::from(!batch.entries.is_empty());
+        self.write(&Content::Batch(*batch), reserved, sync)?;
         if let Some(at) = batch.reset {
-            (self.begun, self.base, self.last) = (true, at, at.index);
+            (self.is_initialized, self.base, self.last) = (true, at, at.index);
             self.terms.reset(at);
             self.cap_highest(Index(0));
         }
@@ -233,7 +233,7 @@ impl Wal {
             Some(at) => (at.index, at.index),
             None => (self.base.index, self.last),
         };
-        if !self.begun && batch.reset.is_none() {
+        if !self.is_initialized && batch.reset.is_none() {
             return Err(Error::Refused("the log is not initialised".to_owned()));
         }
         let Some(first) = batch.entries.first() else { return Ok(()) };
@@ -251,24 +251,24 @@ impl Wal {
             }
             bytes += record::ENTRY_BYTES + entry.data.len() + entry.context.len();
         }
-        if bytes > MAX_BATCH {
+        if bytes > MAX_BATCH_BYTES {
             return Err(Error::Refused(format!(
-                "a batch of {bytes} bytes is over the limit of {MAX_BATCH}"
+                "a batch of {bytes} bytes is over the limit of {MAX_BATCH_BYTES}"
             )));
         }
         Ok(())
     }
 
-    /// Writes one frame. Leaves at least `keep` segments in the pool if it needs a new one.
-    fn write(&mut self, content: &Content<'_>, keep: usize, sync: bool) -> Result<(), Error> {
+    /// Writes one frame. Leaves at least `reserved` segments in the pool if it needs a new one.
+    fn write(&mut self, content: &Content<'_>, reserved: usize, sync: bool) -> Result<(), Error> {
         if self.stopped {
             return Err(Error::Stopped);
         }
-        self.keep_reserve(keep)?;
+        self.wait_for_reserve(reserved)?;
         self.encode(content);
         let room = self.active.segment.head.capacity - self.active.offset;
-        if frame::length_of(self.buffer.len() - frame::HEAD) as u64 > room {
-            self.begin_segment(keep)?;
+        if frame::length_of(self.buffer.len() - frame::HEAD_BYTES) as u64 > room {
+            self.begin_segment(reserved)?;
             self.encode(content);
         }
         let head =
@@ -291,8 +291,8 @@ impl Wal {
     fn encode(&mut self, content: &Content<'_>) {
         let buffer = &mut self.buffer;
         buffer.clear();
-        buffer.resize(frame::HEAD, 0);
-        if self.active.offset == segment::HEAD as u64 {
+        buffer.resize(frame::HEAD_BYTES, 0);
+        if self.active.offset == segment::HEAD_BYTES as u64 {
             record::put_checkpoint(buffer, self.base, self.hard_state);
         }
         match content {
@@ -319,18 +319,18 @@ impl Wal {
     }
 
     /// Starts a new segment, large enough for the buffer and a checkpoint.
-    fn begin_segment(&mut self, keep: usize) -> Result<(), Error> {
-        // Readers rely on it that all segments but the last one are durable.
+    fn begin_segment(&mut self, reserved: usize) -> Result<(), Error> {
+        // Replay relies on all segments but the last being durable.
         if self.durable < self.next_batch - 1 {
             self.sync()?;
         }
         let content = frame::length_of(self.buffer.len() + record::CHECKPOINT_BYTES);
-        let needed = (segment::HEAD + content) as u64;
-        let capacity = self.segment_bytes.max(needed.next_multiple_of(MIN_SEGMENT));
+        let needed = (segment::HEAD_BYTES + content) as u64;
+        let capacity = self.segment_bytes.max(needed.next_multiple_of(MIN_SEGMENT_BYTES));
         let spare = if capacity > self.segment_bytes {
             self.pool.create(capacity)
         } else {
-            self.pool.take(keep)
+            self.pool.take(reserved)
         };
         let spare = spare.map_err(|error| self.failed("create a segment in", error, capacity))?;
         let number = self.active.segment.head.number + 1;
@@ -353,7 +353,7 @@ impl Wal {
             return Err(error);
         }
         let segment = Segment { path, head, highest: Index(0) };
-        let offset = segment::HEAD as u64;
+        let offset = segment::HEAD_BYTES as u64;
         let active = Active { file: spare.file, segment, offset, dirty: offset };
         self.full.push_back(std::mem::replace(&mut self.active, active).segment);
         Ok(())
@@ -361,14 +361,14 @@ impl Wal {
 
     /// Waits until the pool has its reserve, before entries are written. Otherwise entries could fill the last
     /// segment, which votes and compaction marks need.
-    fn keep_reserve(&mut self, keep: usize) -> Result<(), Error> {
-        if keep == 0 || self.pool.ready() >= keep {
+    fn wait_for_reserve(&mut self, reserved: usize) -> Result<(), Error> {
+        if reserved == 0 || self.pool.ready() >= reserved {
             return Ok(());
         }
         let capacity = self.segment_bytes;
-        let taken = self.pool.take(keep - 1);
-        let reserve = taken.map_err(|error| self.failed("create a segment in", error, capacity))?;
-        self.pool.put_back(reserve);
+        let taken = self.pool.take(reserved - 1);
+        let spare = taken.map_err(|error| self.failed("create a segment in", error, capacity))?;
+        self.pool.put_back(spare);
         Ok(())
     }
 
@@ -391,6 +391,7 @@ impl Wal {
         }
     }
 
+    /// Lowers every segment's highest entry after entries were overwritten or dropped.
     fn cap_highest(&mut self, highest: Index) {
         for segment in self.full.iter_mut().chain([&mut self.active.segment]) {
             segment.highest = segment.highest.min(highest);

@@ -12,13 +12,13 @@ use crate::types::{ClusterId, Index};
 use super::{Applied, TableId};
 
 /// The format of everything in the folder. Other formats are rebuilt, not read.
-pub(super) const VERSION: u32 = 1;
+pub(super) const FORMAT_VERSION: u32 = 1;
 
 /// The key of the stamp.
-pub(super) const STAMP: &[u8] = &[0];
+pub(super) const STAMP_KEY: &[u8] = &[0];
 
 /// The first byte of every record's key.
-pub(super) const RECORDS: u8 = 1;
+pub(super) const RECORD_PREFIX: u8 = 1;
 
 /// Describes the records in the folder.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,13 +54,13 @@ impl Stamp {
 
 /// The key of a record.
 pub(super) fn record_key(table: TableId, key: &[u8]) -> Vec<u8> {
-    [&[RECORDS, table], key].concat()
+    [&[RECORD_PREFIX, table], key].concat()
 }
 
-/// Table and key in the key of a record.
+/// Splits a sled key into the table and the record's key.
 pub(super) fn split_key(key: &[u8]) -> Option<(TableId, &[u8])> {
     match key {
-        [RECORDS, table, key @ ..] => Some((*table, key)),
+        [RECORD_PREFIX, table, key @ ..] => Some((*table, key)),
         _ => None,
     }
 }

@@ -15,9 +15,9 @@ fn open(dir: &Path) -> Opened {
     RecordStore::open(dir, CLUSTER, REACH).expect("a folder that can be used")
 }
 
-fn why(dir: &Path) -> Rebuild {
+fn rebuild_reason(dir: &Path) -> Rebuild {
     match open(dir) {
-        Opened::Vacant(_, why) => why,
+        Opened::Vacant(_, reason) => reason,
         Opened::Ready(_, applied) => panic!("usable up to {applied:?}"),
     }
 }
@@ -25,14 +25,18 @@ fn why(dir: &Path) -> Rebuild {
 fn ready(dir: &Path) -> (RecordStore, Applied) {
     match open(dir) {
         Opened::Ready(store, applied) => (store, applied),
-        Opened::Vacant(_, why) => panic!("vacant: {why}"),
+        Opened::Vacant(_, reason) => panic!("vacant: {reason}"),
     }
 }
 
 fn rebuilt(dir: &Path, records: &[Record], at: &Applied) -> RecordStore {
     match open(dir) {
-        Opened::Vacant(vacancy, _) => vacancy.rebuild(records.to_vec(), at).expect("room"),
-        Opened::Ready(store, _) => store.discard().rebuild(records.to_vec(), at).expect("room"),
+        Opened::Vacant(vacancy, _) => {
+            vacancy.rebuild(records.to_vec(), at).expect("enough disk space")
+        }
+        Opened::Ready(store, _) => {
+            store.discard().rebuild(records.to_vec(), at).expect("enough disk space")
+        }
     }
 }
 
@@ -69,12 +73,12 @@ fn scratch() -> (tempfile::TempDir, PathBuf) {
 #[test]
 fn what_is_missing_is_built_and_found_again() {
     let (_guard, dir) = scratch();
-    assert_eq!(why(&dir), Rebuild::Missing);
-    let all = records(2500);
-    drop(rebuilt(&dir, &all, &applied(20)));
+    assert_eq!(rebuild_reason(&dir), Rebuild::Missing);
+    let expected_records = records(2500);
+    drop(rebuilt(&dir, &expected_records, &applied(20)));
     let (store, at) = ready(&dir);
     assert_eq!(at, applied(20));
-    assert_eq!(tables(&store), tables_of(&all));
+    assert_eq!(tables(&store), tables_of(&expected_records));
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn writes_deletions_and_the_applied_index_go_together() {
         write(120, "key 000001", Some("changed")),
         write(7, "", Some("an empty key")),
     ];
-    store.apply(&writes, &applied(21)).expect("room");
+    store.apply(&writes, &applied(21)).expect("enough disk space");
     drop(store);
     let (store, at) = ready(&dir);
     assert_eq!(at, applied(21));
@@ -106,9 +110,9 @@ fn writes_deletions_and_the_applied_index_go_together() {
 fn records_ahead_of_the_log_or_behind_the_snapshot_are_rebuilt() {
     let (_guard, dir) = scratch();
     drop(rebuilt(&dir, &[], &applied(101)));
-    assert_eq!(why(&dir), Rebuild::Ahead { applied: Index(101), last: Index(100) });
+    assert_eq!(rebuild_reason(&dir), Rebuild::Ahead { applied: Index(101), last: Index(100) });
     drop(rebuilt(&dir, &[], &applied(9)));
-    assert_eq!(why(&dir), Rebuild::Behind { applied: Index(9), snapshot: Index(10) });
+    assert_eq!(rebuild_reason(&dir), Rebuild::Behind { applied: Index(9), snapshot: Index(10) });
     for edge in [10, 100] {
         drop(rebuilt(&dir, &[], &applied(edge)));
         assert_eq!(ready(&dir).1, applied(edge));
@@ -121,26 +125,26 @@ fn another_format_another_cluster_and_half_a_rebuild_are_rebuilt() {
     let store = rebuilt(&dir, &records(3), &applied(20));
     let mut stamp = Stamp { version: 2, cluster: CLUSTER, applied: applied(20) };
     let put = |store: RecordStore, bytes: Vec<u8>| {
-        store.db.insert(keys::STAMP, bytes).expect("room");
+        store.db.insert(keys::STAMP_KEY, bytes).expect("enough disk space");
     };
     put(store, stamp.to_bytes());
-    assert_eq!(why(&dir), Rebuild::Format { found: 2 });
+    assert_eq!(rebuild_reason(&dir), Rebuild::Format { found: 2 });
     (stamp.version, stamp.cluster) = (1, ClusterId([6; 16]));
     put(rebuilt(&dir, &[], &applied(20)), stamp.to_bytes());
-    assert_eq!(why(&dir), Rebuild::Cluster(ClusterId([6; 16])));
+    assert_eq!(rebuild_reason(&dir), Rebuild::Cluster(ClusterId([6; 16])));
     put(rebuilt(&dir, &[], &applied(20)), vec![1, 2, 3]);
-    assert!(matches!(why(&dir), Rebuild::Damaged(_)));
+    assert!(matches!(rebuild_reason(&dir), Rebuild::Damaged(_)));
     let store = rebuilt(&dir, &records(3), &applied(20));
-    store.db.remove(keys::STAMP).expect("room");
+    store.db.remove(keys::STAMP_KEY).expect("enough disk space");
     drop(store);
-    assert!(matches!(why(&dir), Rebuild::Damaged(_)));
+    assert!(matches!(rebuild_reason(&dir), Rebuild::Damaged(_)));
 }
 
 #[test]
 fn records_that_were_given_up_can_be_built_anew_in_place() {
     let (_guard, dir) = scratch();
     let store = rebuilt(&dir, &records(10), &applied(20));
-    let store = store.discard().rebuild(records(5), &applied(30)).expect("room");
+    let store = store.discard().rebuild(records(5), &applied(30)).expect("enough disk space");
     assert_eq!(tables(&store), tables_of(&records(5)));
     drop(store);
     assert_eq!(ready(&dir).1, applied(30));
@@ -155,15 +159,15 @@ fn a_folder_that_another_store_holds_is_an_error_and_is_left_alone() {
     assert_eq!(tables(&store), tables_of(&records(10)));
 }
 
-/// Whatever the damage: either the records load and are right, or they can be rebuilt in place.
+/// After any damage, the records either load correctly or can be rebuilt in place.
 #[test]
 fn no_damage_to_the_files_escapes_as_a_panic() {
     let (_guard, dir) = scratch();
-    let all = records(3000);
-    let expected = tables_of(&all);
-    let mut noticed = 0;
+    let expected_records = records(3000);
+    let expected = tables_of(&expected_records);
+    let mut detected = 0;
     for round in 0u64..40 {
-        drop(rebuilt(&dir, &all, &applied(20)));
+        drop(rebuilt(&dir, &expected_records, &applied(20)));
         let path = dir.join("db");
         let mut content = fs::read(&path).expect("sled's file");
         let spot = (round.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) as usize % content.len();
@@ -176,21 +180,21 @@ fn no_damage_to_the_files_escapes_as_a_panic() {
                 content[spot..end].fill(round as u8);
             }
         }
-        fs::write(&path, content).expect("room");
+        fs::write(&path, content).expect("enough disk space");
         match open(&dir) {
-            Opened::Vacant(..) => noticed += 1,
+            Opened::Vacant(..) => detected += 1,
             Opened::Ready(store, _) => {
                 let mut loaded = Tables::new();
                 let result = store
                     .load(|record| drop(loaded.insert((record.table, record.key), record.value)));
                 // The digest is the caller's; here the records themselves are compared.
                 if result.is_err() || loaded != expected {
-                    noticed += 1;
+                    detected += 1;
                 }
             }
         }
     }
-    assert!(noticed > 0, "the damage never hit anything");
-    let store = rebuilt(&dir, &all, &applied(20));
+    assert!(detected > 0, "the damage never hit anything");
+    let store = rebuilt(&dir, &expected_records, &applied(20));
     assert_eq!(tables(&store), expected);
 }

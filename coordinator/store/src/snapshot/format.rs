@@ -18,22 +18,22 @@ use crate::snapshot::SnapshotMeta;
 use crate::types::{ClusterId, Index, Position, Term};
 
 /// The newest format that this version reads, and the one it writes.
-pub(super) const VERSION: u32 = 1;
+pub(super) const FORMAT_VERSION: u32 = 1;
 
 /// Length of the head without its meta.
-pub(super) const HEAD: usize = 52;
+pub(super) const HEAD_BYTES: usize = 52;
 
-/// The most state in one chunk.
-pub(super) const CHUNK: usize = 256 << 10;
+/// The maximum size of a chunk's data.
+pub(super) const MAX_CHUNK_BYTES: usize = 256 << 10;
 
-/// The largest meta.
-pub(super) const MAX_META: usize = 1 << 20;
+/// The maximum size of [`SnapshotMeta::meta`].
+pub(super) const MAX_META_BYTES: usize = 1 << 20;
 
 const MAGIC: [u8; 8] = *b"MUSTRSNP";
 
 pub(super) fn head(cluster: ClusterId, meta: &SnapshotMeta) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    bytes.extend_from_slice(&VERSION.to_le_bytes());
+    bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&cluster.0);
     bytes.extend_from_slice(&meta.at.index.0.to_le_bytes());
@@ -48,7 +48,7 @@ pub(super) fn head(cluster: ClusterId, meta: &SnapshotMeta) -> Vec<u8> {
 /// Reads the fixed part of a head: the snapshot's position, and the length of its meta.
 pub(super) fn read_head(
     file: &Path,
-    head: &[u8; HEAD],
+    head: &[u8; HEAD_BYTES],
     cluster: ClusterId,
 ) -> Result<(Position, usize), Error> {
     let damaged = |what| Error::DamagedSnapshot { file: file.to_owned(), what };
@@ -58,11 +58,11 @@ pub(super) fn read_head(
     let u32_at = |at: usize| u32::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
     let u64_at = |at: usize| u64::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
     let found = u32_at(8);
-    if found > VERSION {
-        return Err(Error::NewerFormat { file: file.to_owned(), found, supported: VERSION });
+    if found > FORMAT_VERSION {
+        return Err(Error::NewerFormat { file: file.to_owned(), found, supported: FORMAT_VERSION });
     }
     let length = u32_at(48) as usize;
-    if found == 0 || length > MAX_META {
+    if found == 0 || length > MAX_META_BYTES {
         return Err(damaged("its head is invalid"));
     }
     let found = ClusterId(*head[16..].first_chunk().expect("in the head"));
@@ -73,7 +73,7 @@ pub(super) fn read_head(
 }
 
 /// Checks the head's CRC, which also covers the meta.
-pub(super) fn head_is_intact(head: &[u8; HEAD], meta: &Bytes) -> bool {
+pub(super) fn head_is_intact(head: &[u8; HEAD_BYTES], meta: &Bytes) -> bool {
     let mut without_crc = *head;
     without_crc[12..16].fill(0);
     let mut hasher = crc32fast::Hasher::new();

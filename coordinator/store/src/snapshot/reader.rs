@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::types::ClusterId;
 
 use super::SnapshotMeta;
-use super::format::{self, CHUNK, HEAD};
+use super::format::{self, HEAD_BYTES, MAX_CHUNK_BYTES};
 
 /// Reads the state of a snapshot in chunks, and checks each one. The file may be deleted in the meantime.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct SnapshotReader {
     meta: SnapshotMeta,
     chunks: u64,
     total: u64,
-    whole: crc32fast::Hasher,
+    state_hasher: crc32fast::Hasher,
     ended: bool,
 }
 
@@ -35,25 +35,25 @@ impl SnapshotReader {
             meta: SnapshotMeta { at: Default::default(), meta: Bytes::new() },
             chunks: 0,
             total: 0,
-            whole: crc32fast::Hasher::new(),
+            state_hasher: crc32fast::Hasher::new(),
             ended: false,
         };
-        let mut head = [0; HEAD];
-        reader.fill(&mut head)?;
+        let mut head = [0; HEAD_BYTES];
+        reader.read_into(&mut head)?;
         let (at, length) = format::read_head(path, &head, cluster)?;
         let mut meta = vec![0; length];
-        reader.fill(&mut meta)?;
+        reader.read_into(&mut meta)?;
         reader.meta = SnapshotMeta { at, meta: meta.into() };
         if !format::head_is_intact(&head, &reader.meta.meta) {
-            return Err(reader.damaged("its head does not match its checksum"));
+            return Err(reader.damaged("its header does not match its checksum"));
         }
         if super::position(path) != Some(at) {
-            return Err(reader.damaged("its name has another position than its head"));
+            return Err(reader.damaged("its file name does not match the position in its header"));
         }
         Ok(reader)
     }
 
-    /// Its position and meta.
+    /// Returns the snapshot's position and metadata.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
@@ -68,24 +68,24 @@ impl SnapshotReader {
             return Ok(None);
         }
         let mut head = [0; 8];
-        self.fill(&mut head)?;
+        self.read_into(&mut head)?;
         let length = u32::from_le_bytes(*head.first_chunk().expect("four of eight bytes"));
         let crc = u32::from_le_bytes(*head.last_chunk().expect("four of eight bytes"));
         if length == 0 {
             return self.end(head).map(|()| None);
         }
         let length = length as usize;
-        if length > CHUNK {
+        if length > MAX_CHUNK_BYTES {
             return Err(self.damaged("a chunk is too long"));
         }
         let mut data = vec![0; length];
-        self.fill(&mut data)?;
+        self.read_into(&mut data)?;
         if format::chunk_crc(self.chunks, &data) != crc {
             return Err(self.damaged("a chunk does not match its checksum"));
         }
         self.chunks += 1;
         self.total += data.len() as u64;
-        self.whole.update(&data);
+        self.state_hasher.update(&data);
         Ok(Some(data.into()))
     }
 
@@ -112,8 +112,8 @@ impl SnapshotReader {
 
     fn end(&mut self, head: [u8; 8]) -> Result<(), Error> {
         let mut rest = [0; 12];
-        self.fill(&mut rest)?;
-        let expected = format::end(self.total, self.whole.clone().finalize());
+        self.read_into(&mut rest)?;
+        let expected = format::end(self.total, self.state_hasher.clone().finalize());
         if [head.as_slice(), &rest].concat() != expected {
             return Err(self.damaged("its data does not match its checksum"));
         }
@@ -127,10 +127,10 @@ impl SnapshotReader {
         }
     }
 
-    fn fill(&mut self, buffer: &mut [u8]) -> Result<(), Error> {
+    fn read_into(&mut self, buffer: &mut [u8]) -> Result<(), Error> {
         match self.file.read_exact(buffer) {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged("it is cut short"))
+                Err(self.damaged("it is truncated"))
             }
             result => result.map_err(Error::io("read", &self.path)),
         }

@@ -12,9 +12,9 @@ fn open(dir: &Path) -> Snapshots {
 
 fn write(snapshots: &Snapshots, index: u64, state: &[u8]) -> PathBuf {
     let meta = SnapshotMeta { at: at(index), meta: Bytes::from_static(b"who belongs to it") };
-    let mut writer = snapshots.begin(&meta).expect("room");
-    state.chunks(1000).for_each(|piece| writer.add(piece).expect("room"));
-    assert_eq!(writer.finish().expect("room"), at(index));
+    let mut writer = snapshots.begin(&meta).expect("enough disk space");
+    state.chunks(1000).for_each(|piece| writer.add(piece).expect("enough disk space"));
+    assert_eq!(writer.finish().expect("enough disk space"), at(index));
     snapshots.path(at(index))
 }
 
@@ -26,7 +26,9 @@ fn state(length: usize) -> Vec<u8> {
 fn a_snapshot_of_any_size_reads_back() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let snapshots = open(dir.path());
-    for (index, length) in (1..).zip([0, 1, format::CHUNK, format::CHUNK + 1, 700_000]) {
+    for (index, length) in
+        (1..).zip([0, 1, format::MAX_CHUNK_BYTES, format::MAX_CHUNK_BYTES + 1, 700_000])
+    {
         write(&snapshots, index, &state(length));
         let reader = open(dir.path()).read(at(index)).expect("it is there");
         assert_eq!(reader.meta().at, at(index));
@@ -42,7 +44,7 @@ fn any_flipped_bit_and_any_cut_is_noticed() {
     let path = write(&snapshots, 5, &state(300));
     let whole = fs::read(&path).expect("a file");
     let is_damaged = |content: &[u8]| {
-        fs::write(&path, content).expect("room");
+        fs::write(&path, content).expect("enough disk space");
         snapshots.read(at(5)).and_then(SnapshotReader::verify).is_err()
     };
     for bit in 0..whole.len() * 8 {
@@ -61,13 +63,13 @@ fn any_flipped_bit_and_any_cut_is_noticed() {
 fn chunks_in_another_order_are_noticed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let snapshots = open(dir.path());
-    let path = write(&snapshots, 5, &state(2 * format::CHUNK));
+    let path = write(&snapshots, 5, &state(2 * format::MAX_CHUNK_BYTES));
     let mut content = fs::read(&path).expect("a file");
-    let first = format::HEAD + b"who belongs to it".len();
-    let length = format::CHUNK + 8;
+    let first = format::HEAD_BYTES + b"who belongs to it".len();
+    let length = format::MAX_CHUNK_BYTES + 8;
     let (a, b) = content[first..first + 2 * length].split_at_mut(length);
     a.swap_with_slice(b);
-    fs::write(&path, content).expect("room");
+    fs::write(&path, content).expect("enough disk space");
     let error = snapshots.read(at(5)).and_then(SnapshotReader::verify).expect_err("swapped");
     assert!(matches!(error, Error::DamagedSnapshot { .. }));
 }
@@ -96,7 +98,7 @@ fn a_damaged_snapshot_is_skipped_for_an_older_one() {
         found.map(|meta| meta.at.index.0)
     };
     assert_eq!((anchor(2), anchor(1), anchor(0)), (Some(2), Some(1), None));
-    fs::write(&newest, b"rubbish").expect("room");
+    fs::write(&newest, b"rubbish").expect("enough disk space");
     assert_eq!(anchor(2), Some(1));
 }
 
@@ -105,11 +107,11 @@ fn what_was_not_finished_is_not_a_snapshot() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let snapshots = open(dir.path());
     let meta = SnapshotMeta { at: at(3), meta: Bytes::new() };
-    let mut writer = snapshots.begin(&meta).expect("room");
-    writer.add(b"half").expect("room");
+    let mut writer = snapshots.begin(&meta).expect("enough disk space");
+    writer.add(b"half").expect("enough disk space");
     drop(writer);
     assert_eq!(list(dir.path()).expect("a directory").len(), 0);
-    fs::write(dir.path().join("1-1.tmp"), b"of a crash").expect("room");
+    fs::write(dir.path().join("1-1.tmp"), b"of a crash").expect("enough disk space");
     assert_eq!(open(dir.path()).positions(), []);
     assert_eq!(list(dir.path()).expect("a directory").len(), 0);
 }
@@ -123,6 +125,6 @@ fn a_newer_format_and_another_cluster_are_told_apart() {
     assert!(matches!(other.read(at(1)), Err(Error::WrongCluster { .. })));
     let mut content = fs::read(&path).expect("a file");
     content[8] = 2;
-    fs::write(&path, content).expect("room");
+    fs::write(&path, content).expect("enough disk space");
     assert!(matches!(snapshots.read(at(1)), Err(Error::NewerFormat { found: 2, .. })));
 }

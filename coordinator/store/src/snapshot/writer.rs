@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::files::{disk_full, is_full, sync_dir};
 use crate::types::Position;
 
-use super::format::{self, CHUNK, MAX_META};
+use super::format::{self, MAX_CHUNK_BYTES, MAX_META_BYTES};
 use super::{SnapshotMeta, Snapshots};
 
 /// Writes a snapshot in parts. Call [`SnapshotWriter::finish`] to complete it; otherwise the file is removed.
@@ -23,7 +23,7 @@ pub struct SnapshotWriter {
     chunk: Vec<u8>,
     chunks: u64,
     total: u64,
-    whole: crc32fast::Hasher,
+    state_hasher: crc32fast::Hasher,
     /// Whether the file has its final name.
     finished: bool,
 }
@@ -32,9 +32,9 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     pub(super) fn begin(snapshots: Snapshots, meta: &SnapshotMeta) -> Result<Self, Error> {
-        if meta.meta.len() > MAX_META {
+        if meta.meta.len() > MAX_META_BYTES {
             return Err(Error::Refused(format!(
-                "the meta of a snapshot has {} bytes and the limit is {MAX_META}",
+                "the meta of a snapshot has {} bytes and the limit is {MAX_META_BYTES}",
                 meta.meta.len()
             )));
         }
@@ -46,10 +46,10 @@ impl SnapshotWriter {
             path,
             temporary,
             file,
-            chunk: Vec::with_capacity(CHUNK),
+            chunk: Vec::with_capacity(MAX_CHUNK_BYTES),
             chunks: 0,
             total: 0,
-            whole: crc32fast::Hasher::new(),
+            state_hasher: crc32fast::Hasher::new(),
             finished: false,
             snapshots,
         };
@@ -63,13 +63,13 @@ impl SnapshotWriter {
     /// # Errors
     /// [`Error::DiskFull`] or another I/O error. The snapshot cannot be completed then.
     pub fn add(&mut self, mut state: &[u8]) -> Result<(), Error> {
-        self.whole.update(state);
+        self.state_hasher.update(state);
         self.total += state.len() as u64;
         while !state.is_empty() {
-            let (now, later) = state.split_at(state.len().min(CHUNK - self.chunk.len()));
-            self.chunk.extend_from_slice(now);
-            state = later;
-            if self.chunk.len() == CHUNK {
+            let (head, rest) = state.split_at(state.len().min(MAX_CHUNK_BYTES - self.chunk.len()));
+            self.chunk.extend_from_slice(head);
+            state = rest;
+            if self.chunk.len() == MAX_CHUNK_BYTES {
                 self.put_chunk()?;
             }
         }
@@ -82,13 +82,13 @@ impl SnapshotWriter {
     /// [`Error::DiskFull`], [`Error::SyncFailed`] or another I/O error. There is no snapshot then.
     pub fn finish(mut self) -> Result<Position, Error> {
         self.put_chunk()?;
-        let end = format::end(self.total, self.whole.clone().finalize());
+        let end = format::end(self.total, self.state_hasher.clone().finalize());
         self.put(&end)?;
         self.file.sync_all().map_err(Error::sync(&self.temporary))?;
         fs::rename(&self.temporary, &self.path).map_err(|error| failed(&self.temporary, error))?;
         self.finished = true;
         sync_dir(&self.snapshots.shared.dir)?;
-        self.snapshots.finished(self.at, self.path.clone());
+        self.snapshots.register(self.at, self.path.clone());
         Ok(self.at)
     }
 
@@ -123,7 +123,7 @@ impl Drop for SnapshotWriter {
 
 fn failed(path: &Path, error: io::Error) -> Error {
     match path.parent() {
-        Some(dir) if is_full(&error) => disk_full(dir, CHUNK as u64),
+        Some(dir) if is_full(&error) => disk_full(dir, MAX_CHUNK_BYTES as u64),
         _ => Error::io("write", path)(error),
     }
 }

@@ -15,10 +15,10 @@
 //! whether the damaged part was acknowledged.
 
 /// Length of a frame's head in bytes.
-pub(crate) const HEAD: usize = 32;
+pub(crate) const HEAD_BYTES: usize = 32;
 
 /// Frames begin at multiples of this.
-pub(crate) const ALIGN: usize = 8;
+pub(crate) const FRAME_ALIGNMENT: usize = 8;
 
 const MAGIC: [u8; 4] = *b"FRM1";
 
@@ -45,12 +45,12 @@ pub(crate) struct Frame<'a> {
 
 /// The size of a frame with a payload of this length.
 pub(crate) fn length_of(payload: usize) -> usize {
-    (HEAD + payload).next_multiple_of(ALIGN)
+    (HEAD_BYTES + payload).next_multiple_of(FRAME_ALIGNMENT)
 }
 
 /// Completes a frame. `buffer` has space for the head, followed by the payload. Returns the CRC.
 pub(crate) fn seal(buffer: &mut Vec<u8>, salt: u64, head: Head) -> u32 {
-    let payload = buffer.len() - HEAD;
+    let payload = buffer.len() - HEAD_BYTES;
     let length = u32::try_from(payload).expect("the log refuses batches over a gibibyte");
     buffer.resize(length_of(payload), 0);
     buffer[..4].copy_from_slice(&MAGIC);
@@ -65,7 +65,7 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, salt: u64, head: Head) -> u32 {
 
 /// The frame at the start of `bytes`, if it is intact.
 pub(crate) fn read(bytes: &[u8], salt: u64) -> Option<Frame<'_>> {
-    let (head, _) = bytes.split_at_checked(HEAD)?;
+    let (head, _) = bytes.split_at_checked(HEAD_BYTES)?;
     if head[..4] != MAGIC {
         return None;
     }
@@ -79,7 +79,7 @@ pub(crate) fn read(bytes: &[u8], salt: u64) -> Option<Frame<'_>> {
         return None;
     }
     let head = Head { number: u64_at(16), previous: u32_at(12), durable: u64_at(24) };
-    Some(Frame { head, crc, payload: &frame[HEAD..HEAD + payload], length })
+    Some(Frame { head, crc, payload: &frame[HEAD_BYTES..HEAD_BYTES + payload], length })
 }
 
 fn checksum(salt: u64, bytes: &[u8]) -> u32 {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     fn frame(payload: &[u8]) -> Vec<u8> {
-        let mut buffer = [&[0; HEAD], payload].concat();
+        let mut buffer = [&[0; HEAD_BYTES], payload].concat();
         seal(&mut buffer, 7, Head { number: 3, previous: 5, durable: 2 });
         buffer
     }
@@ -105,7 +105,7 @@ mod tests {
             let payload = vec![9; length];
             let mut bytes = frame(&payload);
             let whole = bytes.len();
-            assert_eq!(whole % ALIGN, 0);
+            assert_eq!(whole % FRAME_ALIGNMENT, 0);
             bytes.extend([1; 40]);
             let read = read(&bytes, 7).expect("a whole frame");
             assert_eq!((read.payload, read.length), (payload.as_slice(), whole));

@@ -10,7 +10,7 @@ use super::record::Record;
 #[derive(Debug, Default)]
 pub(crate) struct Image {
     /// Whether the log was initialised by a reset.
-    pub(crate) begun: bool,
+    pub(crate) is_initialized: bool,
     pub(crate) base: Position,
     pub(crate) hard_state: HardState,
     pub(crate) entries: VecDeque<Entry>,
@@ -49,18 +49,18 @@ impl Image {
             }
             Record::Reset(at) => {
                 self.entries.clear();
-                (self.begun, self.base, self.headless) = (true, at, false);
+                (self.is_initialized, self.base, self.headless) = (true, at, false);
                 Ok(())
             }
             Record::Compact(to) => self.compact(to),
-            Record::Checkpoint(base, state) if self.begun || !self.headless => {
+            Record::Checkpoint(base, state) if self.is_initialized || !self.headless => {
                 match (base, state) == (self.base, self.hard_state) {
                     true => Ok(()),
                     false => Err("a checkpoint contradicts the records before it"),
                 }
             }
             Record::Checkpoint(base, state) => {
-                (self.begun, self.base, self.hard_state) = (true, base, state);
+                (self.is_initialized, self.base, self.hard_state) = (true, base, state);
                 Ok(())
             }
         }
@@ -77,9 +77,9 @@ impl Image {
     }
 
     fn append(&mut self, entry: Entry) -> Result<(), &'static str> {
-        const GAP: &str = "an entry does not follow the log";
+        const GAP_ERROR: &str = "an entry does not follow the log";
         if entry.index <= self.base.index {
-            return Err(GAP);
+            return Err(GAP_ERROR);
         }
         let keep = match self.entries.front() {
             Some(first) if entry.index >= first.index => entry.index.0 - first.index.0,
@@ -88,7 +88,7 @@ impl Image {
             _ => entry.index.0 - self.base.index.next().0,
         };
         let keep = usize::try_from(keep).ok().filter(|keep| *keep <= self.entries.len());
-        self.entries.truncate(keep.ok_or(GAP)?);
+        self.entries.truncate(keep.ok_or(GAP_ERROR)?);
         self.entries.push_back(entry);
         Ok(())
     }
@@ -208,12 +208,12 @@ mod tests {
         terms.reset(at(10, 3));
         [(11, 3), (12, 4), (13, 4), (14, 6)].into_iter().for_each(|(i, t)| terms.append(at(i, t)));
         let row = |terms: &Terms| (10..15).map(|i| terms.at(Index(i)).map(|t| t.0)).collect();
-        let all: Vec<_> = row(&terms);
-        assert_eq!(all, [Some(3), Some(3), Some(4), Some(4), Some(6)]);
+        let found: Vec<_> = row(&terms);
+        assert_eq!(found, [Some(3), Some(3), Some(4), Some(4), Some(6)]);
         terms.append(at(13, 5));
         terms.append(at(14, 5));
         terms.compact(at(12, 4));
-        let all: Vec<_> = row(&terms);
-        assert_eq!(all, [None, None, Some(4), Some(5), Some(5)]);
+        let found: Vec<_> = row(&terms);
+        assert_eq!(found, [None, None, Some(4), Some(5), Some(5)]);
     }
 }

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::files::{list, write_zeros};
 use crate::types::{ClusterId, Index};
 
-use super::frame::{self, ALIGN};
+use super::frame::{self, FRAME_ALIGNMENT};
 use super::image::Image;
 use super::record::{self, Record};
 use super::segment;
@@ -39,7 +39,7 @@ pub(crate) struct Replayed {
     pub(crate) cut: Option<Cut>,
 }
 
-/// A segment.
+/// A segment file of the log.
 #[derive(Debug, Clone)]
 pub(crate) struct Segment {
     pub(crate) path: PathBuf,
@@ -83,7 +83,7 @@ pub(crate) fn replay(dir: &Path, cluster: ClusterId) -> Result<Option<Replayed>,
         reader.read_frames(&mut segment, &content, &mut segments, until)?;
         match until {
             Some(until) if reader.next_batch < until => {
-                return Err(damaged(&segment, reader.offset, BROKEN));
+                return Err(damaged(&segment, reader.offset, DURABLE_BATCH_DAMAGED));
             }
             Some(_) => {}
             None => reader.finish(&segment, &content)?,
@@ -102,7 +102,8 @@ pub(crate) fn replay(dir: &Path, cluster: ClusterId) -> Result<Option<Replayed>,
     }))
 }
 
-const BROKEN: &str = "a batch is broken that was durable before, because later batches follow it";
+const DURABLE_BATCH_DAMAGED: &str =
+    "a batch is corrupt, and later batches show that it had been durable";
 
 struct Reader {
     image: Image,
@@ -111,19 +112,19 @@ struct Reader {
     next_batch: u64,
     previous: u32,
     /// Nothing was read yet, so number and CRC of the previous batch are unknown.
-    blank: bool,
+    is_first_frame: bool,
     cut: Option<Cut>,
 }
 
 impl Reader {
     fn new(headless: bool) -> Self {
         let image = Image::new(headless);
-        Self { image, offset: 0, next_batch: 1, previous: 0, blank: true, cut: None }
+        Self { image, offset: 0, next_batch: 1, previous: 0, is_first_frame: true, cut: None }
     }
 
     fn begin(&mut self, segment: &mut Segment) -> Result<(), Error> {
-        self.offset = segment::HEAD;
-        if self.blank {
+        self.offset = segment::HEAD_BYTES;
+        if self.is_first_frame {
             self.next_batch = segment.head.first_batch;
         }
         match segment.head.first_batch == self.next_batch {
@@ -144,17 +145,17 @@ impl Reader {
             let rest = content.get(self.offset..).unwrap_or_default();
             let Some(frame) = frame::read(rest, segment.head.salt) else { return Ok(()) };
             let follows = frame.head.number == self.next_batch
-                && (self.blank || frame.head.previous == self.previous);
+                && (self.is_first_frame || frame.head.previous == self.previous);
             if !follows {
                 return Ok(());
             }
             let records = record::read_all(frame.payload)
                 .ok_or_else(|| damaged(segment, self.offset, "a batch that cannot be read"))?;
             for record in records {
-                note_highest(&record, segment, before);
+                track_highest(&record, segment, before);
                 self.image.apply(record).map_err(|what| damaged(segment, self.offset, what))?;
             }
-            self.blank = false;
+            self.is_first_frame = false;
             self.offset += frame.length;
             self.next_batch += 1;
             self.previous = frame.crc;
@@ -165,10 +166,10 @@ impl Reader {
     /// Checks what follows the last intact frame: nothing, a torn write, or corruption.
     fn finish(&mut self, segment: &Segment, content: &[u8]) -> Result<(), Error> {
         let rest = content.get(self.offset..).unwrap_or_default();
-        for at in (0..rest.len()).step_by(ALIGN) {
+        for at in (0..rest.len()).step_by(FRAME_ALIGNMENT) {
             let later = frame::read(&rest[at..], segment.head.salt);
             if later.is_some_and(|later| later.head.durable >= self.next_batch) {
-                return Err(damaged(segment, self.offset, BROKEN));
+                return Err(damaged(segment, self.offset, DURABLE_BATCH_DAMAGED));
             }
         }
         let bytes = rest.iter().filter(|byte| **byte != 0).count() as u64;
@@ -197,15 +198,15 @@ impl Reader {
 }
 
 /// Tracks the highest entry of each segment, so that whole segments can be deleted.
-fn note_highest(record: &Record, segment: &mut Segment, before: &mut [Segment]) {
-    let all = before.iter_mut().chain([&mut *segment]);
+fn track_highest(record: &Record, segment: &mut Segment, before: &mut [Segment]) {
+    let segments = before.iter_mut().chain([&mut *segment]);
     match record {
         Record::Entry(entry) => {
             let overwritten = Index(entry.index.0.saturating_sub(1));
-            all.for_each(|segment| segment.highest = segment.highest.min(overwritten));
+            segments.for_each(|segment| segment.highest = segment.highest.min(overwritten));
             segment.highest = entry.index;
         }
-        Record::Reset(_) => all.for_each(|segment| segment.highest = Index(0)),
+        Record::Reset(_) => segments.for_each(|segment| segment.highest = Index(0)),
         _ => {}
     }
 }

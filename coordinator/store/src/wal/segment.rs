@@ -18,10 +18,10 @@ use crate::error::Error;
 use crate::types::ClusterId;
 
 /// Length of the head in bytes; the first frame follows it.
-pub(crate) const HEAD: usize = 64;
+pub(crate) const HEAD_BYTES: usize = 64;
 
 /// The newest format that this version reads, and the one it writes.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"MUSTRWAL";
 const SUFFIX: &str = "wal";
@@ -43,10 +43,10 @@ pub(crate) struct Head {
 // === impl Head ===
 
 impl Head {
-    pub(crate) fn to_bytes(self) -> [u8; HEAD] {
-        let mut bytes = [0; HEAD];
+    pub(crate) fn to_bytes(self) -> [u8; HEAD_BYTES] {
+        let mut bytes = [0; HEAD_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         bytes[16..32].copy_from_slice(&self.cluster.0);
         bytes[32..40].copy_from_slice(&self.number.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.salt.to_le_bytes());
@@ -64,8 +64,8 @@ impl Head {
             offset,
             what: what.into(),
         };
-        let head: &[u8; HEAD] =
-            bytes.first_chunk().ok_or_else(|| damaged(0, "the file is cut short"))?;
+        let head: &[u8; HEAD_BYTES] =
+            bytes.first_chunk().ok_or_else(|| damaged(0, "the file is truncated"))?;
         if head[..8] != MAGIC {
             return Err(damaged(0, "this is not the head of a segment"));
         }
@@ -73,8 +73,8 @@ impl Head {
             |at: usize| u32::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
         let u64_at =
             |at: usize| u64::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
-        if u32_at(8) > VERSION {
-            let (found, supported) = (u32_at(8), VERSION);
+        if u32_at(8) > FORMAT_VERSION {
+            let (found, supported) = (u32_at(8), FORMAT_VERSION);
             return Err(Error::NewerFormat { file: file.to_owned(), found, supported });
         }
         let mut without_crc = *head;
@@ -135,7 +135,7 @@ mod tests {
     fn heads_round_trip_and_every_flipped_bit_is_refused() {
         let bytes = head().to_bytes();
         assert_eq!(read(&bytes).ok(), Some(head()));
-        for bit in 0..HEAD * 8 {
+        for bit in 0..HEAD_BYTES * 8 {
             let mut flipped = bytes;
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(read(&flipped).is_err(), "bit {bit}");

@@ -19,9 +19,9 @@ use crate::files::{create_zeroed, free_bytes, list};
 use super::segment;
 
 /// The size of the pool.
-const TARGET: usize = 2;
+const SPARE_SEGMENTS: usize = 2;
 
-const PREFIX: &str = "spare-";
+const SPARE_PREFIX: &str = "spare-";
 
 /// A durable file of zeros with the size of a segment.
 #[derive(Debug)]
@@ -63,10 +63,10 @@ impl SegmentPool {
         let mut pool = Pool::default();
         for path in list(dir)? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let Some(number) = name.strip_prefix(PREFIX) else { continue };
+            let Some(number) = name.strip_prefix(SPARE_PREFIX) else { continue };
             let usable = number.parse::<u64>().ok().zip(reuse(&path, segment_bytes));
             match usable {
-                Some((number, file)) if pool.ready.len() < TARGET => {
+                Some((number, file)) if pool.ready.len() < SPARE_SEGMENTS => {
                     pool.last_number = pool.last_number.max(number);
                     pool.ready.push_back(SpareSegment { file, path });
                 }
@@ -106,9 +106,9 @@ impl SegmentPool {
             }
             // Not reset here: the thread waits for the next `take`.
             if let Some(failed) = &pool.failed {
-                return Err(copy(failed));
+                return Err(clone_io_error(failed));
             }
-            pool = self.shared.changed.wait(pool).expect(NO_PANIC);
+            pool = self.shared.changed.wait(pool).expect(LOCK_NOT_POISONED);
         }
     }
 
@@ -134,7 +134,7 @@ impl Drop for SegmentPool {
         self.shared.lock().stopping = true;
         self.shared.changed.notify_all();
         if let Some(worker) = self.worker.take() {
-            // It does not panic, and there would be nothing left to do if it did.
+            // The thread does not panic, and there would be nothing left to do if it did.
             let _ = worker.join();
         }
     }
@@ -151,22 +151,22 @@ impl Pool {
 
 // === impl Shared ===
 
-const NO_PANIC: &str = "nothing that holds this lock panics";
+const LOCK_NOT_POISONED: &str = "nothing that holds this lock panics";
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().expect(NO_PANIC)
+        self.pool.lock().expect(LOCK_NOT_POISONED)
     }
 
-    /// The thread.
+    /// The body of the background thread, which keeps the pool full.
     fn fill(&self) {
         let mut pool = self.lock();
         loop {
             if pool.stopping {
                 return;
             }
-            if pool.ready.len() >= TARGET || pool.failed.is_some() {
-                pool = self.changed.wait(pool).expect(NO_PANIC);
+            if pool.ready.len() >= SPARE_SEGMENTS || pool.failed.is_some() {
+                pool = self.changed.wait(pool).expect(LOCK_NOT_POISONED);
                 continue;
             }
             let number = pool.next_number();
@@ -189,11 +189,11 @@ impl Shared {
         if free_bytes(&self.dir).unwrap_or(0) < bytes {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let path = self.dir.join(format!("{PREFIX}{number}"));
+        let path = self.dir.join(format!("{SPARE_PREFIX}{number}"));
         // After a crash, the next start removes files with this name.
-        let growing = self.dir.join(format!("{PREFIX}{number}.new"));
-        let file = create_zeroed(&growing, bytes)?;
-        fs::rename(&growing, &path).inspect_err(|_| drop(fs::remove_file(&growing)))?;
+        let temporary = self.dir.join(format!("{SPARE_PREFIX}{number}.new"));
+        let file = create_zeroed(&temporary, bytes)?;
+        fs::rename(&temporary, &path).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
         Ok(SpareSegment { file, path })
     }
 }
@@ -207,13 +207,13 @@ fn reuse(path: &Path, segment_bytes: u64) -> Option<File> {
     }
     let mut content = Vec::new();
     file.read_to_end(&mut content).ok()?;
-    let (head, rest) = content.split_at_checked(segment::HEAD)?;
+    let (head, rest) = content.split_at_checked(segment::HEAD_BYTES)?;
     if rest.iter().any(|byte| *byte != 0) {
         return None;
     }
     if head.iter().any(|byte| *byte != 0) {
         use std::os::unix::fs::FileExt as _;
-        file.write_all_at(&[0; segment::HEAD], 0).ok()?;
+        file.write_all_at(&[0; segment::HEAD_BYTES], 0).ok()?;
     }
     // The zeros may only be in the page cache so far.
     file.sync_all().ok()?;
@@ -221,7 +221,7 @@ fn reuse(path: &Path, segment_bytes: u64) -> Option<File> {
 }
 
 /// `io::Error` is not `Clone`; keep its code or kind.
-fn copy(error: &io::Error) -> io::Error {
+fn clone_io_error(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) => io::Error::from_raw_os_error(code),
         None => error.kind().into(),
@@ -236,9 +236,9 @@ mod tests {
     fn segments_are_preallocated_and_the_last_one_is_reserved() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let pool = SegmentPool::start(dir.path(), 8192).expect("a directory");
-        let spare = pool.take(1).expect("room");
+        let spare = pool.take(1).expect("enough disk space");
         assert_eq!(spare.file.metadata().expect("a file").len(), 8192);
-        let next = pool.take(1).expect("room");
+        let next = pool.take(1).expect("enough disk space");
         assert_ne!(next.path, spare.path);
         assert!(pool.ready() >= 1);
     }
@@ -247,7 +247,7 @@ mod tests {
     fn segments_of_an_earlier_process_are_reused_or_removed() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let put = |name: &str, content: &[u8]| {
-            fs::write(dir.path().join(name), content).expect("room");
+            fs::write(dir.path().join(name), content).expect("enough disk space");
         };
         let mut with_head = vec![0; 8192];
         with_head[3] = 1;
@@ -259,7 +259,7 @@ mod tests {
         put("spare-10.new", &[0; 8192]);
         put("other", b"kept");
         let pool = SegmentPool::start(dir.path(), 8192).expect("a directory");
-        let first = pool.take(1).expect("room");
+        let first = pool.take(1).expect("enough disk space");
         assert_eq!(first.path, dir.path().join("spare-7"));
         assert_eq!(fs::read(&first.path).expect("a file"), vec![0; 8192]);
         drop(pool);

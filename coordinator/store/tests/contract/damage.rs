@@ -1,4 +1,4 @@
-//! Torn ends are cut, damage is refused, and what was cut never comes back.
+//! Torn writes are truncated, corruption is rejected, and truncated data never reappears.
 
 use std::fs;
 
@@ -6,8 +6,8 @@ use muster_store::{Batch, Error};
 
 use crate::scratch::{Scratch, append, at, bootstrap, entries, entry, state, try_open, vote};
 
-/// A log of one segment with so many small batches. Returns where each begins and the last one ends,
-/// beginning with the first of them.
+/// Writes a single-segment log of small batches. Returns the start offset of each batch, followed
+/// by the end offset of the last.
 fn log_of_batches(scratch: &Scratch, batches: u64) -> Vec<usize> {
     let mut store = scratch.begin();
     for index in 2..2 + batches {
@@ -16,17 +16,18 @@ fn log_of_batches(scratch: &Scratch, batches: u64) -> Vec<usize> {
         append(&mut store, &[small]);
     }
     assert_eq!(scratch.segments().len(), 1, "the test wants one segment");
-    scratch.borders().split_off(1)
+    scratch.batch_offsets().split_off(1)
 }
 
 #[test]
 fn a_batch_torn_at_any_byte_is_cut_and_everything_before_it_stays() {
     let scratch = Scratch::new();
-    let borders = log_of_batches(&scratch, 6);
-    let (begin, end) = (borders[borders.len() - 2], borders[borders.len() - 1]);
+    let batch_offsets = log_of_batches(&scratch, 6);
+    let (begin, end) =
+        (batch_offsets[batch_offsets.len() - 2], batch_offsets[batch_offsets.len() - 1]);
     let (path, _) = scratch.tail();
     let whole = fs::read(&path).expect("a segment");
-    let all = scratch.open().1.entries;
+    let written = scratch.open().1.entries;
     for torn in begin..end {
         let garbage = |byte: u8| {
             let mut content = whole.clone();
@@ -36,18 +37,18 @@ fn a_batch_torn_at_any_byte_is_cut_and_everything_before_it_stays() {
         let mut zeros = whole.clone();
         zeros[torn..end].fill(0);
         let short = whole[..torn].to_vec();
-        // The other way round: only the later blocks made it.
+        // The opposite case: only the later blocks reached the disk.
         let mut headless = whole.clone();
         headless[begin..=torn].fill(0);
         for content in [zeros, short, garbage(0x5b), headless] {
-            fs::write(&path, &content).expect("room");
+            fs::write(&path, &content).expect("enough disk space");
             let (_, recovered) = scratch.open();
-            if recovered.entries == all {
+            if recovered.entries == written {
                 // Only zeros were torn off.
                 assert!(content.len() < whole.len() || content == whole, "byte {torn}");
                 continue;
             }
-            assert_eq!(recovered.entries, all[..all.len() - 1], "byte {torn}");
+            assert_eq!(recovered.entries, written[..written.len() - 1], "byte {torn}");
             let now = fs::read(&path).expect("a segment");
             assert_eq!(now.len(), whole.len());
             assert!(now[begin..].iter().all(|byte| *byte == 0), "byte {torn}: not wiped");
@@ -58,14 +59,14 @@ fn a_batch_torn_at_any_byte_is_cut_and_everything_before_it_stays() {
 #[test]
 fn any_flipped_bit_before_the_last_batch_is_refused() {
     let scratch = Scratch::new();
-    let borders = log_of_batches(&scratch, 5);
+    let batch_offsets = log_of_batches(&scratch, 5);
     let (path, end) = scratch.tail();
     let whole = fs::read(&path).expect("a segment");
-    let last = borders[borders.len() - 2];
+    let last = batch_offsets[batch_offsets.len() - 2];
     for bit in (0..last * 8).filter(|bit| bit / 8 >= 64 || bit % 8 == 0) {
         let mut content = whole.clone();
         content[bit / 8] ^= 1 << (bit % 8);
-        fs::write(&path, &content).expect("room");
+        fs::write(&path, &content).expect("enough disk space");
         let error = try_open(&scratch.dir).expect_err("damage");
         let expected = matches!(
             error,
@@ -76,21 +77,21 @@ fn any_flipped_bit_before_the_last_batch_is_refused() {
         assert!(now == content, "bit {bit}: a refused log must not be touched");
     }
     assert!(end > last);
-    fs::write(&path, &whole).expect("room");
+    fs::write(&path, &whole).expect("enough disk space");
     assert_eq!(scratch.open().1.entries.len(), 5);
 }
 
 #[test]
 fn a_lost_block_in_the_middle_is_refused_with_file_offset_and_advice() {
     let scratch = Scratch::new();
-    let borders = log_of_batches(&scratch, 6);
+    let batch_offsets = log_of_batches(&scratch, 6);
     let (path, _) = scratch.tail();
     let mut content = fs::read(&path).expect("a segment");
-    content[borders[2]..borders[3]].fill(0);
-    fs::write(&path, content).expect("room");
+    content[batch_offsets[2]..batch_offsets[3]].fill(0);
+    fs::write(&path, content).expect("enough disk space");
     let error = try_open(&scratch.dir).expect_err("damage");
     let Error::Damaged { file, offset, .. } = &error else { panic!("{error}") };
-    assert_eq!((file, *offset), (&path, borders[2] as u64));
+    assert_eq!((file, *offset), (&path, batch_offsets[2] as u64));
     let text = error.to_string();
     for needed in ["0000000000000001.wal", &offset.to_string(), "Do not delete", "backup"] {
         assert!(text.contains(needed), "{text}");
@@ -110,18 +111,18 @@ fn damage_in_an_earlier_segment_is_refused_even_at_its_end() {
     let end = first.iter().rposition(|byte| *byte != 0).expect("content");
     let mut torn = first.clone();
     torn[end] ^= 1;
-    fs::write(&segments[0], &torn).expect("room");
+    fs::write(&segments[0], &torn).expect("enough disk space");
     assert!(matches!(try_open(&scratch.dir), Err(Error::Damaged { .. })));
-    fs::write(&segments[0], &first[..end / 2]).expect("room");
+    fs::write(&segments[0], &first[..end / 2]).expect("enough disk space");
     assert!(matches!(try_open(&scratch.dir), Err(Error::Damaged { .. })));
-    fs::write(&segments[0], &first).expect("room");
+    fs::write(&segments[0], &first).expect("enough disk space");
     drop(scratch.open());
-    // One that is gone, and one that took its place.
+    // A missing segment, then another segment copied into its place.
     let aside = scratch.dir.join("aside");
     fs::rename(&segments[1], &aside).expect("a segment");
     let error = try_open(&scratch.dir).expect_err("a gap");
     assert!(error.to_string().contains("is missing"), "{error}");
-    fs::copy(&segments[2], &segments[1]).expect("room");
+    fs::copy(&segments[2], &segments[1]).expect("enough disk space");
     assert!(matches!(try_open(&scratch.dir), Err(Error::Damaged { .. })));
     fs::rename(&aside, &segments[1]).expect("a segment");
     assert_eq!(scratch.open().1.entries.len(), 148);
@@ -134,16 +135,17 @@ fn unsynced_batches_of_which_a_crash_kept_only_the_later_are_cut_not_refused() {
     append(&mut store, &entries(2..4, 1));
     let lost = scratch.tail().1;
     let unsynced = |commit| Batch { hard_state: Some(state(1, 0, commit)), ..Batch::default() };
-    store.append(&unsynced(2)).expect("room");
+    store.append(&unsynced(2)).expect("enough disk space");
     let kept = scratch.tail().1;
-    store.append(&unsynced(3)).expect("room");
-    // This one is synced, but the power goes before that has ended, so it knows of no later sync.
+    store.append(&unsynced(3)).expect("enough disk space");
+    // This batch is synced, but the power fails before the sync completes, so no frame records it
+    // as durable.
     append(&mut store, &entries(4..5, 1));
     drop(store);
     let (path, _) = scratch.tail();
     let mut content = fs::read(&path).expect("a segment");
     content[lost..kept].fill(0);
-    fs::write(&path, content).expect("room");
+    fs::write(&path, content).expect("enough disk space");
     let (_, recovered) = scratch.open();
     assert_eq!(recovered.entries, entries(2..4, 1));
     assert_eq!(recovered.hard_state, state(1, 0, 1));
@@ -160,17 +162,17 @@ fn what_was_cut_never_comes_back() {
     // Three batches of equal size, none of them acknowledged.
     for commit in [2, 3, 4] {
         let hard_state = Some(state(1, 0, commit));
-        store.append(&Batch { hard_state, ..Batch::default() }).expect("room");
+        store.append(&Batch { hard_state, ..Batch::default() }).expect("enough disk space");
     }
     drop(store);
     let (path, end) = scratch.tail();
     let mut content = fs::read(&path).expect("a segment");
     let length = (end - begin) / 3;
     content[begin..begin + length].fill(0);
-    fs::write(&path, content).expect("room");
+    fs::write(&path, content).expect("enough disk space");
     let (mut store, recovered) = scratch.open();
     assert_eq!(recovered.hard_state, state(1, 0, 1));
-    // A new batch of just that size: the old ones would follow it seamlessly.
+    // A new batch of exactly that size, so that the stale frames would line up after it.
     vote(&mut store, state(2, 9, 2));
     assert_eq!(scratch.tail().1, begin + length);
     drop(store);
@@ -186,7 +188,7 @@ fn a_bootstrap_that_a_crash_interrupted_is_done_again() {
     let (path, end) = scratch.tail();
     let mut content = fs::read(&path).expect("a segment");
     content[64..end].fill(0);
-    fs::write(&path, content).expect("room");
+    fs::write(&path, content).expect("enough disk space");
     let (mut store, recovered) = try_open(&scratch.dir).expect("a new directory");
     assert_eq!(recovered, None);
     bootstrap(&mut store);
@@ -205,12 +207,12 @@ fn a_crash_between_a_compaction_mark_and_its_deletions_is_finished_at_the_next_s
     let before: Vec<_> =
         scratch.segments().iter().map(|path| (path.clone(), fs::read(path).expect("it"))).collect();
     crate::scratch::snapshot(&store, at(100, 1));
-    store.compact(muster_store::Index(100)).expect("room");
+    store.compact(muster_store::Index(100)).expect("enough disk space");
     drop(store);
     let after = scratch.segments();
     // Deletions that were not durable: the files are back.
     for (path, content) in before.iter().filter(|(path, _)| !after.contains(path)) {
-        fs::write(path, content).expect("room");
+        fs::write(path, content).expect("enough disk space");
     }
     let (_, recovered) = scratch.open();
     assert_eq!((recovered.base, recovered.entries), (at(100, 1), entries(101..120, 1)));

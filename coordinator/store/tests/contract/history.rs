@@ -1,11 +1,11 @@
-//! What a writer has said, and whether what is found afterwards agrees with it.
+//! Tracks a writer's events and checks the recovered log against them.
 
 use std::collections::BTreeMap;
 
 use muster_store::{HardState, Recovered};
 
-use crate::scratch::{FIRST, entry, state};
-use crate::writer::Said;
+use crate::scratch::{INITIAL_POSITION, entry, state};
+use crate::writer::Event;
 
 /// What must be on disk, and what may be.
 #[derive(Debug, Clone)]
@@ -15,18 +15,18 @@ pub(crate) struct History {
     base: u64,
     /// The last acknowledged hard state, and those written after it without a sync.
     states: Vec<HardState>,
-    /// Begun, and not acknowledged.
-    begun: Option<Said>,
-    /// How many entries were acknowledged in all.
+    /// The write that was started but not yet acknowledged.
+    pending: Option<Event>,
+    /// The total number of acknowledged entries.
     pub(crate) acknowledged: u64,
 }
 
-/// What is found does not agree.
+/// A difference between the recovered log and the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Disagreement {
-    /// So many acknowledged entries are gone, or replaced by others.
+pub(crate) enum Mismatch {
+    /// The number of acknowledged entries that are missing or replaced.
     Lost(usize),
-    /// Something else is not as it must be.
+    /// Any other difference.
     Other(String),
 }
 
@@ -36,27 +36,27 @@ impl Default for History {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
-            base: FIRST.index.0,
+            base: INITIAL_POSITION.index.0,
             states: vec![state(1, 0, 1)],
-            begun: None,
+            pending: None,
             acknowledged: 0,
         }
     }
 }
 
 impl History {
-    pub(crate) fn hears(&mut self, said: Said) {
-        match said {
-            Said::Begins { .. } | Said::Compacts { .. } => self.begun = Some(said),
-            Said::Acknowledged => self.settle(),
-            Said::Lazily(state) => self.states.push(state),
-            Said::Stopped => {}
+    pub(crate) fn record(&mut self, event: Event) {
+        match event {
+            Event::Appending { .. } | Event::Compacting { .. } => self.pending = Some(event),
+            Event::Acknowledged => self.acknowledge(),
+            Event::WritingUnsynced(state) => self.states.push(state),
+            Event::Stopped => {}
         }
     }
 
-    /// Compares with what was found after a crash, and goes on from that.
-    pub(crate) fn check(&mut self, recovered: &Recovered) -> Result<(), Disagreement> {
-        let other = |what: String| Err(Disagreement::Other(what));
+    /// Compares the history with the state recovered after a crash, and continues from that state.
+    pub(crate) fn check(&mut self, recovered: &Recovered) -> Result<(), Mismatch> {
+        let other = |what: String| Err(Mismatch::Other(what));
         let found: BTreeMap<_, _> =
             recovered.entries.iter().map(|entry| (entry.index.0, entry.term.0)).collect();
         if let Some(wrong) =
@@ -65,9 +65,9 @@ impl History {
             return other(format!("entry {} has another payload", wrong.index));
         }
         let mut possible = vec![self.clone()];
-        if self.begun.is_some() {
+        if self.pending.is_some() {
             let mut done = self.clone();
-            done.settle();
+            done.acknowledge();
             possible.push(done);
         }
         let agrees = |history: &&History| {
@@ -78,7 +78,7 @@ impl History {
         if let Some(agreed) = possible.iter().find(agrees) {
             *self = Self {
                 states: vec![recovered.hard_state],
-                begun: None,
+                pending: None,
                 acknowledged: self.acknowledged,
                 ..agreed.clone()
             };
@@ -89,25 +89,25 @@ impl History {
         });
         match lost.count() {
             0 => other(format!(
-                "found base {}, {:?} and {} entries; said {self:?}",
+                "found base {}, {:?} and {} entries; history {self:?}",
                 recovered.base,
                 recovered.hard_state,
                 found.len()
             )),
-            lost => Err(Disagreement::Lost(lost)),
+            lost => Err(Mismatch::Lost(lost)),
         }
     }
 
-    /// What was begun is done.
-    fn settle(&mut self) {
-        match self.begun.take() {
-            Some(Said::Begins { first, last, term, state }) => {
+    /// Marks the pending write as acknowledged.
+    fn acknowledge(&mut self) {
+        match self.pending.take() {
+            Some(Event::Appending { first, last, term, state }) => {
                 self.entries.split_off(&first);
                 self.entries.extend((first..=last).map(|index| (index, term)));
                 self.states = vec![state];
                 self.acknowledged += last + 1 - first;
             }
-            Some(Said::Compacts { to }) => {
+            Some(Event::Compacting { to }) => {
                 self.base = to;
                 self.entries = self.entries.split_off(&(to + 1));
             }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use muster_store::{Batch, Entry, Error, Index, LogStore, Options};
 
 use crate::scratch::{
-    CLUSTER, FIRST, SEGMENT, Scratch, append, at, bootstrap, entries, meta, options, snapshot,
-    state, try_open, vote,
+    CLUSTER, INITIAL_POSITION, SEGMENT_BYTES, Scratch, append, at, bootstrap, entries, meta,
+    options, snapshot, state, try_open, vote,
 };
 
 #[test]
@@ -19,13 +19,13 @@ fn a_new_directory_holds_nothing_until_it_is_bootstrapped() {
     let (mut store, recovered) = try_open(&scratch.dir).expect("still a new directory");
     assert_eq!(recovered, None);
     bootstrap(&mut store);
-    let again = store.bootstrap(&meta(FIRST), b"", state(1, 0, 1));
+    let again = store.bootstrap(&meta(INITIAL_POSITION), b"", state(1, 0, 1));
     assert!(matches!(again, Err(Error::Refused(_))));
     drop(store);
     let (store, recovered) = scratch.open();
-    assert_eq!((recovered.base, recovered.hard_state), (FIRST, state(1, 0, 1)));
-    assert_eq!((recovered.snapshot, recovered.entries), (meta(FIRST), vec![]));
-    let reader = store.snapshots().read(FIRST).expect("it is there");
+    assert_eq!((recovered.base, recovered.hard_state), (INITIAL_POSITION, state(1, 0, 1)));
+    assert_eq!((recovered.snapshot, recovered.entries), (meta(INITIAL_POSITION), vec![]));
+    let reader = store.snapshots().read(INITIAL_POSITION).expect("it is there");
     assert_eq!(reader.read_all().expect("intact"), b"the state at the start");
 }
 
@@ -89,12 +89,15 @@ fn compaction_deletes_whole_segments_below_a_durable_snapshot() {
     }
     let before = scratch.segments().len();
     let refused = store.compact(Index(120));
-    assert!(matches!(refused, Err(Error::NoDurableSnapshot { newest: Some(FIRST), .. })));
+    assert!(matches!(
+        refused,
+        Err(Error::NoDurableSnapshot { newest: Some(INITIAL_POSITION), .. })
+    ));
     // A snapshot of some other history does not count.
     snapshot(&store, at(130, 2));
     assert!(matches!(store.compact(Index(120)), Err(Error::NoDurableSnapshot { .. })));
     snapshot(&store, at(150, 1));
-    store.compact(Index(120)).expect("room");
+    store.compact(Index(120)).expect("enough disk space");
     store.compact(Index(60)).expect("going back is no error");
     assert_eq!(store.base(), at(120, 1));
     assert!(scratch.segments().len() < before / 2 + 2);
@@ -115,7 +118,7 @@ fn a_log_that_is_compacted_to_its_end_goes_on_after_it() {
     let mut store = scratch.begin();
     append(&mut store, &entries(2..100, 4));
     snapshot(&store, at(99, 4));
-    store.compact(Index(99)).expect("room");
+    store.compact(Index(99)).expect("enough disk space");
     drop(store);
     let (mut store, recovered) = scratch.open();
     assert_eq!((recovered.base, recovered.entries), (at(99, 4), vec![]));
@@ -133,7 +136,9 @@ fn a_reset_to_a_received_snapshot_replaces_the_log() {
     snapshot(&store, at(500, 3));
     let (reset, hard_state) = (Some(at(500, 3)), Some(state(3, 0, 500)));
     let entries_after = entries(501..503, 3);
-    store.append(&Batch { reset, entries: &entries_after, hard_state, sync: true }).expect("room");
+    store
+        .append(&Batch { reset, entries: &entries_after, hard_state, sync: true })
+        .expect("enough disk space");
     assert!(scratch.segments().len() < segments);
     drop(store);
     let (_, recovered) = scratch.open();
@@ -147,8 +152,8 @@ fn a_snapshot_ahead_of_the_log_does_not_count_until_the_log_was_reset_to_it() {
     let mut store = scratch.begin();
     append(&mut store, &entries(2..50, 1));
     snapshot(&store, at(40, 1));
-    store.compact(Index(30)).expect("room");
-    // Received, and then the power went before the log was reset. More than once.
+    store.compact(Index(30)).expect("enough disk space");
+    // Snapshots were received, but the power failed each time before the log was reset.
     for index in [500, 600, 700] {
         snapshot(&store, at(index, 3));
     }
@@ -162,7 +167,7 @@ fn a_snapshot_ahead_of_the_log_does_not_count_until_the_log_was_reset_to_it() {
 fn a_batch_larger_than_a_segment_is_written_whole() {
     let scratch = Scratch::new();
     let mut store = scratch.begin();
-    let data = Bytes::from(vec![7; 5 * SEGMENT as usize]);
+    let data = Bytes::from(vec![7; 5 * SEGMENT_BYTES as usize]);
     let large: Vec<_> = (2..6)
         .map(|index| Entry { data: data.clone(), ..crate::scratch::entry(index, 1) })
         .collect();
@@ -176,9 +181,9 @@ fn a_batch_larger_than_a_segment_is_written_whole() {
 fn an_empty_batch_and_one_without_sync_are_fine() {
     let scratch = Scratch::new();
     let mut store = scratch.begin();
-    store.append(&Batch::default()).expect("room");
+    store.append(&Batch::default()).expect("enough disk space");
     let hard_state = Some(state(1, 0, 7));
-    store.append(&Batch { hard_state, ..Batch::default() }).expect("room");
+    store.append(&Batch { hard_state, ..Batch::default() }).expect("enough disk space");
     drop(store);
     assert_eq!(scratch.open().1.hard_state, state(1, 0, 7));
 }
@@ -210,7 +215,7 @@ fn the_directory_of_a_newer_program_is_refused_in_a_clear_sentence() {
     let path = &scratch.segments()[0];
     let mut content = std::fs::read(path).expect("a segment");
     content[8] = 9;
-    std::fs::write(path, content).expect("room");
+    std::fs::write(path, content).expect("enough disk space");
     let error = try_open(&scratch.dir).expect_err("a newer format");
     assert!(matches!(error, Error::NewerFormat { found: 9, supported: 1, .. }));
     let text = error.to_string();
@@ -232,11 +237,11 @@ fn a_damaged_snapshot_is_replaced_by_an_older_one_while_the_log_reaches_back_to_
     let mut store = scratch.begin();
     append(&mut store, &entries(2..100, 1));
     snapshot(&store, at(50, 1));
-    store.compact(Index(40)).expect("room");
+    store.compact(Index(40)).expect("enough disk space");
     snapshot(&store, at(90, 1));
     drop(store);
     let newest = scratch.dir.join("snapshots").join(format!("{:020}-{:020}.snap", 90, 1));
-    let rubbish = |path| std::fs::write(path, b"rubbish").expect("room");
+    let rubbish = |path| std::fs::write(path, b"rubbish").expect("enough disk space");
     rubbish(&newest);
     let (mut store, recovered) = scratch.open();
     assert_eq!(recovered.snapshot, meta(at(50, 1)));
@@ -250,7 +255,7 @@ fn a_damaged_snapshot_is_replaced_by_an_older_one_while_the_log_reaches_back_to_
 
 #[test]
 fn senseless_options_are_refused() {
-    for segment_bytes in [0, 100, SEGMENT + 1, 2 << 30] {
+    for segment_bytes in [0, 100, SEGMENT_BYTES + 1, 2 << 30] {
         let options = Options { segment_bytes, ..options() };
         assert!(options.validate().is_err(), "{segment_bytes}");
     }

@@ -1,4 +1,4 @@
-//! The contract of the store: what was acknowledged is found again, whatever happens in between.
+//! The store's contract: acknowledged writes are recovered after any crash.
 
 mod damage;
 mod disk_full;

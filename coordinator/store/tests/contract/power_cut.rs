@@ -8,19 +8,19 @@ use std::process::Command;
 
 use muster_store::{Batch, Error};
 
-use crate::history::{Disagreement, History};
+use crate::history::{History, Mismatch};
 use crate::scratch::{Scratch, state, try_open};
-use crate::writer::{Dice, Orders, Said, Writer};
+use crate::writer::{Event, Rng, Writer, WriterOptions};
 
-/// What of the blocks that were never synced is found after the cut.
+/// Which unsynced blocks survive the power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unsynced {
     Nothing,
-    /// Each sector of 512 bytes for itself, as the dice fall.
+    /// Each 512-byte sector survives or not, at random.
     SomeSectors,
 }
 
-/// A tree below which a preloaded library notes what is durable.
+/// A directory tree in which a preloaded library records what is durable.
 struct Power {
     scratch: Scratch,
     library: PathBuf,
@@ -30,7 +30,7 @@ struct Power {
 // === impl Power ===
 
 impl Power {
-    /// Builds the library. `None`, and a sentence, where that is not possible.
+    /// Builds the library. Prints a message and returns `None` if there is no C compiler.
     fn new() -> Option<Self> {
         let scratch = Scratch::on_disk();
         let top = scratch.dir.parent().expect("a scratch directory has a parent").to_owned();
@@ -50,7 +50,7 @@ impl Power {
                 return None;
             }
         }
-        fs::create_dir(&scratch.dir).expect("room");
+        fs::create_dir(&scratch.dir).expect("enough disk space");
         Some(Self { image: top.join("image"), library, scratch })
     }
 
@@ -67,16 +67,16 @@ impl Power {
         ]
     }
 
-    /// From now on, everything that is in the tree is durable.
+    /// Marks everything that is currently in the tree as durable.
     fn on(&self) {
         let _ = fs::remove_dir_all(&self.image);
         for kind in ["i", "d", "k"] {
-            fs::create_dir_all(self.image.join(kind)).expect("room");
+            fs::create_dir_all(self.image.join(kind)).expect("enough disk space");
         }
-        self.note(self.dir());
+        self.record_durable(self.dir());
     }
 
-    fn note(&self, dir: &Path) {
+    fn record_durable(&self, dir: &Path) {
         let mut names = String::new();
         for entry in fs::read_dir(dir).expect("a directory") {
             let path = entry.expect("an entry").path();
@@ -84,24 +84,24 @@ impl Power {
             let name = path.file_name().and_then(|name| name.to_str()).expect("a plain name");
             if path.is_dir() {
                 names += &format!("d {inode} {name}\n");
-                self.note(&path);
+                self.record_durable(&path);
             } else {
                 names += &format!("f {inode} {name}\n");
-                fs::copy(&path, self.image.join(format!("i/{inode}"))).expect("room");
+                fs::copy(&path, self.image.join(format!("i/{inode}"))).expect("enough disk space");
                 fs::hard_link(&path, self.image.join(format!("k/{inode}"))).expect("a link");
             }
         }
         let inode = fs::metadata(dir).expect("a directory").ino();
-        fs::write(self.image.join(format!("d/{inode}")), names).expect("room");
+        fs::write(self.image.join(format!("d/{inode}")), names).expect("enough disk space");
     }
 
-    /// The power went: puts the tree that is left in the place of the one that was.
-    fn off(&self, unsynced: Unsynced, dice: &mut Dice) {
+    /// Simulates the power cut by replacing the tree with what would have survived.
+    fn off(&self, unsynced: Unsynced, rng: &mut Rng) {
         let mut live = BTreeMap::new();
         find_files(self.dir(), &mut live);
         let left = self.dir().with_extension("left");
         let inode = fs::metadata(self.dir()).expect("a directory").ino();
-        let mut rebuild = Rebuild { power: self, live, unsynced, dice };
+        let mut rebuild = Rebuild { power: self, live, unsynced, rng };
         rebuild.dir(inode, &left);
         fs::remove_dir_all(self.dir()).expect("the old tree");
         fs::rename(&left, self.dir()).expect("the new tree");
@@ -110,15 +110,15 @@ impl Power {
 
 struct Rebuild<'a> {
     power: &'a Power,
-    /// Where each file is, by inode; for files that were synced, the image knows better.
+    /// The current path of each file, by inode. For synced files the image takes precedence.
     live: BTreeMap<u64, PathBuf>,
     unsynced: Unsynced,
-    dice: &'a mut Dice,
+    rng: &'a mut Rng,
 }
 
 impl Rebuild<'_> {
     fn dir(&mut self, inode: u64, to: &Path) {
-        fs::create_dir(to).expect("room");
+        fs::create_dir(to).expect("enough disk space");
         let names = fs::read_to_string(self.power.image.join(format!("d/{inode}")));
         for line in names.unwrap_or_default().lines() {
             let mut words = line.splitn(3, ' ');
@@ -142,12 +142,12 @@ impl Rebuild<'_> {
                 .expect("a file");
             content.resize(content.len().max(live.len()), 0);
             for (sector, now) in content.chunks_mut(512).zip(live.chunks(512)) {
-                if self.dice.below(2) == 0 {
+                if self.rng.below(2) == 0 {
                     sector[..now.len()].copy_from_slice(now);
                 }
             }
         }
-        fs::write(to, content).expect("room");
+        fs::write(to, content).expect("enough disk space");
     }
 }
 
@@ -162,7 +162,7 @@ fn find_files(dir: &Path, found: &mut BTreeMap<u64, PathBuf>) {
     }
 }
 
-/// What came of some power cuts.
+/// The totals of a series of power cuts.
 #[derive(Debug, Default)]
 struct Outcome {
     acknowledged: u64,
@@ -170,33 +170,34 @@ struct Outcome {
     torn: usize,
 }
 
-/// Cuts the power of a writer several times, on a directory that goes on.
-fn cut_power(rounds: u64, lies: bool, unsynced: Unsynced) -> Option<Outcome> {
+/// Cuts a writer's power several times, reusing the same directory.
+fn cut_power(rounds: u64, skips_sync: bool, unsynced: Unsynced) -> Option<Outcome> {
     let power = Power::new()?;
     let (mut history, mut outcome) = (History::default(), Outcome::default());
-    let mut dice = Dice(99);
+    let mut rng = Rng(99);
     for seed in 0..rounds {
         power.on();
         let environment = power.environment();
-        let mut writer = Writer::start(&Orders { dir: power.dir(), seed, lies, environment });
-        for _ in 0..10 + dice.below(250) {
-            history.hears(writer.hear().expect("the writer goes on"));
+        let mut writer =
+            Writer::start(&WriterOptions { dir: power.dir(), seed, skips_sync, environment });
+        for _ in 0..10 + rng.below(250) {
+            history.record(writer.next_event().expect("the writer goes on"));
         }
-        writer.kill().into_iter().for_each(|said| history.hears(said));
-        power.off(unsynced, &mut dice);
+        writer.kill().into_iter().for_each(|event| history.record(event));
+        power.off(unsynced, &mut rng);
         let opened = try_open(power.dir());
-        if lies {
-            // Whatever is left: it cannot be what was acknowledged, or the test proves nothing.
+        if skips_sync {
+            // Without syncs, acknowledged entries must be lost, or the test proves nothing.
             let found = match &opened {
                 Ok((_, Some(recovered))) => history.check(recovered),
-                Ok((_, None)) | Err(_) => Err(Disagreement::Lost(1)),
+                Ok((_, None)) | Err(_) => Err(Mismatch::Lost(1)),
             };
-            outcome.lost += usize::from(matches!(found, Err(Disagreement::Lost(_))));
+            outcome.lost += usize::from(matches!(found, Err(Mismatch::Lost(_))));
             break;
         }
         let recovered = match opened {
             Ok((_, Some(recovered))) => recovered,
-            Ok((_, None)) => panic!("round {seed}: the log is gone; said {history:?}"),
+            Ok((_, None)) => panic!("round {seed}: the log is gone; history {history:?}"),
             Err(error) => panic!("round {seed}: {error}"),
         };
         outcome.torn += usize::from(recovered.cut.is_some());
@@ -233,13 +234,17 @@ fn a_failed_fsync_stops_the_store_for_good_and_loses_nothing_acknowledged() {
         power.on();
         let mut environment = power.environment();
         environment.push(("POWERCUT_FAIL_AFTER", limit.to_string()));
-        let mut writer =
-            Writer::start(&Orders { dir: power.dir(), seed, lies: false, environment });
-        let said: Vec<_> = std::iter::from_fn(|| writer.hear()).collect();
-        assert_eq!(said.last(), Some(&Said::Stopped), "the store goes on after a failed fsync");
-        assert!(writer.ends_well());
-        said.into_iter().for_each(|said| history.hears(said));
-        power.off(Unsynced::Nothing, &mut Dice(seed));
+        let mut writer = Writer::start(&WriterOptions {
+            dir: power.dir(),
+            seed,
+            skips_sync: false,
+            environment,
+        });
+        let events: Vec<_> = std::iter::from_fn(|| writer.next_event()).collect();
+        assert_eq!(events.last(), Some(&Event::Stopped), "the store goes on after a failed fsync");
+        assert!(writer.wait_for_success());
+        events.into_iter().for_each(|event| history.record(event));
+        power.off(Unsynced::Nothing, &mut Rng(seed));
         let (mut store, recovered) = try_open(power.dir()).expect("a sound directory");
         assert_eq!(history.check(&recovered.expect("a log")), Ok(()));
         let hard_state = Some(state(9, 9, 1));
@@ -249,6 +254,6 @@ fn a_failed_fsync_stops_the_store_for_good_and_loses_nothing_acknowledged() {
         history = History::default();
         drop(store);
         fs::remove_dir_all(power.dir()).expect("a directory");
-        fs::create_dir(power.dir()).expect("room");
+        fs::create_dir(power.dir()).expect("enough disk space");
     }
 }

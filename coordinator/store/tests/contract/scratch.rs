@@ -1,4 +1,4 @@
-//! Directories, entries and short ways to write them.
+//! Temporary stores, test entries and helpers to write them.
 
 use std::path::{Path, PathBuf};
 
@@ -11,24 +11,24 @@ use muster_store::{
 pub(crate) const CLUSTER: ClusterId = ClusterId(*b"cluster of tests");
 
 /// Small segments, so that every test crosses some.
-pub(crate) const SEGMENT: u64 = 4096;
+pub(crate) const SEGMENT_BYTES: u64 = 4096;
 
 /// Where a new log begins.
-pub(crate) const FIRST: Position = Position { index: Index(1), term: Term(1) };
+pub(crate) const INITIAL_POSITION: Position = Position { index: Index(1), term: Term(1) };
 
-/// A directory that goes away with the test.
+/// A directory that is removed when the test ends.
 pub(crate) struct Scratch {
     _guard: tempfile::TempDir,
     pub(crate) dir: PathBuf,
 }
 
 impl Scratch {
-    /// In memory where the machine has such a place: what these tests ask does not depend on a disk.
+    /// Uses `/dev/shm` if it exists, because these tests do not depend on a real disk.
     pub(crate) fn new() -> Self {
         Self::of(tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()))
     }
 
-    /// Where temporary files are.
+    /// Uses the default temporary directory.
     pub(crate) fn on_disk() -> Self {
         Self::of(tempfile::tempdir())
     }
@@ -39,7 +39,7 @@ impl Scratch {
         Self { _guard: guard, dir }
     }
 
-    /// Opens the store, and begins its log if it is new.
+    /// Opens a new store and bootstraps its log.
     pub(crate) fn begin(&self) -> LogStore {
         let (mut store, recovered) = try_open(&self.dir).expect("a new directory");
         assert_eq!(recovered, None);
@@ -52,23 +52,25 @@ impl Scratch {
         (store, recovered.expect("a log that was begun"))
     }
 
-    /// Where each batch of the last segment begins, and at last where the next one will.
-    pub(crate) fn borders(&self) -> Vec<usize> {
+    /// Returns the start offset of each batch in the last segment, followed by the offset for the
+    /// next one.
+    pub(crate) fn batch_offsets(&self) -> Vec<usize> {
         let path = self.segments().pop().expect("a segment");
         let content = std::fs::read(path).expect("a segment");
-        let mut borders = vec![64];
+        let mut batch_offsets = vec![64];
         while let Some([b'F', b'R', b'M', b'1', _, _, _, _, length @ ..]) =
-            content[borders[borders.len() - 1]..].first_chunk::<12>()
+            content[batch_offsets[batch_offsets.len() - 1]..].first_chunk::<12>()
         {
             let length = u32::from_le_bytes(*length) as usize;
-            borders.push((borders[borders.len() - 1] + 32 + length).next_multiple_of(8));
+            batch_offsets
+                .push((batch_offsets[batch_offsets.len() - 1] + 32 + length).next_multiple_of(8));
         }
-        borders
+        batch_offsets
     }
 
     /// The last segment and where its content ends.
     pub(crate) fn tail(&self) -> (PathBuf, usize) {
-        let end = self.borders().pop().expect("there is at least one border");
+        let end = self.batch_offsets().pop().expect("there is at least one border");
         (self.segments().pop().expect("a segment"), end)
     }
 
@@ -83,7 +85,7 @@ impl Scratch {
 }
 
 pub(crate) fn options() -> Options {
-    Options { segment_bytes: SEGMENT, ..Options::new(CLUSTER) }
+    Options { segment_bytes: SEGMENT_BYTES, ..Options::new(CLUSTER) }
 }
 
 pub(crate) fn try_open(dir: &Path) -> Result<(LogStore, Option<Recovered>), Error> {
@@ -91,7 +93,9 @@ pub(crate) fn try_open(dir: &Path) -> Result<(LogStore, Option<Recovered>), Erro
 }
 
 pub(crate) fn bootstrap(store: &mut LogStore) {
-    store.bootstrap(&meta(FIRST), b"the state at the start", state(1, 0, 1)).expect("room");
+    store
+        .bootstrap(&meta(INITIAL_POSITION), b"the state at the start", state(1, 0, 1))
+        .expect("enough disk space");
 }
 
 pub(crate) fn meta(at: Position) -> SnapshotMeta {
@@ -106,7 +110,7 @@ pub(crate) fn state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term: Term(term), vote, commit: Index(commit) }
 }
 
-/// The one entry that belongs at a position: its bytes follow from it.
+/// Returns an entry whose contents are derived from its position.
 pub(crate) fn entry(index: u64, term: u64) -> Entry {
     let seed = index.wrapping_mul(0x9e37_79b9) ^ term << 40;
     let length = (seed >> 7) % 300;
@@ -126,16 +130,16 @@ pub(crate) fn entries(indexes: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
 }
 
 pub(crate) fn append(store: &mut LogStore, entries: &[Entry]) {
-    store.append(&Batch { entries, sync: true, ..Batch::default() }).expect("room");
+    store.append(&Batch { entries, sync: true, ..Batch::default() }).expect("enough disk space");
 }
 
 pub(crate) fn vote(store: &mut LogStore, hard_state: HardState) {
     let hard_state = Some(hard_state);
-    store.append(&Batch { hard_state, sync: true, ..Batch::default() }).expect("room");
+    store.append(&Batch { hard_state, sync: true, ..Batch::default() }).expect("enough disk space");
 }
 
 pub(crate) fn snapshot(store: &LogStore, at: Position) {
-    let mut writer = store.snapshots().begin(&meta(at)).expect("room");
-    writer.add(&at.index.0.to_le_bytes()).expect("room");
-    writer.finish().expect("room");
+    let mut writer = store.snapshots().begin(&meta(at)).expect("enough disk space");
+    writer.add(&at.index.0.to_le_bytes()).expect("enough disk space");
+    writer.finish().expect("enough disk space");
 }

@@ -1,5 +1,5 @@
-//! A process that writes until it is killed, and tells over a socket what it begins and what was
-//! acknowledged. The test binary starts itself for it.
+//! A child process that writes until it is killed, and reports over a socket which writes it starts
+//! and which are acknowledged. The test binary runs itself as that child.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -9,23 +9,23 @@ use std::process::{Child, Command, Stdio};
 use muster_store::{Batch, Error, HardState, Index, LogStore, Options};
 
 use crate::history::History;
-use crate::scratch::{SEGMENT, Scratch, bootstrap, entries, meta, options, state};
+use crate::scratch::{SEGMENT_BYTES, Scratch, bootstrap, entries, meta, options, state};
 
-/// The test that is the child, and how it learns that it is.
-const CHILD: &str = "writer::a_writer_tells_what_it_does";
-const ORDERS: &str = "MUSTER_STORE_WRITER";
+/// The test that runs as the child process, and the variable that marks it as the child.
+const CHILD_TEST: &str = "writer::a_writer_tells_what_it_does";
+const OPTIONS_ENV: &str = "MUSTER_STORE_WRITER";
 
-/// What a writer says, before or after it does it.
+/// An event that a writer reports before or after an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Said {
-    /// Begins to append entries of a term and a hard state.
-    Begins { first: u64, last: u64, term: u64, state: HardState },
-    /// The last thing begun is durable.
+pub(crate) enum Event {
+    /// The writer starts to append entries of one term and a hard state.
+    Appending { first: u64, last: u64, term: u64, state: HardState },
+    /// The last operation is durable.
     Acknowledged,
-    /// Begins to write a hard state without a sync.
-    Lazily(HardState),
-    /// Begins to make a snapshot and to forget the log up to a point before it.
-    Compacts { to: u64 },
+    /// The writer starts to write a hard state without a sync.
+    WritingUnsynced(HardState),
+    /// The writer starts to take a snapshot and to compact the log.
+    Compacting { to: u64 },
     /// An fsync failed, and the store has stopped.
     Stopped,
 }
@@ -37,27 +37,27 @@ pub(crate) struct Writer {
 }
 
 /// How a writer is started.
-pub(crate) struct Orders<'a> {
+pub(crate) struct WriterOptions<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) seed: u64,
     /// Acknowledges without having synced.
-    pub(crate) lies: bool,
-    /// More environment: a library to preload and what it wants to know.
+    pub(crate) skips_sync: bool,
+    /// Additional environment variables, for the preloaded library.
     pub(crate) environment: Vec<(&'static str, String)>,
 }
 
 // === impl Writer ===
 
 impl Writer {
-    pub(crate) fn start(orders: &Orders<'_>) -> Self {
+    pub(crate) fn start(settings: &WriterOptions<'_>) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let socket = scratch.path().join("socket");
         let listener = UnixListener::bind(&socket).expect("a socket");
-        let Orders { dir, seed, lies, environment } = orders;
-        let text = format!("{}\n{}\n{seed}\n{lies}", dir.display(), socket.display());
+        let WriterOptions { dir, seed, skips_sync, environment } = settings;
+        let text = format!("{}\n{}\n{seed}\n{skips_sync}", dir.display(), socket.display());
         let child = Command::new(std::env::current_exe().expect("this test"))
-            .args([CHILD, "--exact", "--nocapture"])
-            .env(ORDERS, text)
+            .args([CHILD_TEST, "--exact", "--nocapture"])
+            .env(OPTIONS_ENV, text)
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .stdout(Stdio::null())
             .spawn()
@@ -66,36 +66,36 @@ impl Writer {
         Self { child, socket }
     }
 
-    /// What it says next; `None` when it has ended.
-    pub(crate) fn hear(&mut self) -> Option<Said> {
+    /// Returns the writer's next event, or `None` once it has exited.
+    pub(crate) fn next_event(&mut self) -> Option<Event> {
         let mut bytes = [0; 65];
         self.socket.read_exact(&mut bytes).ok()?;
-        Said::read(&bytes)
+        Event::read(&bytes)
     }
 
-    /// Kills it, and returns what it had said until then.
-    pub(crate) fn kill(mut self) -> Vec<Said> {
+    /// Kills the writer and returns its remaining events.
+    pub(crate) fn kill(mut self) -> Vec<Event> {
         self.child.kill().expect("it runs");
         self.child.wait().expect("it was killed");
-        std::iter::from_fn(|| self.hear()).collect()
+        std::iter::from_fn(|| self.next_event()).collect()
     }
 
-    /// Whether it ended without an error.
-    pub(crate) fn ends_well(mut self) -> bool {
+    /// Waits for the writer and returns whether it exited successfully.
+    pub(crate) fn wait_for_success(mut self) -> bool {
         self.child.wait().expect("it ends").success()
     }
 }
 
 // === impl Said ===
 
-impl Said {
+impl Event {
     fn write(self, out: &mut impl Write) -> io::Result<()> {
         let words = |state: HardState| [state.term.0, state.vote, state.commit.0];
         let (tag, numbers, state) = match self {
-            Self::Begins { first, last, term, state } => (1, [first, last, term], words(state)),
+            Self::Appending { first, last, term, state } => (1, [first, last, term], words(state)),
             Self::Acknowledged => (2, [0; 3], [0; 3]),
-            Self::Lazily(state) => (3, [0; 3], words(state)),
-            Self::Compacts { to } => (4, [to, 0, 0], [0; 3]),
+            Self::WritingUnsynced(state) => (3, [0; 3], words(state)),
+            Self::Compacting { to } => (4, [to, 0, 0], [0; 3]),
             Self::Stopped => (5, [0; 3], [0; 3]),
         };
         let mut bytes = [0; 65];
@@ -112,20 +112,20 @@ impl Said {
         };
         let state = state(number(3), number(4), number(5));
         Some(match bytes[0] {
-            1 => Self::Begins { first: number(0), last: number(1), term: number(2), state },
+            1 => Self::Appending { first: number(0), last: number(1), term: number(2), state },
             2 => Self::Acknowledged,
-            3 => Self::Lazily(state),
-            4 => Self::Compacts { to: number(0) },
+            3 => Self::WritingUnsynced(state),
+            4 => Self::Compacting { to: number(0) },
             5 => Self::Stopped,
             _ => return None,
         })
     }
 }
 
-/// A row of numbers that follows from its seed (SplitMix64).
-pub(crate) struct Dice(pub(crate) u64);
+/// A seeded random number generator (SplitMix64).
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let value = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -134,10 +134,10 @@ impl Dice {
     }
 }
 
-/// Writes on for as long as somebody listens and nothing fails.
-fn write(dir: &Path, dice: &mut Dice, lies: bool, say: &mut impl FnMut(Said) -> bool) {
-    // A liar must not be made honest by the syncs of full segments and compactions.
-    let segment_bytes = if lies { 4 << 20 } else { SEGMENT };
+/// Keeps writing until `report` returns false or a sync fails.
+fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Event) -> bool) {
+    // A writer that skips syncs must not get them from segment rollovers and compactions.
+    let segment_bytes = if skips_sync { 4 << 20 } else { SEGMENT_BYTES };
     let options = Options { segment_bytes, ..options() };
     let (mut store, recovered) = LogStore::open(dir, &options).expect("the log opens");
     if recovered.is_none() {
@@ -148,31 +148,33 @@ fn write(dir: &Path, dice: &mut Dice, lies: bool, say: &mut impl FnMut(Said) -> 
     loop {
         let last = store.last().index.0;
         let mut first = last + 1;
-        if dice.below(12) == 0 {
+        if rng.below(12) == 0 {
             // A new leader overwrites what was not committed.
             term += 1;
-            first -= dice.below(20).min(last - committed);
+            first -= rng.below(20).min(last - committed);
         }
-        let count = 1 + dice.below(24);
+        let count = 1 + rng.below(24);
         let hard_state = state(term, term % 5, committed);
         let new = entries(first..first + count, term);
-        let batch = Batch { reset: None, entries: &new, hard_state: Some(hard_state), sync: !lies };
-        let begins = Said::Begins { first, last: first + count - 1, term, state: hard_state };
-        if !say(begins) || !done(store.append(&batch), say) {
+        let batch =
+            Batch { reset: None, entries: &new, hard_state: Some(hard_state), sync: !skips_sync };
+        let begins = Event::Appending { first, last: first + count - 1, term, state: hard_state };
+        if !report(begins) || !report_result(store.append(&batch), report) {
             return;
         }
-        if dice.below(5) == 0 {
+        if rng.below(5) == 0 {
             let hard_state = state(term, term % 5, committed + 1);
             let batch = Batch { hard_state: Some(hard_state), ..Batch::default() };
-            if !say(Said::Lazily(hard_state)) {
+            if !report(Event::WritingUnsynced(hard_state)) {
                 return;
             }
-            store.append(&batch).expect("room");
+            store.append(&batch).expect("enough disk space");
         }
-        if !lies && store.last().index.0 > store.base().index.0 + 300 {
+        if !skips_sync && store.last().index.0 > store.base().index.0 + 300 {
             committed = store.last().index.0;
-            let to = committed - dice.below(100);
-            if !say(Said::Compacts { to }) || !done(compact(&mut store, to), say) {
+            let to = committed - rng.below(100);
+            if !report(Event::Compacting { to }) || !report_result(compact(&mut store, to), report)
+            {
                 return;
             }
         }
@@ -186,43 +188,44 @@ fn compact(store: &mut LogStore, to: u64) -> Result<(), Error> {
     store.compact(Index(to))
 }
 
-/// Says how something ended, and whether to go on.
-fn done(result: Result<(), Error>, say: &mut impl FnMut(Said) -> bool) -> bool {
+/// Reports the result of an operation and returns whether to continue.
+fn report_result(result: Result<(), Error>, report: &mut impl FnMut(Event) -> bool) -> bool {
     match result {
-        Ok(()) => say(Said::Acknowledged),
+        Ok(()) => report(Event::Acknowledged),
         Err(Error::SyncFailed { .. }) => {
-            say(Said::Stopped);
+            report(Event::Stopped);
             false
         }
         Err(error) => panic!("{error}"),
     }
 }
 
-/// As the child: writes until it is killed. Otherwise: sees that the writer says what it does.
+/// In the child process, writes until killed. In the parent, checks that the writer's events match
+/// its writes.
 #[test]
 fn a_writer_tells_what_it_does() {
-    let Ok(orders) = std::env::var(ORDERS) else {
-        return tries_out_the_writer();
+    let Ok(settings) = std::env::var(OPTIONS_ENV) else {
+        return check_writer_in_process();
     };
-    let orders: Vec<_> = orders.lines().collect();
-    let [dir, socket, seed, lies] = orders[..] else { panic!("orders in four lines") };
+    let settings: Vec<_> = settings.lines().collect();
+    let [dir, socket, seed, skips_sync] = settings[..] else { panic!("orders in four lines") };
     let mut socket = UnixStream::connect(socket).expect("the test listens");
-    let mut dice = Dice(seed.parse().expect("a number"));
-    let lies = lies.parse().expect("true or false");
-    write(Path::new(dir), &mut dice, lies, &mut |said| said.write(&mut socket).is_ok());
+    let mut rng = Rng(seed.parse().expect("a number"));
+    let skips_sync = skips_sync.parse().expect("true or false");
+    write(Path::new(dir), &mut rng, skips_sync, &mut |event| event.write(&mut socket).is_ok());
 }
 
-fn tries_out_the_writer() {
+fn check_writer_in_process() {
     let scratch = Scratch::new();
     let mut history = History::default();
     for seed in 0..3 {
         let mut left = 200;
-        write(&scratch.dir, &mut Dice(seed), false, &mut |said| {
+        write(&scratch.dir, &mut Rng(seed), false, &mut |event| {
             let mut bytes = Vec::new();
-            said.write(&mut bytes).expect("room in memory");
-            let read = Said::read(bytes.first_chunk().expect("its length"));
-            assert_eq!(read, Some(said));
-            history.hears(said);
+            event.write(&mut bytes).expect("room in memory");
+            let read = Event::read(bytes.first_chunk().expect("its length"));
+            assert_eq!(read, Some(event));
+            history.record(event);
             left -= 1;
             left > 0
         });
