@@ -1,12 +1,13 @@
-//! `darts`: the trial itself searches the architecture, and gets settings and operations as text.
+//! `darts`: the trial itself searches for the architecture. It receives the settings and operations
+//! as text.
 
 use crate::description::{Architecture, Description, Kind, Setting};
 use crate::history::Suggestion;
 use crate::problem::{Place, Problem};
 use crate::settings::Settings;
 
-/// All settings and what they are where nobody sets them, as Katib writes it.
-const USUAL: [(&str, &str); 14] = [
+/// All settings with their default values, formatted as Katib formats them.
+const DEFAULT_SETTINGS: [(&str, &str); 14] = [
     ("num_epochs", "50"),
     ("w_lr", "0.025"),
     ("w_lr_min", "0.001"),
@@ -23,7 +24,7 @@ const USUAL: [(&str, &str); 14] = [
     ("stem_multiplier", "3"),
 ];
 
-/// What each trial gets.
+/// The parameters that every trial receives.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Darts {
     settings: String,
@@ -38,21 +39,21 @@ impl Darts {
         problems: &mut Vec<Problem>,
     ) -> Self {
         for name in ["w_lr", "w_lr_min", "alpha_lr", "w_weight_decay", "alpha_weight_decay"] {
-            at_least_zero(name, settings);
+            check_non_negative(name, settings);
         }
         for name in ["w_momentum", "w_grad_clip"] {
-            at_least_zero(name, settings);
+            check_non_negative(name, settings);
         }
-        settings.whole("num_epochs", 1, "num_epochs should be greater than zero");
-        settings.whole("num_workers", 0, "num_workers should be greater than or equal to zero");
+        settings.integer("num_epochs", 1, "num_epochs should be greater than zero");
+        settings.integer("num_workers", 0, "num_workers should be greater than or equal to zero");
         if settings.text("batch_size") != Some("None") {
-            settings.whole("batch_size", 1, "batch_size should be greater than or equal to one");
+            settings.integer("batch_size", 1, "batch_size should be greater than or equal to one");
         }
         for name in ["init_channels", "print_step", "num_nodes", "stem_multiplier"] {
-            let refusal = format!("{name} should be greater than or equal to one");
-            settings.whole(name, 1, &refusal);
+            let message = format!("{name} should be greater than or equal to one");
+            settings.integer(name, 1, &message);
         }
-        // The program of the trial may know more of them.
+        // The trial's program may support additional settings.
         settings.accept_all();
         let architecture = description.architecture.clone().unwrap_or_default();
         check("darts", &architecture, problems);
@@ -73,26 +74,30 @@ impl Darts {
     }
 }
 
-fn at_least_zero<'a>(name: &'a str, settings: &mut Settings<'a>) {
-    let refusal = format!("{name} should be greater than or equal to zero");
-    settings.real(name, |value| value >= 0.0, &refusal);
+fn check_non_negative<'a>(name: &'a str, settings: &mut Settings<'a>) {
+    let message = format!("{name} should be greater than or equal to zero");
+    settings.float(name, |value| value >= 0.0, &message);
 }
 
-/// JSON with single quotes, so that it can stand inside of a string of JSON. What somebody set is a text there.
+/// Formats the settings as JSON with single quotes, so that it can be embedded in a JSON string.
+/// Values that the user set are written as strings.
 fn settings_text(given: &[Setting]) -> String {
     let text = |value: &str| if value == "None" { "null".to_owned() } else { format!("'{value}'") };
-    let value =
-        |name: &str| given.iter().rev().find(|one| one.name == name).map(|one| text(&one.value));
-    let usual =
-        USUAL.iter().map(|(name, usual)| (*name, value(name).unwrap_or((*usual).to_owned())));
-    let mut all: Vec<(&str, String)> = usual.collect();
+    let value = |name: &str| {
+        given.iter().rev().find(|setting| setting.name == name).map(|setting| text(&setting.value))
+    };
+    let defaults = DEFAULT_SETTINGS
+        .iter()
+        .map(|(name, default)| (*name, value(name).unwrap_or((*default).to_owned())));
+    let mut entries: Vec<(&str, String)> = defaults.collect();
     for setting in given {
-        if all.iter().all(|(name, _)| *name != setting.name) {
-            all.push((&setting.name, value(&setting.name).unwrap_or_default()));
+        if entries.iter().all(|(name, _)| *name != setting.name) {
+            entries.push((&setting.name, value(&setting.name).unwrap_or_default()));
         }
     }
-    let all: Vec<String> = all.iter().map(|(name, value)| format!("'{name}': {value}")).collect();
-    format!("{{{}}}", all.join(", "))
+    let entries: Vec<String> =
+        entries.iter().map(|(name, value)| format!("'{name}': {value}")).collect();
+    format!("{{{}}}", entries.join(", "))
 }
 
 fn operations_text(architecture: &Architecture) -> String {
@@ -108,36 +113,38 @@ fn operations_text(architecture: &Architecture) -> String {
     format!("[{}]", names.join(", "))
 }
 
-/// Names everything that is wrong with the operations.
+/// Reports every problem with the operations.
 pub(crate) fn check(algorithm: &str, architecture: &Architecture, problems: &mut Vec<Problem>) {
-    let mut wrong = |text: String| problems.push(Problem::new(Place::Operations, text));
+    let mut report = |text: String| problems.push(Problem::new(Place::Operations, text));
     if architecture.operations.is_empty() {
-        wrong(format!("{algorithm} needs nasConfig with at least one operation"));
+        report(format!("{algorithm} needs nasConfig with at least one operation"));
     }
     for (index, operation) in architecture.operations.iter().enumerate() {
-        let place = format!("{} (number {})", operation.kind, index + 1);
+        let location = format!("{} (number {})", operation.kind, index + 1);
         if operation.kind.is_empty() {
-            wrong(format!("Missing operationType in Operation:\n{place}"));
+            report(format!("Missing operationType in Operation:\n{location}"));
         }
         if operation.parameters.is_empty() {
-            wrong(format!("Missing ParameterConfigs in Operation:\n{place}"));
+            report(format!("Missing ParameterConfigs in Operation:\n{location}"));
         }
         for parameter in &operation.parameters {
-            let place = format!("{} of {place}", parameter.name);
+            let location = format!("{} of {location}", parameter.name);
             let is_list = matches!(parameter.kind, Kind::Discrete | Kind::Categorical);
             if parameter.name.is_empty() {
-                wrong(format!("Missing Name in ParameterConfig:\n{place}"));
+                report(format!("Missing Name in ParameterConfig:\n{location}"));
             }
             if is_list && parameter.list.is_empty() {
-                wrong(format!("Missing List in ParameterConfig.feasibleSpace:\n{place}"));
+                report(format!("Missing List in ParameterConfig.feasibleSpace:\n{location}"));
             }
             if !is_list && parameter.min.is_empty() && parameter.max.is_empty() {
-                wrong(format!("Missing Max and Min in ParameterConfig.feasibleSpace:\n{place}"));
+                report(format!(
+                    "Missing Max and Min in ParameterConfig.feasibleSpace:\n{location}"
+                ));
             }
             let step = parameter.step.parse::<f64>();
             if parameter.kind == Kind::Double && !step.is_ok_and(|step| step > 0.0) {
-                wrong(format!(
-                    "Step parameter should be > 0 in ParameterConfig.feasibleSpace:\n{place}"
+                report(format!(
+                    "Step parameter should be > 0 in ParameterConfig.feasibleSpace:\n{location}"
                 ));
             }
         }

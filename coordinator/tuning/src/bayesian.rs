@@ -1,62 +1,68 @@
-//! Bayesian optimisation: a Gaussian process forecasts the function, and the next point is where it may improve most.
+//! Bayesian optimisation: a Gaussian process models the objective, and the next point maximises the
+//! expected improvement.
 
-use crate::descent::descend;
-use crate::draw::Draw;
+use crate::bfgs::minimize;
+use crate::gaussian_process::{GaussianProcess, Kernel};
 use crate::history::{History, Observation};
 use crate::normal::{self, LOG_SQRT_TAU};
-use crate::process::{Kernel, Process};
+use crate::rng::SeededRng;
 use crate::sampling::Propose;
 use crate::settings::Settings;
 use crate::space::{Point, Space, Values};
 
-/// The process knows so many trials at most, since its time grows with the cube: the best half of them and the last ones.
-const KNOWN: usize = 100;
-/// Points at which it is asked before the best ones are improved, and how many of those there are.
-const SAMPLES: usize = 500;
-const STARTS: usize = 8;
+/// The maximum number of trials that the process is fitted to, since fitting takes cubic time. Half
+/// of them are the best trials and half the most recent.
+const MAX_OBSERVATIONS: usize = 100;
+/// The number of random points at which the acquisition function is evaluated, and the number of
+/// points from which it is then optimised.
+const ACQUISITION_SAMPLES: usize = 500;
+const OPTIMIZER_STARTS: usize = 8;
 
-/// Settings are those of scikit-optimize. There is one surrogate and one way to rate a point, whichever are named.
+/// Accepts the settings of scikit-optimize, but always uses a Gaussian process and expected
+/// improvement, whichever estimator and acquisition function they name.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Bayesian {
-    /// So many trials are drawn without a model.
+    /// The number of initial trials that are sampled at random.
     startup: usize,
 }
 
 impl Bayesian {
     pub(crate) fn new(settings: &mut Settings<'_>) -> Self {
-        settings.word("base_estimator", &["GP", "RF", "ET", "GBRT"], "Bayesian");
-        settings.word("acq_func", &["gp_hedge", "LCB", "EI", "PI", "EIps", "PIps"], "Bayesian");
-        settings.word("acq_optimizer", &["auto", "sampling", "lbfgs"], "Bayesian");
-        let refusal = "n_initial_points should be great or equal than zero";
-        let startup = settings.whole("n_initial_points", 0, refusal);
+        settings.one_of("base_estimator", &["GP", "RF", "ET", "GBRT"], "Bayesian");
+        settings.one_of("acq_func", &["gp_hedge", "LCB", "EI", "PI", "EIps", "PIps"], "Bayesian");
+        settings.one_of("acq_optimizer", &["auto", "sampling", "lbfgs"], "Bayesian");
+        let message = "n_initial_points should be great or equal than zero";
+        let startup = settings.integer("n_initial_points", 0, message);
         Self { startup: startup.map_or(10, |startup| startup as usize) }
     }
 
     pub(crate) fn model<'a>(&self, space: &'a Space, history: &History) -> Model<'a> {
         let mut model = Model { space, points: Vec::new(), values: Vec::new(), kernel: None };
         if history.done.len() >= self.startup.max(2) && !space.axes.is_empty() {
-            let known = known(&history.done);
-            model.points = known.iter().map(|one| one.point.clone()).collect();
-            model.values = standardise(known.iter().map(|one| one.loss).collect());
+            let observations = select_observations(&history.done);
+            model.points =
+                observations.iter().map(|observation| observation.point.clone()).collect();
+            model.values =
+                standardise(observations.iter().map(|observation| observation.loss).collect());
             model.kernel = Some(Kernel::fit(space, &model.points, &model.values));
         }
         model
     }
 }
 
-/// The trials that the process learns from.
-fn known(done: &[Observation]) -> Vec<&Observation> {
-    if done.len() <= KNOWN {
+/// Selects the trials that the process is fitted to.
+fn select_observations(done: &[Observation]) -> Vec<&Observation> {
+    if done.len() <= MAX_OBSERVATIONS {
         return done.iter().collect();
     }
-    let (old, new) = done.split_at(done.len() - KNOWN / 2);
+    let (old, new) = done.split_at(done.len() - MAX_OBSERVATIONS / 2);
     let mut best: Vec<&Observation> = old.iter().collect();
     best.sort_by(|a, b| a.loss.total_cmp(&b.loss));
-    best.truncate(KNOWN - new.len());
+    best.truncate(MAX_OBSERVATIONS - new.len());
     best.into_iter().chain(new).collect()
 }
 
-/// Values with mean 0 and deviation 1.
+/// Scales the values to mean 0 and standard deviation 1.
 fn standardise(mut values: Vec<f64>) -> Vec<f64> {
     let len = values.len() as f64;
     let mean = values.iter().sum::<f64>() / len;
@@ -66,21 +72,22 @@ fn standardise(mut values: Vec<f64>) -> Vec<f64> {
     values
 }
 
-/// What is known when a batch begins.
+/// The model fitted at the start of a batch.
 pub(crate) struct Model<'a> {
     space: &'a Space,
     points: Vec<Point>,
     values: Vec<f64>,
-    /// None as long as too little is known.
+    /// `None` until there are enough observations.
     kernel: Option<Kernel>,
 }
 
 impl Model<'_> {
-    /// The process with what runs, for which it takes its own forecast: so that others look elsewhere.
-    fn process(&self, history: &History) -> Option<Process> {
+    /// Returns the process with the running trials added at their predicted mean, so that parallel
+    /// trials explore elsewhere.
+    fn process(&self, history: &History) -> Option<GaussianProcess> {
         let kernel = self.kernel.clone()?;
-        let process = Process::new(kernel, self.points.clone(), &self.values)?;
-        let running = &history.running[history.running.len().saturating_sub(KNOWN)..];
+        let process = GaussianProcess::new(kernel, self.points.clone(), &self.values)?;
+        let running = &history.running[history.running.len().saturating_sub(MAX_OBSERVATIONS)..];
         if running.is_empty() {
             return Some(process);
         }
@@ -88,7 +95,7 @@ impl Model<'_> {
         let mut values = self.values.clone();
         values.extend(running.iter().map(|point| process.mean(point)));
         points.extend(running.iter().cloned());
-        Process::new(process.kernel, points, &values)
+        GaussianProcess::new(process.kernel, points, &values)
     }
 
     fn snap(&self, mut point: Point) -> Point {
@@ -102,57 +109,69 @@ impl Model<'_> {
 }
 
 impl Propose for Model<'_> {
-    fn propose(&mut self, history: &History, draw: &mut Draw) -> Point {
-        let drawn = self.space.draw(draw);
-        let Some(process) = self.process(history) else { return drawn };
-        let known = self.values.iter().zip(&self.points);
-        let Some((least, best)) = known.min_by(|(a, _), (b, _)| a.total_cmp(b)) else {
-            return drawn;
+    fn propose(&mut self, history: &History, rng: &mut SeededRng) -> Point {
+        let random_point = self.space.draw(rng);
+        let Some(process) = self.process(history) else { return random_point };
+        let observed = self.values.iter().zip(&self.points);
+        let Some((best_loss, best)) = observed.min_by(|(a, _), (b, _)| a.total_cmp(b)) else {
+            return random_point;
         };
-        let gain = |point: &[f64]| log_gain(&process, *least, point);
-        let samples = (0..SAMPLES).map(|_| self.space.draw(draw));
-        let mut samples: Vec<(f64, Point)> = samples.map(|point| (gain(&point).0, point)).collect();
+        let acquisition = |point: &[f64]| negative_log_improvement(&process, *best_loss, point);
+        let samples = (0..ACQUISITION_SAMPLES).map(|_| self.space.draw(rng));
+        let mut samples: Vec<(f64, Point)> =
+            samples.map(|point| (acquisition(&point).0, point)).collect();
         samples.sort_by(|(a, _), (b, _)| a.total_cmp(b));
-        let mut starts = vec![(gain(best).0, best.clone()), samples.swap_remove(0)];
-        // Others are drawn by their gain (Gumbel's way), so that not all lie on one hill.
-        let lots = samples
+        let mut starts = vec![(acquisition(best).0, best.clone()), samples.swap_remove(0)];
+        // The other starts are sampled in proportion to their expected improvement (Gumbel trick),
+        // so that they do not all lead to one local optimum.
+        let keyed = samples
             .into_iter()
-            .map(|(value, point)| (value + libm::log(-libm::log(1.0 - draw.unit())), value, point));
-        let mut lots: Vec<(f64, f64, Point)> = lots.collect();
-        lots.sort_by(|(a, ..), (b, ..)| a.total_cmp(b));
-        starts.extend(lots.into_iter().take(STARTS - 2).map(|(_, value, point)| (value, point)));
-        let mut found: Vec<(f64, Point)> = Vec::new();
+            .map(|(value, point)| (value + libm::log(-libm::log(1.0 - rng.unit())), value, point));
+        let mut keyed: Vec<(f64, f64, Point)> = keyed.collect();
+        keyed.sort_by(|(a, ..), (b, ..)| a.total_cmp(b));
+        starts.extend(
+            keyed.into_iter().take(OPTIMIZER_STARTS - 2).map(|(_, value, point)| (value, point)),
+        );
+        let mut candidates: Vec<(f64, Point)> = Vec::new();
         for (value, start) in starts {
-            let place = descend(gain, start.clone(), [0.0, 1.0], 1e-3, 50);
-            let point = self.snap(place.at);
-            found.push((gain(&point).0, point));
-            found.push((value, start));
+            let minimum = minimize(acquisition, start.clone(), [0.0, 1.0], 1e-3, 50);
+            let point = self.snap(minimum.at);
+            candidates.push((acquisition(&point).0, point));
+            candidates.push((value, start));
         }
-        found.sort_by(|(a, _), (b, _)| a.total_cmp(b));
-        let new = found.into_iter().find(|(_, point)| !history.has_seen(self.space, point));
-        new.map_or(drawn, |(_, point)| point)
+        candidates.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+        let untried =
+            candidates.into_iter().find(|(_, point)| !history.has_seen(self.space, point));
+        untried.map_or(random_point, |(_, point)| point)
     }
 }
 
-/// The negative logarithm of how much better than `least` a point is expected to be, and its slope.
-fn log_gain(process: &Process, least: f64, point: &[f64]) -> (f64, Vec<f64>) {
-    let forecast = process.forecast(point);
-    let deviation = forecast.variance.sqrt();
-    let better = (least - forecast.mean) / deviation;
-    // Shares of the expected gain, in units of the deviation: what the mean and what the deviation add to it.
-    let (log, mean_share, deviation_share) = if better > -6.0 {
-        let [below, density] = [normal::below(better), normal::density(better)];
-        let gain = better * below + density;
-        (libm::log(gain), below / gain, density / gain)
+/// Returns the negative log of the expected improvement over `best_loss` at a point, and its
+/// gradient.
+fn negative_log_improvement(
+    process: &GaussianProcess,
+    best_loss: f64,
+    point: &[f64],
+) -> (f64, Vec<f64>) {
+    let prediction = process.predict(point);
+    let deviation = prediction.variance.sqrt();
+    let z_score = (best_loss - prediction.mean) / deviation;
+    // The contributions of the mean and of the deviation to the expected improvement, in units of
+    // the deviation.
+    let (log, mean_share, deviation_share) = if z_score > -6.0 {
+        let [below, density] = [normal::cdf(z_score), normal::density(z_score)];
+        let improvement = z_score * below + density;
+        (libm::log(improvement), below / improvement, density / improvement)
     } else {
-        // Far out, as the differences of the above vanish: the first terms of their series.
-        let square = better * better;
+        // In the far tail the expression above cancels out, so use the first terms of its
+        // asymptotic series.
+        let square = z_score * z_score;
         let log = -0.5 * square - LOG_SQRT_TAU - libm::log(square + 3.0);
-        (log, -better + 2.0 / -better, square + 3.0)
+        (log, -z_score + 2.0 / -z_score, square + 3.0)
     };
-    let slopes = forecast.mean_slope.iter().zip(&forecast.variance_slope);
-    let slope = slopes.map(|(mean, variance)| {
+    let gradients = prediction.mean_gradient.iter().zip(&prediction.variance_gradient);
+    let gradient = gradients.map(|(mean, variance)| {
         (mean_share * mean - deviation_share * variance / (2.0 * deviation)) / deviation
     });
-    (-(log + libm::log(deviation)), slope.collect())
+    (-(log + libm::log(deviation)), gradient.collect())
 }

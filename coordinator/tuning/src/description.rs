@@ -1,33 +1,33 @@
-//! What is searched, and how: an experiment in Katib's words.
+//! The description of a search, in the terms of a Katib experiment.
 
-/// A search.
+/// The search space, goal and algorithm of an experiment.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Description {
     /// The algorithm's name.
     pub algorithm: String,
-    /// Its settings.
+    /// The algorithm's settings.
     pub settings: Vec<Setting>,
-    /// Whether less is better.
+    /// Whether the objective is minimised or maximised.
     pub goal: Goal,
-    /// What a trial gets.
+    /// The parameters to search.
     pub parameters: Vec<Parameter>,
-    /// What `darts` and `enas` search in place of parameters.
+    /// The search space of `darts` and `enas`, which replaces the parameters.
     pub architecture: Option<Architecture>,
-    /// How many trials there will be at most.
+    /// The maximum number of trials.
     pub max_trials: Option<u64>,
 }
 
 /// A setting of an algorithm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
-    /// Its name.
+    /// The name of the setting.
     pub name: String,
     /// Its value, as text.
     pub value: String,
 }
 
 impl Setting {
-    /// A setting.
+    /// Creates a setting.
     pub fn new(name: impl Into<String>, value: impl Into<String>) -> Self {
         Self { name: name.into(), value: value.into() }
     }
@@ -36,15 +36,15 @@ impl Setting {
 /// Which values of the objective are better.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Goal {
-    /// Lesser ones.
+    /// Lower values are better.
     #[default]
     Minimize,
-    /// Greater ones.
+    /// Higher values are better.
     Maximize,
 }
 
 impl Goal {
-    /// A number that is the less, the better the value is.
+    /// Converts an objective value to a loss, for which lower is always better.
     pub(crate) fn loss(self, value: f64) -> f64 {
         match self {
             Self::Minimize => value,
@@ -53,64 +53,65 @@ impl Goal {
     }
 }
 
-/// A parameter and the values that it may have. Numbers are texts, as in a manifest; an empty one is not set.
+/// A parameter and its feasible values. Numbers are strings, as in a manifest; an empty string
+/// means unset.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parameter {
-    /// Its name.
+    /// The name of the parameter.
     pub name: String,
-    /// What its values are.
+    /// The type of its values.
     pub kind: Kind,
-    /// The least number.
+    /// The lower bound of a numeric parameter.
     pub min: String,
-    /// The greatest number.
+    /// The upper bound of a numeric parameter.
     pub max: String,
-    /// The distance of numbers, counted from `min`. Whole numbers have 1.
+    /// The spacing of the values, counted from `min`. Integers default to 1.
     pub step: String,
-    /// The choices.
+    /// The values of a discrete or categorical parameter.
     pub list: Vec<String>,
-    /// How numbers are drawn.
+    /// The distribution of a numeric parameter.
     pub distribution: Distribution,
 }
 
 impl Parameter {
-    /// A number between two others.
+    /// Creates a numeric parameter with a range.
     pub fn number(name: &str, kind: Kind, min: &str, max: &str) -> Self {
         let [name, min, max] = [name, min, max].map(str::to_owned);
         Self { name, kind, min, max, ..Self::default() }
     }
 
-    /// One of some choices.
+    /// Creates a categorical parameter.
     pub fn choice(name: &str, list: &[&str]) -> Self {
         let list = list.iter().map(|&choice| choice.to_owned()).collect();
         Self { name: name.to_owned(), kind: Kind::Categorical, list, ..Self::default() }
     }
 }
 
-/// What the values of a parameter are.
+/// The type of a parameter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// Numbers.
+    /// Real numbers in a range.
     #[default]
     Double,
-    /// Whole numbers.
+    /// Integers in a range.
     Int,
-    /// Some numbers, which are choices without an order, as in Katib.
+    /// A list of numbers. As in Katib, they are treated as unordered choices.
     Discrete,
-    /// Choices.
+    /// A list of strings.
     Categorical,
 }
 
-/// How numbers are drawn where nothing is known yet.
+/// The prior distribution of a numeric parameter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Distribution {
-    /// All alike.
+    /// Uniform over the range.
     #[default]
     Uniform,
-    /// All orders of magnitude alike.
+    /// Uniform over the logarithm of the range.
     LogUniform,
-    /// Around the middle: a sixth of the range is one standard deviation.
+    /// Normal around the middle of the range, with a sixth of the range as standard deviation.
     Normal,
-    /// The same for the logarithm.
+    /// Like `Normal`, over the logarithm of the range.
     LogNormal,
 }
 
@@ -119,15 +120,15 @@ pub enum Distribution {
 pub struct Architecture {
     /// The number of layers.
     pub layers: u32,
-    /// The sizes of what goes in, such as the height, width and channels of an image.
+    /// The input dimensions, such as the height, width and channels of an image.
     pub input_sizes: Vec<u32>,
-    /// The sizes of what comes out, such as the number of classes.
+    /// The output dimensions, such as the number of classes.
     pub output_sizes: Vec<u32>,
-    /// What a layer may do.
+    /// The operations that a layer can use.
     pub operations: Vec<Operation>,
 }
 
-/// What a layer may do.
+/// An operation that a layer can use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Operation {
     /// Its name, such as `separable_convolution`.

@@ -1,20 +1,22 @@
-//! One run of the evolution strategy CMA-ES (Hansen 2016, "The CMA Evolution Strategy: A Tutorial"): a normal
-//! distribution that moves towards good points and takes the shape of the valley in which they lie.
+//! One run of CMA-ES (Hansen 2016, "The CMA Evolution Strategy: A Tutorial"): a normal distribution
+//! whose mean moves towards good points and whose covariance adapts to their spread.
 
-use crate::draw::Draw;
 use crate::matrix::{Matrix, add, dot};
+use crate::rng::SeededRng;
 
-/// A distribution, and what it remembers of its way.
+/// The search distribution and its evolution paths.
 #[derive(Debug, Clone)]
 pub(crate) struct Evolution {
     rates: Rates,
     mean: Vec<f64>,
     sigma: f64,
     covariance: Matrix,
-    /// The axes of the distribution, as columns, and its deviations along them.
+    /// The eigenvectors of the covariance, as columns. `deviations` holds the standard deviation
+    /// along each.
     axes: Matrix,
     deviations: Vec<f64>,
-    /// The ways of the mean, one of which tells the step's length and the other one the shape.
+    /// The evolution paths of the mean: `path` adapts the step size and `shape_path` the
+    /// covariance.
     path: Vec<f64>,
     shape_path: Vec<f64>,
     generation: i32,
@@ -22,7 +24,7 @@ pub(crate) struct Evolution {
     best: Vec<f64>,
 }
 
-/// What follows from the dimension and the size of a generation. Names are those of the tutorial.
+/// Constants derived from the dimension and the population size, named as in the tutorial.
 #[derive(Debug, Clone)]
 struct Rates {
     weights: Vec<f64>,
@@ -48,17 +50,18 @@ impl Rates {
         };
         let (good, bad) = raw.split_at(size / 2);
         let mu_eff = effective(good);
-        // The tutorial has 2. Searches have hundreds of trials, not thousands, and need the shape of the valley sooner.
+        // The tutorial uses 2 instead of 5. Searches have hundreds of trials, not thousands, so the
+        // covariance must adapt sooner.
         let c_1 = (5.0 / ((n + 1.3) * (n + 1.3) + mu_eff)).min(0.4);
         let c_mu = 2.0 * (mu_eff - 2.0 + 1.0 / mu_eff) / ((n + 2.0) * (n + 2.0) + mu_eff);
         let c_mu = c_mu.min(1.0 - c_1 - 1e-8);
-        let least = (1.0 + c_1 / c_mu)
+        let negative_scale = (1.0 + c_1 / c_mu)
             .min(1.0 + 2.0 * effective(bad) / (mu_eff + 2.0))
             .min((1.0 - c_1 - c_mu) / (n * c_mu));
         let sum = |sign: f64| raw.iter().map(|weight| (sign * weight).max(0.0)).sum::<f64>();
         let [positive, negative] = [sum(1.0), sum(-1.0)];
         let share = |weight: &f64| {
-            if *weight >= 0.0 { weight / positive } else { least * weight / negative }
+            if *weight >= 0.0 { weight / positive } else { negative_scale * weight / negative }
         };
         let c_sigma = (mu_eff + 2.0) / (n + mu_eff + 5.0);
         Self {
@@ -77,12 +80,12 @@ impl Rates {
 impl Evolution {
     pub(crate) fn new(mean: Vec<f64>, sigma: f64, size: usize) -> Self {
         let len = mean.len();
-        let unit = Matrix::new(len, |row, column| f64::from(u8::from(row == column)));
+        let identity = Matrix::new(len, |row, column| f64::from(u8::from(row == column)));
         Self {
             rates: Rates::new(len, size),
             sigma,
-            covariance: unit.clone(),
-            axes: unit,
+            covariance: identity.clone(),
+            axes: identity,
             deviations: vec![1.0; len],
             path: vec![0.0; len],
             shape_path: vec![0.0; len],
@@ -92,17 +95,17 @@ impl Evolution {
         }
     }
 
-    /// How many points make a generation.
+    /// Returns the population size.
     pub(crate) fn size(&self) -> usize {
         self.rates.weights.len()
     }
 
-    /// Draws a point between 0 and 1.
-    pub(crate) fn draw(&self, draw: &mut Draw) -> Vec<f64> {
+    /// Samples a point in the unit cube.
+    pub(crate) fn draw(&self, rng: &mut SeededRng) -> Vec<f64> {
         let mut at = Vec::new();
         for _ in 0..10 * self.mean.len() {
             let along: Vec<f64> =
-                self.deviations.iter().map(|deviation| deviation * draw.normal()).collect();
+                self.deviations.iter().map(|deviation| deviation * rng.normal()).collect();
             let steps = self.axes.times(&along);
             at = self.mean.iter().zip(steps).map(|(mean, step)| mean + self.sigma * step).collect();
             if at.iter().all(|at| (0.0..=1.0).contains(at)) {
@@ -112,7 +115,8 @@ impl Evolution {
         at.into_iter().map(|at: f64| at.clamp(0.0, 1.0)).collect()
     }
 
-    /// The vector in units of the distribution: its length tells how unlikely it is.
+    /// Multiplies a step by the inverse square root of the covariance. The result's norm is its
+    /// Mahalanobis distance.
     fn whiten(&self, step: &[f64]) -> Vec<f64> {
         let len = step.len();
         let along = (0..len).map(|axis| {
@@ -122,21 +126,22 @@ impl Evolution {
         self.axes.times(&along.collect::<Vec<_>>())
     }
 
-    /// Learns from a generation, the best point first.
-    pub(crate) fn learn(&mut self, points: &[Vec<f64>], losses: &[f64]) {
+    /// Updates the distribution from one generation, sorted best first.
+    pub(crate) fn update(&mut self, points: &[Vec<f64>], losses: &[f64]) {
         let Rates { weights, mu_eff, c_sigma, d_sigma, c_c, c_1, c_mu, chi } = self.rates.clone();
         let n = self.mean.len() as f64;
         self.generation += 1;
         self.best.push(losses[0]);
-        // Points that were drawn before the distribution moved may lie far outside (Hansen 2011, "Injecting").
-        let farthest = n.sqrt() + 2.0 * n / (n + 2.0);
+        // Clip long steps: points sampled before the distribution moved may lie far outside it
+        // (Hansen 2011, "Injecting").
+        let max_length = n.sqrt() + 2.0 * n / (n + 2.0);
         let steps: Vec<(Vec<f64>, f64)> = points
             .iter()
             .map(|point| {
                 let step = point.iter().zip(&self.mean).map(|(at, mean)| (at - mean) / self.sigma);
                 let step: Vec<f64> = step.collect();
                 let length = norm(&self.whiten(&step));
-                let factor = (farthest / length).min(1.0);
+                let factor = (max_length / length).min(1.0);
                 (step.into_iter().map(|part| part * factor).collect(), length * factor)
             })
             .collect();
@@ -145,7 +150,7 @@ impl Evolution {
             add(&mut mean_step, *weight, step);
         }
         add(&mut self.mean, self.sigma, &mean_step);
-        // A clipped step can lead out, but there is nothing.
+        // A clipped step can leave the unit cube, which has no feasible points outside it.
         self.mean.iter_mut().for_each(|at| *at = at.clamp(0.0, 1.0));
 
         let whitened = self.whiten(&mean_step);
@@ -180,9 +185,9 @@ impl Evolution {
         self.deviations = values.into_iter().map(|value| value.max(1e-16).sqrt()).collect();
     }
 
-    /// Whether more generations of this run would tell nothing new: it is as narrow as a digit that nobody reads, or the
-    /// last generations were all as good.
-    pub(crate) fn is_done(&self) -> bool {
+    /// Returns whether the run has converged: the distribution is negligibly narrow, or the best
+    /// value has been constant over recent generations.
+    pub(crate) fn has_converged(&self) -> bool {
         let widest = self.deviations.iter().copied().fold(0.0, f64::max) * self.sigma;
         let window = 10 + 30 * self.mean.len() / self.size();
         let last = self.best.len().checked_sub(window).map(|from| &self.best[from..]);

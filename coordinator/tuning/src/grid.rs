@@ -1,12 +1,12 @@
-//! All points of a finite space, each once.
+//! Grid search: visits every point of a finite space once.
 
 use crate::description::Description;
-use crate::draw::Draw;
 use crate::history::History;
 use crate::problem::{Place, Problem};
+use crate::rng::SeededRng;
 use crate::space::{Point, Space};
 
-/// What keeps a space from being searched as a grid.
+/// Reports the problems that prevent a grid search of the space.
 pub(crate) fn check(description: &Description, space: &Space, problems: &mut Vec<Problem>) {
     for axis in space.axes.iter().filter(|axis| axis.values.len().is_none()) {
         let text = format!("grid needs a step for the double parameter {}", axis.name);
@@ -29,16 +29,16 @@ pub(crate) fn check(description: &Description, space: &Space, problems: &mut Vec
     }
 }
 
-/// A point that was not tried, if there is one. Points come in an order that looks random, which is that of the draw.
-pub(crate) fn untried(space: &Space, history: &History, draw: &mut Draw) -> Option<Point> {
+/// Returns an untried point, if there is one. Points are visited in a pseudo-random order that
+/// `rng` determines.
+pub(crate) fn untried(space: &Space, history: &History, rng: &mut SeededRng) -> Option<Point> {
     let size = space.size()?;
     if history.seen() as u64 >= size {
         return None;
     }
-    let first = draw.below_u64(size);
-    // A stride without a common divisor comes to every point.
-    let stride =
-        (0..).map(|_| draw.below_u64(size) + 1).find(|stride| divisor(*stride, size) == 1)?;
+    let first = rng.below_u64(size);
+    // A stride that is coprime to the size visits every point.
+    let stride = (0..).map(|_| rng.below_u64(size) + 1).find(|stride| gcd(*stride, size) == 1)?;
     let mut index = first;
     loop {
         let point = space.cell(index);
@@ -49,7 +49,7 @@ pub(crate) fn untried(space: &Space, history: &History, draw: &mut Draw) -> Opti
     }
 }
 
-/// The greatest common one.
-fn divisor(a: u64, b: u64) -> u64 {
-    if b == 0 { a } else { divisor(b, a % b) }
+/// Returns the greatest common divisor.
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
 }

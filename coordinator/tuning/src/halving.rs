@@ -1,42 +1,43 @@
-//! Successive halving: many trials get little of a resource, such as epochs, and the best of them get more.
-//! `hyperband` (Li et al. 2018) waits for a whole rung and tries several shares of many and little; `asha` (Li et al.
-//! 2020) promotes a trial as soon as it is among the best of those that there are.
+//! Successive halving: many trials get a small amount of a resource, such as epochs, and the best
+//! of them get more. `hyperband` (Li et al. 2018) waits for a whole rung and runs several brackets
+//! that trade the number of trials against their resource. `asha` (Li et al. 2020) promotes a trial
+//! as soon as it is among the best so far.
 
 use std::collections::BTreeSet;
 
 use crate::description::{Description, Goal, Kind};
-use crate::draw::Draw;
 use crate::history::{History, Outcome, Suggestion, Suggestions, Trial};
 use crate::problem::{Place, Problem};
+use crate::rng::SeededRng;
 use crate::sampling::{self, Batch, Random};
 use crate::settings::Settings;
 use crate::space::Space;
 
-/// Which of hyperband's brackets a trial belongs to: it is the number of its promotions.
-const BRACKET: &str = "muster.dev/bracket";
-/// How often the parameters of a trial were promoted.
-const RUNG: &str = "muster.dev/rung";
-/// The trial whose parameters were promoted.
-const PARENT: &str = "muster.dev/parent";
+/// The label for a trial's hyperband bracket, which is the number of promotions in that bracket.
+const BRACKET_LABEL: &str = "muster.dev/bracket";
+/// The label for the number of times that a trial's parameters were promoted.
+const RUNG_LABEL: &str = "muster.dev/rung";
+/// The label for the trial whose parameters were promoted.
+const PARENT_LABEL: &str = "muster.dev/parent";
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Halving {
-    /// The parameter that is not searched, but says how much of the resource a trial gets. It goes from a part of
-    /// `most` up to `most`, whatever its own range is.
+    /// The parameter that holds a trial's amount of the resource. It is not searched: it ranges
+    /// from a fraction of `max_resource` up to `max_resource`, regardless of its own range.
     resource: String,
-    is_whole: bool,
-    most: f64,
-    /// One of so many is promoted, and gets so many times as much.
+    is_integer: bool,
+    max_resource: f64,
+    /// The reduction factor: one in `eta` trials is promoted, and gets `eta` times the resource.
     eta: f64,
-    /// How often a trial can be promoted.
+    /// The maximum number of promotions.
     promotions: u32,
     is_asynchronous: bool,
 }
 
-/// Trials with the same resource that compete.
+/// The competing trials of a bracket that have the same amount of the resource.
 struct Rung<'a> {
     trials: Vec<&'a Trial>,
-    /// Where a rung stands among all that have its bracket.
+    /// The rung's index within its bracket.
     number: u32,
     bracket: u32,
 }
@@ -56,23 +57,25 @@ impl Halving {
             let text = "r_l and resource_name must be set.";
             problems.push(Problem::new(Place::Algorithm, text));
         }
-        let refusal = "r_l must be a positive float number.";
-        let most = settings.real("r_l", |most| most > 0.0 && most < 1e15, refusal).unwrap_or(1.0);
-        // Katib takes 3 for what makes no sense, except for 1, at which it fails.
-        let eta = settings.real("eta", |eta| eta <= 0.0 || eta >= 2.0, "eta must be at least 2.");
+        let message = "r_l must be a positive float number.";
+        let max_resource = settings
+            .float("r_l", |max_resource| max_resource > 0.0 && max_resource < 1e15, message)
+            .unwrap_or(1.0);
+        // Katib replaces an invalid `eta` with 3, except for 1, on which it fails.
+        let eta = settings.float("eta", |eta| eta <= 0.0 || eta >= 2.0, "eta must be at least 2.");
         let eta = eta.filter(|eta| *eta >= 2.0 && eta.is_finite()).unwrap_or(3.0);
         let resource = resource.unwrap_or_default();
-        let parameter = description.parameters.iter().find(|one| one.name == resource);
+        let parameter = description.parameters.iter().find(|parameter| parameter.name == resource);
         if parameter.is_none() && !resource.is_empty() {
             let text = "value of resource_name setting must be in parameters.";
             problems.push(Problem::new(Place::Setting("resource_name".to_owned()), text));
         }
         // A rounding error must not cost a promotion.
-        let promotions = (libm::log(most.max(1.0)) / libm::log(eta) + 1e-9) as u32;
+        let promotions = (libm::log(max_resource.max(1.0)) / libm::log(eta) + 1e-9) as u32;
         Self {
             resource: resource.to_owned(),
-            is_whole: parameter.is_none_or(|parameter| parameter.kind != Kind::Double),
-            most,
+            is_integer: parameter.is_none_or(|parameter| parameter.kind != Kind::Double),
+            max_resource,
             eta,
             promotions,
             is_asynchronous: description.algorithm == "asha",
@@ -83,10 +86,10 @@ impl Halving {
         &self.resource
     }
 
-    /// What a trial gets that can be promoted so many more times.
+    /// Returns the resource amount of a trial that has `promotions` promotions left.
     fn amount(&self, promotions: u32) -> String {
-        let amount = self.most / libm::pow(self.eta, f64::from(promotions));
-        match self.is_whole {
+        let amount = self.max_resource / libm::pow(self.eta, f64::from(promotions));
+        match self.is_integer {
             true => (amount + 1e-9).floor().max(1.0).to_string(),
             false => amount.to_string(),
         }
@@ -97,24 +100,25 @@ impl Halving {
         let label = |trial: &Trial, name: &str| trial.labels.get(name)?.parse::<u32>().ok();
         let rung = |number| {
             let belongs = |trial: &&Trial| {
-                label(trial, BRACKET) == Some(bracket) && label(trial, RUNG) == Some(number)
+                label(trial, BRACKET_LABEL) == Some(bracket)
+                    && label(trial, RUNG_LABEL) == Some(number)
             };
             Rung { trials: trials.iter().filter(belongs).collect(), number, bracket }
         };
         (0..=bracket).map(rung).collect()
     }
 
-    /// A trial of a rung.
+    /// Adds the resource amount and the labels of a rung to a suggestion.
     fn suggestion(&self, mut suggestion: Suggestion, bracket: u32, rung: u32) -> Suggestion {
         suggestion.assignments.insert(self.resource.clone(), self.amount(bracket - rung));
-        suggestion.labels.insert(BRACKET.to_owned(), bracket.to_string());
-        suggestion.labels.insert(RUNG.to_owned(), rung.to_string());
+        suggestion.labels.insert(BRACKET_LABEL.to_owned(), bracket.to_string());
+        suggestion.labels.insert(RUNG_LABEL.to_owned(), rung.to_string());
         suggestion
     }
 
-    /// The same parameters one rung higher.
+    /// Returns a suggestion with the trial's parameters, one rung higher.
     fn promote(&self, trial: &Trial, rung: &Rung<'_>) -> Suggestion {
-        let labels = [(PARENT.to_owned(), trial.name.clone())].into();
+        let labels = [(PARENT_LABEL.to_owned(), trial.name.clone())].into();
         let suggestion = Suggestion { assignments: trial.assignments.clone(), labels, name: None };
         self.suggestion(suggestion, rung.bracket, rung.number + 1)
     }
@@ -128,10 +132,10 @@ impl Halving {
     ) -> Suggestions {
         let Batch { seed, first, count } = batch;
         let mut history = History::new(space, goal, trials);
-        let mut draws = (first..).map(|number| Draw::new(seed, number));
+        let mut rngs = (first..).map(|number| SeededRng::new(seed, number));
         let mut start = |bracket| {
-            let mut draw = draws.next().unwrap_or_else(|| Draw::new(seed, 0));
-            let point = sampling::new_point(space, &mut Random(space), &history, &mut draw);
+            let mut rng = rngs.next().unwrap_or_else(|| SeededRng::new(seed, 0));
+            let point = sampling::new_point(space, &mut Random(space), &history, &mut rng);
             let suggestion = Suggestion::new(space.write(&point));
             history.start(space, point);
             self.suggestion(suggestion, bracket, 0)
@@ -142,7 +146,9 @@ impl Halving {
             let promoted = rungs.windows(2).rev().flat_map(|pair| {
                 let best = pair[0].best(goal);
                 let share = (best.len() as f64 / self.eta) as usize;
-                pair[0].missing(&best[..share], &pair[1]).map(|trial| self.promote(trial, &pair[0]))
+                pair[0]
+                    .unpromoted(&best[..share], &pair[1])
+                    .map(|trial| self.promote(trial, &pair[0]))
             });
             suggestions.trials.extend(promoted.take(count));
             while suggestions.trials.len() < count {
@@ -151,7 +157,7 @@ impl Halving {
             return suggestions;
         }
         suggestions.is_over = true;
-        // The brackets do not depend on each other: while one waits, the next one begins.
+        // Brackets are independent, so the next one starts while an earlier one is waiting.
         for bracket in (0..=self.promotions).rev() {
             let rungs = self.rungs(bracket, trials);
             let share = libm::pow(self.eta, f64::from(bracket)) / f64::from(bracket + 1);
@@ -172,7 +178,7 @@ impl Halving {
                 let best = pair[0].best(goal);
                 let size = size as f64 / libm::pow(self.eta, f64::from(pair[1].number));
                 let size = ((size + 1e-9) as usize).clamp(1, best.len().max(1)).min(best.len());
-                for trial in pair[0].missing(&best[..size], &pair[1]) {
+                for trial in pair[0].unpromoted(&best[..size], &pair[1]) {
                     suggestions.is_over = false;
                     is_complete = false;
                     if suggestions.trials.len() < count {
@@ -200,16 +206,16 @@ impl<'a> Rung<'a> {
         values.into_iter().map(|(_, trial)| trial).collect()
     }
 
-    /// Those of some trials that the next rung does not have yet.
-    fn missing(
+    /// Returns the trials of `best` that have not been promoted to `next` yet.
+    fn unpromoted(
         &self,
         best: &[&'a Trial],
         next: &Rung<'_>,
     ) -> impl Iterator<Item = &'a Trial> + use<'a> {
-        let parents = next.trials.iter().filter_map(|trial| trial.labels.get(PARENT));
+        let parents = next.trials.iter().filter_map(|trial| trial.labels.get(PARENT_LABEL));
         let parents: BTreeSet<String> = parents.cloned().collect();
-        let missing: Vec<&Trial> =
+        let unpromoted: Vec<&Trial> =
             best.iter().copied().filter(|trial| !parents.contains(&trial.name)).collect();
-        missing.into_iter()
+        unpromoted.into_iter()
     }
 }

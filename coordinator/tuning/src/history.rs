@@ -1,65 +1,67 @@
-//! Trials that there are, and trials that there should be.
+//! Existing trials, and suggestions for new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::description::Goal;
 use crate::space::{Point, Space};
 
-/// A trial that exists.
+/// An existing trial.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Trial {
-    /// Its name.
+    /// The name of the trial.
     pub name: String,
-    /// Its parameters.
+    /// The trial's parameter values.
     pub assignments: BTreeMap<String, String>,
-    /// Its labels, with those that its suggestion had.
+    /// The trial's labels, including those of its suggestion.
     pub labels: BTreeMap<String, String>,
-    /// What became of it.
+    /// The trial's result so far.
     pub outcome: Outcome,
 }
 
-/// What became of a trial.
+/// The result of a trial.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Outcome {
-    /// Nothing yet: it runs, or waits.
+    /// The trial is running or pending.
     Running,
-    /// The objective's value.
+    /// The trial succeeded with this objective value.
     Succeeded(f64),
-    /// It was stopped early, with the objective's value until then.
+    /// The trial was stopped early, with its objective value up to then.
     Stopped(Option<f64>),
-    /// It failed, was killed, or did not tell the objective.
+    /// The trial failed, was killed, or did not report the objective.
     Failed,
 }
 
 impl Outcome {
-    /// The objective's value, if it is a number.
+    /// Returns the objective value, if there is a finite one.
     pub(crate) fn value(self) -> Option<f64> {
         match self {
             Self::Succeeded(value) | Self::Stopped(Some(value)) => {
-                Some(value).filter(|value| value.is_finite())
+                value.is_finite().then_some(value)
             }
             _ => None,
         }
     }
 }
 
-/// What to try next.
+/// The result of a request for new trials.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Suggestions {
-    /// The trials to create. Fewer than asked for where the outcome of others is needed first.
+    /// The trials to create. There may be fewer than requested if the algorithm must first wait for
+    /// results.
     pub trials: Vec<Suggestion>,
-    /// The search has ended: nothing more will ever come.
+    /// Whether the search has ended and will suggest no more trials.
     pub is_over: bool,
 }
 
 /// A trial to create.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Suggestion {
-    /// Its parameters.
+    /// The trial's parameter values.
     pub assignments: BTreeMap<String, String>,
-    /// Its labels. The search needs to see them again.
+    /// The trial's labels. They must be passed back in [`Trial::labels`].
     pub labels: BTreeMap<String, String>,
-    /// The end of its name, after the experiment's and a dash, where the algorithm names its trials.
+    /// The suffix of the trial's name, after the experiment's name and a dash, if the algorithm
+    /// names its trials.
     pub name: Option<String>,
 }
 
@@ -72,11 +74,11 @@ impl Suggestion {
 /// The trials as points of the space.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
-    /// Those with a value, the oldest first.
+    /// The trials that have a value, oldest first.
     pub(crate) done: Vec<Observation>,
-    /// Those without one yet.
+    /// The trials that have no value yet.
     pub(crate) running: Vec<Point>,
-    /// What was tried, whatever became of it.
+    /// The keys of all points that were tried, regardless of outcome.
     seen: BTreeSet<Vec<u64>>,
 }
 
@@ -84,7 +86,7 @@ pub(crate) struct History {
 #[derive(Debug, Clone)]
 pub(crate) struct Observation {
     pub(crate) point: Point,
-    /// The less, the better.
+    /// The objective as a loss: lower is better.
     pub(crate) loss: f64,
 }
 
@@ -92,7 +94,7 @@ impl History {
     pub(crate) fn new(space: &Space, goal: Goal, trials: &[Trial]) -> Self {
         let mut history = Self::default();
         for trial in trials {
-            // What does not lie in the space says nothing of it.
+            // Ignore trials that lie outside the space.
             let Some(point) = space.read(&trial.assignments) else { continue };
             history.seen.insert(space.key(&point));
             match (trial.outcome, trial.outcome.value()) {
@@ -116,7 +118,7 @@ impl History {
         self.seen.contains(&space.key(point))
     }
 
-    /// How many different points were tried.
+    /// Returns the number of distinct points that were tried.
     pub(crate) fn seen(&self) -> usize {
         self.seen.len()
     }

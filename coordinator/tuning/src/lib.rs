@@ -1,18 +1,18 @@
-//! L1: what a search for hyper-parameters tries next, and which trials it stops early.
+//! L1: hyperparameter search: which trials to run next, and which to stop early.
 //!
-//! The algorithms, their settings and what they refuse are Katib's. A [`Search`] is made from a [`Description`], and
-//! suggests trials from a seed and from the trials that there are: nothing is remembered in between, and the same
-//! arguments give the same answer on every machine.
+//! The algorithms, their settings and their validation follow Katib. A [`Search`] is built from a
+//! [`Description`] and suggests trials from a seed and the existing trials. It keeps no state
+//! between calls, and the same arguments give the same result on every machine.
 
 mod architecture;
 mod bayesian;
+mod bfgs;
 mod cmaes;
 mod controller;
-mod descent;
 mod description;
-mod draw;
 mod enas;
 mod evolution;
+mod gaussian_process;
 mod grid;
 mod halving;
 mod history;
@@ -23,7 +23,7 @@ pub mod pareto;
 mod parzen;
 mod population;
 mod problem;
-mod process;
+mod rng;
 mod sampling;
 mod search;
 mod settings;

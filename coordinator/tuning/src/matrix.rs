@@ -1,8 +1,8 @@
-//! Square matrices, as much of them as the models need.
+//! The operations on square matrices that the models need.
 
 use std::ops::{Index, IndexMut};
 
-/// Rows one after the other.
+/// A square matrix in row-major order.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Matrix {
     len: usize,
@@ -24,7 +24,8 @@ impl IndexMut<usize> for Matrix {
 }
 
 pub(crate) fn dot(a: &[f64], b: &[f64]) -> f64 {
-    // Eight sums at once, which a processor adds in parallel; the order is the same everywhere.
+    // Use eight accumulators, which the processor can add in parallel. The order of additions is
+    // the same on every machine.
     let mut sums = [0.0; 8];
     let (a, b) = (a.chunks_exact(8), b.chunks_exact(8));
     let rest: f64 = a.remainder().iter().zip(b.remainder()).map(|(a, b)| a * b).sum();
@@ -46,7 +47,8 @@ impl Matrix {
         (0..self.len).map(|row| dot(&self[row], vector)).collect()
     }
 
-    /// Eigenvalues, and a matrix whose columns are the eigenvectors, of a symmetric matrix: Jacobi's rotations.
+    /// Returns the eigenvalues of a symmetric matrix and its eigenvectors as columns, using Jacobi
+    /// rotations.
     pub(crate) fn eigen(&self) -> (Vec<f64>, Self) {
         let mut matrix = self.clone();
         let mut vectors = Self::new(self.len, |row, column| f64::from(u8::from(row == column)));
@@ -75,7 +77,7 @@ impl Matrix {
         ((0..self.len).map(|row| matrix[row][row]).collect(), vectors)
     }
 
-    /// The cosine and the sine of the turn that makes a cell zero.
+    /// Returns the cosine and sine of the rotation that zeroes the cell `(p, q)`.
     fn rotation(&self, p: usize, q: usize) -> [f64; 2] {
         let theta = (self[q][q] - self[p][p]) / (2.0 * self[p][q]);
         let tangent = theta.signum() / (theta.abs() + (theta * theta + 1.0).sqrt());
@@ -83,7 +85,7 @@ impl Matrix {
         [cosine, tangent * cosine]
     }
 
-    /// The lower triangle whose product with its transpose is this matrix, if it is positive definite.
+    /// Returns the lower triangular Cholesky factor, if the matrix is positive definite.
     pub(crate) fn cholesky(mut self) -> Option<Self> {
         for row in 0..self.len {
             let (above, own) = self.cells.split_at_mut(row * self.len);
@@ -103,7 +105,7 @@ impl Matrix {
         Some(self)
     }
 
-    /// What this lower triangle makes the vector of.
+    /// Solves `L x = vector`, where `L` is this lower triangular matrix.
     pub(crate) fn solve_lower(&self, vector: &[f64]) -> Vec<f64> {
         let mut solved: Vec<f64> = Vec::with_capacity(self.len);
         for (row, value) in vector.iter().enumerate() {
@@ -112,7 +114,7 @@ impl Matrix {
         solved
     }
 
-    /// What the transpose of this lower triangle makes the vector of.
+    /// Solves `Lᵀ x = vector`, where `L` is this lower triangular matrix.
     pub(crate) fn solve_transposed(&self, vector: &[f64]) -> Vec<f64> {
         let mut solved = vector.to_vec();
         for row in (0..self.len).rev() {
@@ -124,8 +126,8 @@ impl Matrix {
         solved
     }
 
-    /// The inverse of the product of this lower triangle with its transpose.
-    pub(crate) fn inverse_of_square(&self) -> Self {
+    /// Returns the inverse of `L Lᵀ`, where `L` is this lower triangular matrix.
+    pub(crate) fn cholesky_inverse(&self) -> Self {
         // The inverse of the triangle, row by row.
         let mut triangle = Self::new(self.len, |_, _| 0.0);
         for row in 0..self.len {
@@ -154,7 +156,7 @@ impl Matrix {
     }
 }
 
-/// Adds so many times a vector, as far as both reach.
+/// Adds `factor * vector` to `to`, up to the length of the shorter one.
 pub(crate) fn add(to: &mut [f64], factor: f64, vector: &[f64]) {
     to.iter_mut().zip(vector).for_each(|(to, part)| *to += factor * part);
 }
@@ -185,7 +187,7 @@ mod tests {
         let vector: Vec<f64> = (0..12).map(f64::from).collect();
         let factor = matrix.clone().cholesky().unwrap();
         let solved = factor.solve_transposed(&factor.solve_lower(&vector));
-        let inverse = factor.inverse_of_square();
+        let inverse = factor.cholesky_inverse();
         for row in 0..12 {
             assert!(close(inverse.times(&vector)[row], solved[row]));
             assert!(close(matrix.times(&solved)[row], vector[row]));

@@ -1,16 +1,17 @@
-//! Parzen estimators: a density made of one kernel for each observed point and a wide one for what is not known.
+//! Parzen estimators: a density with one kernel per observed point and one wide kernel as the
+//! prior.
 
 use std::f64::consts::TAU;
 
-use crate::draw::Draw;
 use crate::normal;
+use crate::rng::SeededRng;
 use crate::space::{Numbers, Point, Space, Values};
 
 /// A density over some axes of a space.
 pub(crate) struct Density<'a> {
-    /// One for each kernel; they sum up to 1.
+    /// The weight of each kernel. They sum to 1.
     weights: Vec<f64>,
-    /// Their logarithms.
+    /// The logarithms of the weights.
     logs: Vec<f64>,
     axes: Vec<(usize, Kernels<'a>)>,
 }
@@ -19,7 +20,7 @@ enum Kernels<'a> {
     Choices {
         /// The choice of each point.
         observed: Vec<usize>,
-        /// The share that an observed choice has in its kernel, and that any other one has.
+        /// A kernel's probability for its observed choice, and for each other choice.
         shares: [f64; 2],
         len: usize,
     },
@@ -27,20 +28,21 @@ enum Kernels<'a> {
         numbers: &'a Numbers,
         means: Vec<f64>,
         deviations: Vec<f64>,
-        /// The logarithm of what a kernel has between 0 and 1; without a grid, also of what its density is divided by.
+        /// The log of each kernel's normalising constant: its mass in `[0, 1]`, times the
+        /// Gaussian's own constant if there is no grid.
         masses: Vec<f64>,
     },
 }
 
 impl<'a> Density<'a> {
-    /// The density of points, the oldest first.
+    /// Builds the density from points, ordered oldest first.
     pub(crate) fn new(
         space: &'a Space,
         axes: &[usize],
         points: &[&Point],
         prior_weight: f64,
     ) -> Self {
-        let mut weights = ages(points.len());
+        let mut weights = recency_weights(points.len());
         weights.push(prior_weight);
         let sum: f64 = weights.iter().sum();
         weights.iter_mut().for_each(|weight| *weight /= sum);
@@ -58,34 +60,34 @@ impl<'a> Density<'a> {
         Self { weights, logs, axes: axes.iter().map(kernels).collect() }
     }
 
-    /// Draws a value for each axis of this density into a point.
-    pub(crate) fn draw(&self, draw: &mut Draw, point: &mut Point) {
-        let mut share = draw.unit();
+    /// Samples a value for each axis of this density and writes it to `point`.
+    pub(crate) fn draw(&self, rng: &mut SeededRng, point: &mut Point) {
+        let mut share = rng.unit();
         let kernel = self.weights.iter().position(|weight| {
             share -= weight;
             share < 0.0
         });
         let kernel = kernel.unwrap_or(self.weights.len() - 1);
         for (axis, kernels) in &self.axes {
-            point[*axis] = kernels.draw(kernel, draw);
+            point[*axis] = kernels.draw(kernel, rng);
         }
     }
 
     /// The logarithm of the density at a point.
-    pub(crate) fn log(&self, point: &Point) -> f64 {
+    pub(crate) fn log_density(&self, point: &Point) -> f64 {
         let mut logs = self.logs.clone();
         for (axis, kernels) in &self.axes {
             kernels.add_logs(point[*axis], &mut logs);
         }
-        let greatest = logs.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-        // A kernel that is that much lower changes nothing.
-        let near = logs.iter().map(|log| log - greatest).filter(|log| *log > -40.0);
-        greatest + libm::log(near.map(libm::exp).sum())
+        let max_log = logs.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+        // Kernels that are this much smaller have no effect on the sum.
+        let near = logs.iter().map(|log| log - max_log).filter(|log| *log > -40.0);
+        max_log + libm::log(near.map(libm::exp).sum())
     }
 }
 
-/// The last 25 points count fully, older ones the less the older they are.
-fn ages(len: usize) -> Vec<f64> {
+/// Returns a weight for each point: 1 for the last 25, and linearly less for older ones.
+fn recency_weights(len: usize) -> Vec<f64> {
     let old = len.saturating_sub(25);
     let first = 1.0 / len.max(1) as f64;
     let slope = (1.0 - first) / old.saturating_sub(1).max(1) as f64;
@@ -104,18 +106,20 @@ impl<'a> Kernels<'a> {
         let len = means.len();
         let mut order: Vec<usize> = (0..len).collect();
         order.sort_by(|a, b| means[*a].total_cmp(&means[*b]));
-        // Half as wide as Optuna has it: it finds better places on all functions of the benchmark.
-        let least = 0.5 / (len as f64 + 2.0).min(100.0);
+        // Half of Optuna's minimum bandwidth, which gives better results on all benchmark
+        // functions.
+        let min_deviation = 0.5 / (len as f64 + 2.0).min(100.0);
         let mut deviations = vec![0.0; len];
-        for (place, &index) in order.iter().enumerate() {
-            // The distance of the farther neighbour; the ends of the range are none, unless there is no other.
-            let before = place.checked_sub(1).map(|place| means[index] - means[order[place]]);
-            let after = order.get(place + 1).map(|next| means[*next] - means[index]);
+        for (rank, &index) in order.iter().enumerate() {
+            // Use the distance to the farther neighbour. The ends of the range count only if there
+            // is no neighbour.
+            let before = rank.checked_sub(1).map(|rank| means[index] - means[order[rank]]);
+            let after = order.get(rank + 1).map(|next| means[*next] - means[index]);
             let distance = match (before, after) {
                 (None, None) => means[index].max(1.0 - means[index]),
                 (before, after) => before.unwrap_or(0.0).max(after.unwrap_or(0.0)),
             };
-            deviations[index] = distance.clamp(least, 1.0);
+            deviations[index] = distance.clamp(min_deviation, 1.0);
         }
         means.push(0.5);
         deviations.push(if numbers.is_normal { 1.0 / 6.0 } else { 1.0 });
@@ -128,17 +132,17 @@ impl<'a> Kernels<'a> {
         Self::Numbers { numbers, means, deviations, masses }
     }
 
-    fn draw(&self, kernel: usize, draw: &mut Draw) -> f64 {
+    fn draw(&self, kernel: usize, rng: &mut SeededRng) -> f64 {
         match self {
             Self::Choices { observed, shares: [own, other], len } => {
-                let drawn = draw.below(*len);
+                let drawn = rng.below(*len);
                 match observed.get(kernel) {
-                    Some(observed) if draw.unit() < own - other => *observed as f64,
+                    Some(observed) if rng.unit() < own - other => *observed as f64,
                     _ => drawn as f64,
                 }
             }
             Self::Numbers { numbers, means, deviations, .. } => {
-                numbers.snap(draw.normal_in_unit(means[kernel], deviations[kernel]))
+                numbers.snap(rng.normal_in_unit(means[kernel], deviations[kernel]))
             }
         }
     }
@@ -148,9 +152,9 @@ impl<'a> Kernels<'a> {
             Self::Choices { observed, shares, len } => {
                 let [own, other] = shares.map(libm::log);
                 let observed =
-                    observed.iter().map(|one| if *one as f64 == at { own } else { other });
-                let all = observed.chain([-libm::log(*len as f64)]);
-                logs.iter_mut().zip(all).for_each(|(log, share)| *log += share);
+                    observed.iter().map(|choice| if *choice as f64 == at { own } else { other });
+                let log_shares = observed.chain([-libm::log(*len as f64)]);
+                logs.iter_mut().zip(log_shares).for_each(|(log, share)| *log += share);
             }
             Self::Numbers { numbers, means, deviations, masses } => {
                 let edges = numbers.edges(at);

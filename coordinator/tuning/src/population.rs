@@ -1,34 +1,35 @@
-//! Population based training (Jaderberg et al. 2017): the members of a population train on from their own checkpoints,
-//! with slightly changed parameters; the worst go on from the checkpoint of one of the best.
+//! Population based training (Jaderberg et al. 2017): each member continues from its own checkpoint
+//! with slightly changed parameters, and the worst members continue from the checkpoint of one of
+//! the best.
 
 use crate::description::Goal;
-use crate::draw::Draw;
 use crate::history::{History, Outcome, Suggestion, Suggestions, Trial};
 use crate::problem::{Place, Problem};
+use crate::rng::SeededRng;
 use crate::sampling::Batch;
 use crate::settings::Settings;
 use crate::space::{Axis, Point, Space};
 
-/// How often a member was trained on.
-const GENERATION: &str = "pbt.suggestion.katib.kubeflow.org/generation";
-/// The trial from whose checkpoint a trial goes on.
-const PARENT: &str = "pbt.suggestion.katib.kubeflow.org/parent";
-/// Which member of the population a trial is.
-const MEMBER: &str = "muster.dev/member";
-/// As in the names that Kubernetes makes up.
-const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+/// The label for the number of times that a member has been continued.
+const GENERATION_LABEL: &str = "pbt.suggestion.katib.kubeflow.org/generation";
+/// The label for the trial whose checkpoint a trial continues from.
+const PARENT_LABEL: &str = "pbt.suggestion.katib.kubeflow.org/parent";
+/// The label for a trial's index in the population.
+const MEMBER_LABEL: &str = "muster.dev/member";
+/// The alphabet that Kubernetes uses for generated names.
+const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Population {
     size: usize,
-    /// The share of the worst members, and that of the best ones.
+    /// The fraction of the members that count as the worst, and as the best.
     truncation: f64,
-    /// How likely a parameter is drawn anew; without it, all change by a fifth.
+    /// The probability that a parameter is resampled. If unset, every parameter changes by a fifth.
     resample: Option<f64>,
 }
 
-/// What a member does next.
-struct Next {
+/// The next trial of a member.
+struct NextTrial {
     member: usize,
     generation: u64,
     parent: Option<String>,
@@ -45,13 +46,13 @@ impl Population {
             problems.push(Problem::new(Place::Algorithm, text));
         }
         let is_share = |share: f64| (0.0..=1.0).contains(&share);
-        let size = settings.whole("n_population", 5, "Param(n_population) should be >= 5");
-        let truncation = settings.real(
+        let size = settings.integer("n_population", 5, "Param(n_population) should be >= 5");
+        let truncation = settings.float(
             "truncation_threshold",
             is_share,
             "Param(truncation_threshold) should be between 0 and 1, inclusive",
         );
-        let resample = settings.real(
+        let resample = settings.float(
             "resample_probability",
             is_share,
             "Param(resample_probability) should be null to perturb at 0.8 or 1.2, or be between 0 and 1, inclusive, to resample",
@@ -77,19 +78,19 @@ impl Population {
         let mut ready: Vec<usize> = (0..self.size)
             .filter(|member| last[*member].is_none_or(|last| last.outcome != Outcome::Running))
             .collect();
-        // Whoever is behind comes first, so that there are others to compare with.
+        // Members that are behind go first, so that each generation has peers to compare with.
         ready.sort_by_key(|member| generation(&last[*member]));
         let mut suggestions = Suggestions::default();
         for (member, number) in ready.into_iter().take(count).zip(first..) {
-            let mut draw = Draw::new(seed, number);
-            let mut next = self.next(space, goal, trials, member, last[member], &mut draw);
+            let mut rng = SeededRng::new(seed, number);
+            let mut next = self.next(space, goal, trials, member, last[member], &mut rng);
             for _ in 0..8 {
                 if !history.running.contains(&next.point) {
                     break;
                 }
-                next = self.next(space, goal, trials, member, last[member], &mut draw);
+                next = self.next(space, goal, trials, member, last[member], &mut rng);
             }
-            suggestions.trials.push(next.suggestion(space, &mut draw));
+            suggestions.trials.push(next.suggestion(space, &mut rng));
             history.start(space, next.point);
         }
         suggestions
@@ -99,9 +100,11 @@ impl Population {
     fn last<'a>(&self, trials: &'a [Trial]) -> Vec<Option<&'a Trial>> {
         let mut last: Vec<Option<&Trial>> = vec![None; self.size];
         for trial in trials {
-            let Some(own) = member(trial).and_then(|member| last.get_mut(member)) else { continue };
-            if own.is_none_or(|own| generation(own) <= generation(trial)) {
-                *own = Some(trial);
+            let Some(latest) = member(trial).and_then(|member| last.get_mut(member)) else {
+                continue;
+            };
+            if latest.is_none_or(|latest| generation(latest) <= generation(trial)) {
+                *latest = Some(trial);
             }
         }
         last
@@ -114,16 +117,16 @@ impl Population {
         trials: &[Trial],
         member: usize,
         last: Option<&Trial>,
-        draw: &mut Draw,
-    ) -> Next {
-        let known = last.and_then(|last| Some((last, space.read(&last.assignments)?)));
-        let Some((last, point)) = known else {
-            return Next { member, generation: 0, parent: None, point: space.draw(draw) };
+        rng: &mut SeededRng,
+    ) -> NextTrial {
+        let previous = last.and_then(|last| Some((last, space.read(&last.assignments)?)));
+        let Some((last, point)) = previous else {
+            return NextTrial { member, generation: 0, parent: None, point: space.draw(rng) };
         };
         let Some(value) = last.outcome.value() else {
-            // What failed is tried once more.
-            let parent = last.labels.get(PARENT).cloned();
-            return Next { member, generation: generation(last), parent, point };
+            // Retry a failed trial.
+            let parent = last.labels.get(PARENT_LABEL).cloned();
+            return NextTrial { member, generation: generation(last), parent, point };
         };
         let peers = trials.iter().filter(|trial| generation(trial) == generation(last));
         let peers = peers.filter_map(|trial| Some((goal.loss(trial.outcome.value()?), trial)));
@@ -131,31 +134,32 @@ impl Population {
         peers.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         let share = ((peers.len() as f64 * self.truncation) as usize).min(peers.len() / 2);
         let is_worst = share > 0 && goal.loss(value) > peers[peers.len() - share - 1].0;
-        let best = is_worst.then(|| peers[draw.below(share)].1);
+        let best = is_worst.then(|| peers[rng.below(share)].1);
         let better = best.and_then(|best| Some((best, space.read(&best.assignments)?)));
         let (parent, point) = better.unwrap_or((last, point));
         let parent_name = Some(parent.name.clone());
-        let point = self.explore(space, point, draw);
-        Next { member, generation: generation(last) + 1, parent: parent_name, point }
+        let point = self.explore(space, point, rng);
+        NextTrial { member, generation: generation(last) + 1, parent: parent_name, point }
     }
 
-    fn explore(&self, space: &Space, point: Point, draw: &mut Draw) -> Point {
+    fn explore(&self, space: &Space, point: Point, rng: &mut SeededRng) -> Point {
         let change = |(axis, at): (&Axis, f64)| match self.resample {
-            None => axis.values.neighbour(at, draw.unit() < 0.5),
-            Some(probability) if draw.unit() < probability => axis.values.draw(draw),
+            None => axis.values.neighbour(at, rng.unit() < 0.5),
+            Some(probability) if rng.unit() < probability => axis.values.draw(rng),
             Some(_) => at,
         };
         space.axes.iter().zip(point).map(change).collect()
     }
 }
 
-impl Next {
-    fn suggestion(&self, space: &Space, draw: &mut Draw) -> Suggestion {
+impl NextTrial {
+    fn suggestion(&self, space: &Space, rng: &mut SeededRng) -> Suggestion {
         let Self { member, generation, parent, point } = self;
-        let labels = [(GENERATION, generation.to_string()), (MEMBER, member.to_string())];
-        let parent = parent.iter().map(|parent| (PARENT, parent.clone()));
+        let labels =
+            [(GENERATION_LABEL, generation.to_string()), (MEMBER_LABEL, member.to_string())];
+        let parent = parent.iter().map(|parent| (PARENT_LABEL, parent.clone()));
         let labels = labels.into_iter().chain(parent);
-        let letters = (0..5).map(|_| char::from(LETTERS[draw.below(LETTERS.len())]));
+        let letters = (0..5).map(|_| char::from(NAME_ALPHABET[rng.below(NAME_ALPHABET.len())]));
         let letters: String = letters.collect();
         Suggestion {
             assignments: space.write(point),
@@ -166,9 +170,9 @@ impl Next {
 }
 
 fn generation(trial: &Trial) -> u64 {
-    trial.labels.get(GENERATION).and_then(|label| label.parse().ok()).unwrap_or_default()
+    trial.labels.get(GENERATION_LABEL).and_then(|label| label.parse().ok()).unwrap_or_default()
 }
 
 fn member(trial: &Trial) -> Option<usize> {
-    trial.labels.get(MEMBER)?.parse().ok()
+    trial.labels.get(MEMBER_LABEL)?.parse().ok()
 }

@@ -1,19 +1,19 @@
-//! What is wrong with the description of a search.
+//! Validation errors for the description of a search.
 
-/// One thing that is wrong, and what it concerns.
+/// A validation error and its location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Problem {
-    /// What it concerns.
+    /// The part of the description that is invalid.
     pub place: Place,
-    /// What is wrong, in Katib's own words where it has some.
+    /// The message, in Katib's wording where Katib has one.
     pub text: String,
 }
 
-/// What a problem concerns.
+/// A part of a description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
-    /// The algorithm's name, or how it fits the rest.
+    /// The algorithm's name, or its compatibility with the rest of the description.
     Algorithm,
     /// The setting of this name.
     Setting(String),
@@ -23,7 +23,7 @@ pub enum Place {
     MaxTrials,
     /// The operations of an architecture search.
     Operations,
-    /// What its architectures have in common.
+    /// The graph configuration of an architecture search.
     Graph,
 }
 

@@ -1,29 +1,29 @@
-//! A search: which algorithm, with which settings, on which space.
+//! A search: an algorithm with its settings and its space.
 
 use crate::architecture::Darts;
 use crate::bayesian::Bayesian;
 use crate::cmaes::Cmaes;
 use crate::description::{Description, Goal};
-use crate::draw::Draw;
 use crate::enas::Enas;
 use crate::grid;
 use crate::halving::Halving;
 use crate::history::{History, Suggestion, Suggestions, Trial};
 use crate::population::Population;
 use crate::problem::{Place, Problem};
+use crate::rng::SeededRng;
 use crate::sampling::{Batch, Random};
 use crate::settings::Settings;
 use crate::sobol::Sequence;
 use crate::space::Space;
 use crate::tpe::Tpe;
 
-/// A search whose description is in order.
+/// A validated search.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Search {
     goal: Goal,
     space: Space,
     method: Method,
-    /// The seed that the settings name.
+    /// The seed from the `random_state` setting.
     seed: Option<u64>,
 }
 
@@ -42,10 +42,10 @@ enum Method {
 }
 
 impl Search {
-    /// Checks a description.
+    /// Validates a description and builds the search.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// Returns every problem with the description.
     pub fn new(description: &Description) -> Result<Self, Vec<Problem>> {
         let name = &*description.algorithm;
         let mut problems = Vec::new();
@@ -82,8 +82,8 @@ impl Search {
         if problems.is_empty() { Ok(Self { goal, space, method, seed }) } else { Err(problems) }
     }
 
-    /// What to try next: at most `count` trials. The same arguments give the same answer; what was suggested before has
-    /// to be among the trials, which are in the order of their creation.
+    /// Suggests at most `count` trials. The same arguments give the same result. `trials` must
+    /// include all earlier suggestions, in creation order.
     #[must_use]
     pub fn suggest(&self, seed: u64, trials: &[Trial], count: usize) -> Suggestions {
         let Self { goal, space, method, .. } = self;
@@ -93,7 +93,7 @@ impl Search {
         let history = History::new(space, *goal, trials);
         match method {
             Method::Random => batch.sample(space, history, Random(space)),
-            Method::Grid => self.sweep(seed, history, count),
+            Method::Grid => self.suggest_from_grid(seed, history, count),
             Method::Sobol => batch.sample(space, history, Sequence { space, seed, next: first }),
             Method::Tpe(tpe) => {
                 let model = tpe.model(space, &history, tpe.groups(space));
@@ -116,11 +116,12 @@ impl Search {
         }
     }
 
-    fn sweep(&self, seed: u64, mut history: History, count: usize) -> Suggestions {
+    fn suggest_from_grid(&self, seed: u64, mut history: History, count: usize) -> Suggestions {
         let mut suggestions = Suggestions::default();
         while suggestions.trials.len() < count {
-            // The same order each time, so that a batch does not depend on how it is cut.
-            let Some(point) = grid::untried(&self.space, &history, &mut Draw::new(seed, 0)) else {
+            // Use the same order every time, so that the result does not depend on the batch sizes.
+            let Some(point) = grid::untried(&self.space, &history, &mut SeededRng::new(seed, 0))
+            else {
                 suggestions.is_over = true;
                 break;
             };

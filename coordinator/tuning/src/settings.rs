@@ -1,11 +1,11 @@
-//! The settings of an algorithm, with the ranges and the words of Katib.
+//! Parses algorithm settings, with Katib's ranges and error messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::description::Setting;
 use crate::problem::{Place, Problem};
 
-/// Settings while they are read.
+/// A reader that tracks which settings were used and collects their problems.
 pub(crate) struct Settings<'a> {
     algorithm: &'a str,
     given: BTreeMap<&'a str, &'a str>,
@@ -14,77 +14,84 @@ pub(crate) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    /// Of two settings of one name, the last one holds.
+    /// If a name occurs twice, the last value wins.
     pub(crate) fn new(algorithm: &'a str, settings: &'a [Setting]) -> Self {
-        let given = settings.iter().map(|one| (&*one.name, &*one.value)).collect();
+        let given = settings.iter().map(|setting| (&*setting.name, &*setting.value)).collect();
         Self { algorithm, given, known: BTreeSet::new(), problems: Vec::new() }
     }
 
-    /// The text of a setting.
+    /// Returns a setting's raw value and marks the setting as known.
     pub(crate) fn text(&mut self, name: &'a str) -> Option<&'a str> {
         self.known.insert(name);
         self.given.get(name).copied()
     }
 
-    /// A number that passes `check`, or else the text says why it does not.
-    pub(crate) fn real(
+    /// Reads a float setting. Reports `message` if it fails `check`.
+    pub(crate) fn float(
         &mut self,
         name: &'a str,
         check: impl FnOnce(f64) -> bool,
-        refusal: &str,
+        message: &str,
     ) -> Option<f64> {
         let text = self.text(name)?;
         match text.trim().parse::<f64>() {
             Ok(value) if check(value) => Some(value),
-            Ok(_) => self.refuse(name, refusal),
-            Err(_) => {
-                self.unreadable(name, text, &format!("could not convert string to float: '{text}'"))
-            }
+            Ok(_) => self.reject(name, message),
+            Err(_) => self.report_unparsable(
+                name,
+                text,
+                &format!("could not convert string to float: '{text}'"),
+            ),
         }
     }
 
-    /// The same for a whole number.
-    pub(crate) fn whole(&mut self, name: &'a str, least: i64, refusal: &str) -> Option<u64> {
+    /// Reads an integer setting. Reports `message` if it is below `min`.
+    pub(crate) fn integer(&mut self, name: &'a str, min: i64, message: &str) -> Option<u64> {
         let text = self.text(name)?;
         match text.trim().parse::<i64>() {
-            Ok(value) if value >= least => Some(value.unsigned_abs()),
-            Ok(_) => self.refuse(name, refusal),
+            Ok(value) if value >= min => Some(value.unsigned_abs()),
+            Ok(_) => self.reject(name, message),
             Err(_) => {
-                let why = format!("invalid literal for int() with base 10: '{text}'");
-                self.unreadable(name, text, &why)
+                let reason = format!("invalid literal for int() with base 10: '{text}'");
+                self.report_unparsable(name, text, &reason)
             }
         }
     }
 
-    /// One of some words.
-    pub(crate) fn word(&mut self, name: &'a str, words: &[&str], search: &str) -> Option<&'a str> {
+    /// Reads a setting that must be one of `allowed`.
+    pub(crate) fn one_of(
+        &mut self,
+        name: &'a str,
+        allowed: &[&str],
+        search: &str,
+    ) -> Option<&'a str> {
         let text = self.text(name)?;
-        if words.contains(&text) {
+        if allowed.contains(&text) {
             return Some(text);
         }
-        self.refuse(name, &format!("{name} {text} is not supported in {search} optimization"))
+        self.reject(name, &format!("{name} {text} is not supported in {search} optimization"))
     }
 
-    /// Takes all other settings as they are.
+    /// Accepts all remaining settings without validation.
     pub(crate) fn accept_all(&mut self) {
         self.known.extend(self.given.keys());
     }
 
-    /// The seed that every algorithm may have.
+    /// Reads the seed, which every algorithm accepts.
     pub(crate) fn random_state(&mut self) -> Option<u64> {
-        self.whole("random_state", 0, "random_state should be great or equal than zero")
+        self.integer("random_state", 0, "random_state should be great or equal than zero")
     }
 
-    pub(crate) fn refuse<T>(&mut self, name: &str, text: &str) -> Option<T> {
+    pub(crate) fn reject<T>(&mut self, name: &str, text: &str) -> Option<T> {
         self.problems.push(Problem::new(Place::Setting(name.to_owned()), text));
         None
     }
 
-    fn unreadable<T>(&mut self, name: &str, value: &str, why: &str) -> Option<T> {
-        self.refuse(name, &format!("failed to validate {name}({value}): {why}"))
+    fn report_unparsable<T>(&mut self, name: &str, value: &str, reason: &str) -> Option<T> {
+        self.reject(name, &format!("failed to validate {name}({value}): {reason}"))
     }
 
-    /// Everything that is wrong, also with settings that nobody asked for.
+    /// Appends all problems to `problems`, including one for each setting that was never read.
     pub(crate) fn finish(mut self, problems: &mut Vec<Problem>) {
         for name in self.given.keys().filter(|name| !self.known.contains(*name)) {
             let text = match self.algorithm {

@@ -1,11 +1,11 @@
-//! Sobol's sequence: points that leave no large gap.
+//! The Sobol sequence: low-discrepancy points that cover the space evenly.
 
-use crate::draw::Draw;
 use crate::history::History;
+use crate::rng::SeededRng;
 use crate::sampling::Propose;
 use crate::space::{Point, Space};
 
-/// The sequence of a seed. Its next point is the one after as many as were tried.
+/// The sequence for one seed. `next` starts at the number of trials so far.
 pub(crate) struct Sequence<'a> {
     pub(crate) space: &'a Space,
     pub(crate) seed: u64,
@@ -13,8 +13,9 @@ pub(crate) struct Sequence<'a> {
 }
 
 impl Propose for Sequence<'_> {
-    fn propose(&mut self, _: &History, _: &mut Draw) -> Point {
-        // The generator has 2^16 points of 256 dimensions; another seed gives as many others.
+    fn propose(&mut self, _: &History, _: &mut SeededRng) -> Point {
+        // The generator provides 2^16 points of 256 dimensions per seed, so vary the seed to get
+        // more.
         let [index, round] = [self.next % (1 << 16), self.next >> 16];
         self.next += 1;
         let share = |(axis, dimension): (&crate::space::Axis, u32)| {

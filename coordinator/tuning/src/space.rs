@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::description::{Distribution, Kind, Parameter};
-use crate::draw::Draw;
 use crate::normal;
 use crate::problem::{Place, Problem};
+use crate::rng::SeededRng;
 
 /// One coordinate for each axis.
 pub(crate) type Point = Vec<f64>;
 
-/// How many standard deviations a range has to each side of its middle.
-const REACH: f64 = 3.0;
-/// Above it, a float does not have every whole number.
-const GREATEST: f64 = 9_007_199_254_740_992.0;
+/// The number of standard deviations between the middle of a range and either end.
+const HALF_RANGE_DEVIATIONS: f64 = 3.0;
+/// 2^53. Above this, an `f64` cannot represent every integer.
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// All axes, in the order of the description.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,11 +38,12 @@ pub(crate) enum Values {
 pub(crate) struct Numbers {
     min: f64,
     max: f64,
-    /// Where only some numbers of the range are allowed.
+    /// The allowed values, if the range has a step.
     grid: Option<Grid>,
     is_logarithmic: bool,
     pub(crate) is_normal: bool,
-    /// Where the coordinate is 0, and how far from there it is 1; both are logarithms on a logarithmic axis.
+    /// The value at coordinate 0. `length` is the distance to the value at coordinate 1. Both are
+    /// logarithms on a logarithmic axis.
     low: f64,
     length: f64,
 }
@@ -52,24 +53,24 @@ struct Grid {
     step: f64,
     /// The number of values, at least 1.
     cells: u64,
-    /// How many decimals each value has at most.
+    /// The maximum number of decimals in a value.
     decimals: usize,
 }
 
 impl Space {
-    /// Reads the parameters, and names everything that is wrong with them.
+    /// Builds the space from the parameters and reports every problem with them.
     pub(crate) fn new(parameters: &[Parameter], problems: &mut Vec<Problem>) -> Self {
         let mut names = BTreeSet::new();
         let mut axes = Vec::new();
         for parameter in parameters {
-            let mut wrong = Vec::new();
+            let mut errors = Vec::new();
             if !names.insert(&parameter.name) {
-                wrong.push("there are two parameters of this name".to_owned());
+                errors.push("there are two parameters of this name".to_owned());
             }
-            if let Some(values) = Values::new(parameter, &mut wrong) {
+            if let Some(values) = Values::new(parameter, &mut errors) {
                 axes.push(Axis { name: parameter.name.clone(), values });
             }
-            problems.extend(wrong.into_iter().map(|text| {
+            problems.extend(errors.into_iter().map(|text| {
                 let text = format!("parameter {}: {text}", parameter.name);
                 Problem::new(Place::Parameter(parameter.name.clone()), text)
             }));
@@ -77,7 +78,7 @@ impl Space {
         Self { axes }
     }
 
-    /// The point of some assignments, if it lies in this space.
+    /// Converts assignments to a point, if they lie in this space.
     pub(crate) fn read(&self, assignments: &BTreeMap<String, String>) -> Option<Point> {
         let coordinate = |axis: &Axis| axis.values.read(assignments.get(&axis.name)?);
         self.axes.iter().map(coordinate).collect()
@@ -88,14 +89,14 @@ impl Space {
         texts.map(|(axis, at)| (axis.name.clone(), axis.values.write(*at))).collect()
     }
 
-    /// Equal for two points that mean the same.
+    /// Returns a key that is equal for points that yield the same assignments.
     pub(crate) fn key(&self, point: &Point) -> Vec<u64> {
         self.axes.iter().zip(point).map(|(axis, at)| axis.values.cell(*at)).collect()
     }
 
-    /// A point as the distributions have it.
-    pub(crate) fn draw(&self, draw: &mut Draw) -> Point {
-        self.axes.iter().map(|axis| axis.values.draw(draw)).collect()
+    /// Samples a point from the prior distributions.
+    pub(crate) fn draw(&self, rng: &mut SeededRng) -> Point {
+        self.axes.iter().map(|axis| axis.values.draw(rng)).collect()
     }
 
     /// The number of points, if it is finite.
@@ -103,7 +104,7 @@ impl Space {
         self.axes.iter().try_fold(1, |size: u64, axis| size.checked_mul(axis.values.len()?))
     }
 
-    /// One of the points, counted from 0. The last axis changes fastest.
+    /// Returns the point with the given index in a finite space. The last axis changes fastest.
     pub(crate) fn cell(&self, mut index: u64) -> Point {
         let mut point = vec![0.0; self.axes.len()];
         for (axis, at) in self.axes.iter().zip(&mut point).rev() {
@@ -116,9 +117,9 @@ impl Space {
 }
 
 impl Values {
-    fn new(parameter: &Parameter, wrong: &mut Vec<String>) -> Option<Self> {
+    fn new(parameter: &Parameter, errors: &mut Vec<String>) -> Option<Self> {
         match parameter.kind {
-            Kind::Double | Kind::Int => Numbers::new(parameter, wrong).map(Self::Numbers),
+            Kind::Double | Kind::Int => Numbers::new(parameter, errors).map(Self::Numbers),
             Kind::Discrete | Kind::Categorical => {
                 let mut choices: Vec<String> = Vec::new();
                 for choice in &parameter.list {
@@ -127,7 +128,7 @@ impl Values {
                     }
                 }
                 if choices.is_empty() {
-                    wrong.push("list is empty: name at least one value".to_owned());
+                    errors.push("list is empty: name at least one value".to_owned());
                 }
                 (!choices.is_empty()).then_some(Self::Choices(choices))
             }
@@ -161,35 +162,38 @@ impl Values {
         }
     }
 
-    pub(crate) fn draw(&self, draw: &mut Draw) -> f64 {
+    pub(crate) fn draw(&self, rng: &mut SeededRng) -> f64 {
         match self {
-            Self::Choices(choices) => draw.below(choices.len()) as f64,
+            Self::Choices(choices) => rng.below(choices.len()) as f64,
             Self::Numbers(numbers) => numbers.snap(match numbers.is_normal {
-                true => draw.normal_in_unit(0.5, 0.5 / REACH),
-                false => draw.unit(),
+                true => rng.normal_in_unit(0.5, 0.5 / HALF_RANGE_DEVIATIONS),
+                false => rng.unit(),
             }),
         }
     }
 
-    /// What stands at a share of all, as the distribution has it.
+    /// Returns the coordinate at a quantile of the prior distribution.
     pub(crate) fn quantile(&self, share: f64) -> f64 {
         match self {
             Self::Choices(choices) => (share * choices.len() as f64).floor(),
             Self::Numbers(numbers) => numbers.snap(match numbers.is_normal {
-                true => 0.5 + normal::quantile(share, REACH) * 0.5 / REACH,
+                true => {
+                    0.5 + normal::quantile(share, HALF_RANGE_DEVIATIONS) * 0.5
+                        / HALF_RANGE_DEVIATIONS
+                }
                 false => share,
             }),
         }
     }
 
-    /// A value nearby: a fifth more or less, or the next choice of the list.
+    /// Returns a nearby value: a fifth larger or smaller, or the adjacent choice in the list.
     pub(crate) fn neighbour(&self, at: f64, is_up: bool) -> f64 {
         match self {
             Self::Choices(choices) => {
                 let step = if is_up { 1 } else { choices.len() - 1 };
                 ((at as usize + step) % choices.len()) as f64
             }
-            Self::Numbers(numbers) => numbers.times(at, if is_up { 1.2 } else { 0.8 }),
+            Self::Numbers(numbers) => numbers.scale_by(at, if is_up { 1.2 } else { 0.8 }),
         }
     }
 
@@ -201,7 +205,7 @@ impl Values {
         }
     }
 
-    /// The coordinate of a value, counted from 0.
+    /// Returns the coordinate of the value with the given index.
     pub(crate) fn at(&self, index: u64) -> f64 {
         match self {
             Self::Choices(_) => index as f64,
@@ -211,48 +215,49 @@ impl Values {
 }
 
 impl Numbers {
-    fn new(parameter: &Parameter, wrong: &mut Vec<String>) -> Option<Self> {
-        let is_whole = parameter.kind == Kind::Int;
-        let before = wrong.len();
+    fn new(parameter: &Parameter, errors: &mut Vec<String>) -> Option<Self> {
+        let is_integer = parameter.kind == Kind::Int;
+        let before = errors.len();
         let mut read = |name: &str, text: &str| {
             let value = text.trim().parse().ok().filter(|value: &f64| value.is_finite());
-            let fits = value.is_some_and(|v| !is_whole || (v.fract() == 0.0 && v.abs() < GREATEST));
+            let fits = value
+                .is_some_and(|v| !is_integer || (v.fract() == 0.0 && v.abs() < MAX_EXACT_INTEGER));
             if !fits {
-                let wanted = if is_whole { "a whole number" } else { "a number" };
-                wrong.push(format!("{name} must be {wanted}, not {text:?}"));
+                let wanted = if is_integer { "a whole number" } else { "a number" };
+                errors.push(format!("{name} must be {wanted}, not {text:?}"));
             }
             value.unwrap_or_default()
         };
         let min = read("min", &parameter.min);
         let max = read("max", &parameter.max);
         let step = match parameter.step.trim() {
-            "" => is_whole.then_some(1.0),
+            "" => is_integer.then_some(1.0),
             text => match text.parse() {
-                // Katib takes fractions for whole numbers, too.
+                // Katib accepts fractional steps for integers too.
                 Ok(step) if step > 0.0 && f64::is_finite(step) => {
-                    Some(if is_whole { step.ceil() } else { step })
+                    Some(if is_integer { step.ceil() } else { step })
                 }
                 _ => {
-                    wrong.push(format!("step must be a number above 0, not {text:?}"));
+                    errors.push(format!("step must be a number above 0, not {text:?}"));
                     None
                 }
             },
         };
         let is_logarithmic =
             matches!(parameter.distribution, Distribution::LogUniform | Distribution::LogNormal);
-        if wrong.len() == before && min > max {
-            wrong.push(format!("min {min} is above max {max}"));
+        if errors.len() == before && min > max {
+            errors.push(format!("min {min} is above max {max}"));
         }
-        if wrong.len() == before && is_logarithmic && min <= 0.0 {
-            wrong.push(format!("min must be above 0 for a logarithmic distribution, not {min}"));
+        if errors.len() == before && is_logarithmic && min <= 0.0 {
+            errors.push(format!("min must be above 0 for a logarithmic distribution, not {min}"));
         }
-        if wrong.len() > before {
+        if errors.len() > before {
             return None;
         }
         let grid = step.map(|step| Grid {
             step,
-            // The sum of rounding errors must not cost the last value.
-            cells: ((max - min) / step + 1e-9).floor().min(GREATEST) as u64 + 1,
+            // Rounding errors must not drop the last value.
+            cells: ((max - min) / step + 1e-9).floor().min(MAX_EXACT_INTEGER) as u64 + 1,
             decimals: decimals(min).max(decimals(step)),
         });
         let mut numbers = Self {
@@ -267,7 +272,8 @@ impl Numbers {
             low: 0.0,
             length: 0.0,
         };
-        // A value of a grid stands for what lies nearest to it, so that the ends are as likely as the rest.
+        // Each grid value covers half a step on both sides, so that the end values are as likely as
+        // the rest.
         let half = numbers.grid.as_ref().map_or(0.0, |grid| 0.5 * grid.step);
         if let Some(grid) = &numbers.grid {
             numbers.max = numbers.nth(grid.cells - 1);
@@ -293,7 +299,7 @@ impl Numbers {
         value.clamp(self.min, self.max)
     }
 
-    /// The nearest value on the grid has this index.
+    /// Returns the index of the nearest grid value.
     fn index(&self, grid: &Grid, at: f64) -> u64 {
         (((self.value(at) - self.min) / grid.step).round() as u64).min(grid.cells - 1)
     }
@@ -301,12 +307,12 @@ impl Numbers {
     fn nth(&self, index: u64) -> f64 {
         let Some(grid) = &self.grid else { return self.min };
         let value = self.min + index as f64 * grid.step;
-        // 0.1 + 2 · 0.1 is 0.3 here.
+        // Round through text, so that 0.1 + 2 · 0.1 is exactly 0.3.
         let text = format!("{value:.*}", grid.decimals);
         text.parse().unwrap_or(value)
     }
 
-    /// The coordinate of the allowed value that is nearest.
+    /// Returns the coordinate of the nearest allowed value.
     pub(crate) fn snap(&self, at: f64) -> f64 {
         match &self.grid {
             Some(grid) => {
@@ -317,7 +323,8 @@ impl Numbers {
         }
     }
 
-    /// The coordinates between which a value of the grid is the nearest; none without a grid.
+    /// Returns the interval of coordinates that snap to the same grid value, or `None` without a
+    /// grid.
     pub(crate) fn edges(&self, at: f64) -> Option<[f64; 2]> {
         let half = 0.5 * self.grid.as_ref()?.step;
         let value = self.value(at);
@@ -331,7 +338,7 @@ impl Numbers {
     fn cell(&self, at: f64) -> u64 {
         match &self.grid {
             Some(grid) => self.index(grid, at),
-            // What differs by less is the same after it was written and read.
+            // Quantise so that a point keeps its key after a round trip through text.
             None => (at * (1_u64 << 40) as f64).round() as u64,
         }
     }
@@ -343,8 +350,8 @@ impl Numbers {
         }
     }
 
-    /// The value a factor away, or at least the next one on the grid.
-    fn times(&self, at: f64, factor: f64) -> f64 {
+    /// Multiplies the value by `factor`, moving by at least one grid step.
+    fn scale_by(&self, at: f64, factor: f64) -> f64 {
         let value = (self.value(at) * factor).clamp(self.min, self.max);
         let moved = self.snap(self.coordinate(value));
         match &self.grid {
@@ -358,7 +365,7 @@ impl Numbers {
     }
 }
 
-/// How many decimals the shortest text of a number has.
+/// Returns the number of decimals in the shortest representation of a number.
 fn decimals(value: f64) -> usize {
     value.to_string().split_once('.').map_or(0, |(_, decimals)| decimals.len())
 }

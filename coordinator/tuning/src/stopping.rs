@@ -1,4 +1,4 @@
-//! Which trials are stopped early: a rule that is asked at every report of a running trial.
+//! Early stopping: rules that are evaluated at every report of a running trial.
 
 use std::fmt;
 
@@ -9,22 +9,22 @@ use crate::settings::Settings;
 /// A value of the objective that a trial reported.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Report {
-    /// How many reports the trial had made with this one. Some of them may be left out of a curve.
+    /// The report's sequence number, from 1. A curve may omit some reports.
     pub number: u64,
-    /// The value.
+    /// The reported value.
     pub value: f64,
 }
 
-/// What another trial reported.
+/// The reports of another trial.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Curve<'a> {
     /// Its reports, the oldest first.
     pub reports: &'a [Report],
-    /// It ended by itself, and successfully.
+    /// Whether the trial ran to successful completion.
     pub is_complete: bool,
 }
 
-/// A rule whose settings are in order.
+/// A validated early stopping rule.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stopping(Rule);
 
@@ -37,15 +37,16 @@ enum Rule {
 /// Why a trial should be stopped.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reason {
-    /// After so many reports.
+    /// The number of reports at which the trial was compared.
     pub reports: u64,
-    /// The best value that it had until then.
+    /// The trial's best value up to then.
     pub best: f64,
-    /// What it would have had to reach.
+    /// The value that it needed to reach.
     pub bound: f64,
-    /// How many other trials that follows from.
+    /// The number of other trials that the bound is based on.
     pub trials: usize,
-    /// Whether the bound is their median. Otherwise, it is the least that the best ones have.
+    /// Whether the bound is their median. Otherwise it is the worst value among the trials that
+    /// continue.
     pub is_median: bool,
 }
 
@@ -61,24 +62,25 @@ impl fmt::Display for Reason {
 }
 
 impl Stopping {
-    /// Checks the settings of a rule: `medianstop`, or `asha`, which lets one of `eta` trials go on at each rung; rungs
-    /// are `start_step` reports, `eta` times as many, and so on.
+    /// Validates the settings of a rule: `medianstop`, or `asha`, which lets one in `eta` trials
+    /// continue at each rung. The rungs are at `start_step` reports, `eta` times as many, and so
+    /// on.
     ///
     /// # Errors
-    /// Everything that is wrong with them.
+    /// Returns every problem with the settings.
     pub fn new(name: &str, settings: &[Setting]) -> Result<Self, Vec<Problem>> {
         let mut settings = Settings::new(name, settings);
-        let refusal = "start_step must be greater or equal than one (>=1)";
-        let start = settings.whole("start_step", 1, refusal);
+        let message = "start_step must be greater or equal than one (>=1)";
+        let start = settings.integer("start_step", 1, message);
         let rule = match name {
             "medianstop" => {
-                let refusal = "min_trials_required must be greater than zero (>0)";
-                let trials = settings.whole("min_trials_required", 1, refusal);
+                let message = "min_trials_required must be greater than zero (>0)";
+                let trials = settings.integer("min_trials_required", 1, message);
                 Rule::Median { trials: trials.unwrap_or(3) as usize, start: start.unwrap_or(4) }
             }
             "asha" => {
-                let refusal = "eta must be greater or equal than two (>=2)";
-                let eta = settings.real("eta", |eta| eta >= 2.0 && eta.is_finite(), refusal);
+                let message = "eta must be greater or equal than two (>=2)";
+                let eta = settings.float("eta", |eta| eta >= 2.0 && eta.is_finite(), message);
                 Rule::Rungs { first: start.unwrap_or(1), eta: eta.unwrap_or(3.0) }
             }
             _ => {
@@ -91,7 +93,8 @@ impl Stopping {
         if problems.is_empty() { Ok(Self(rule)) } else { Err(problems) }
     }
 
-    /// The first report at which a trial is judged, and the value that it has to reach by then, if that is known yet.
+    /// Returns the first report at which a trial is evaluated and the value that it must reach by
+    /// then, if that is known yet.
     #[must_use]
     pub fn first_bound(&self, goal: Goal, others: &[Curve<'_>]) -> Option<Report> {
         let (Rule::Median { start: number, .. } | Rule::Rungs { first: number, .. }) = self.0;
@@ -99,7 +102,8 @@ impl Stopping {
         Some(Report { number, value: self.stops(goal, &[worst], others)?.bound })
     }
 
-    /// Whether to stop a running trial that has made these reports, the oldest first, and why.
+    /// Returns the reason to stop a running trial with these reports (oldest first), if there is
+    /// one.
     #[must_use]
     pub fn stops(&self, goal: Goal, reports: &[Report], others: &[Curve<'_>]) -> Option<Reason> {
         let last = reports.last()?.number;
@@ -128,20 +132,20 @@ impl Stopping {
                 if last < rung {
                     return None;
                 }
-                let there = others.iter().filter(|other| {
+                let reached = others.iter().filter(|other| {
                     other.reports.last().is_some_and(|report| report.number >= rung)
                 });
-                let values = there.filter_map(|other| best(goal, until(other.reports, rung)));
+                let values = reached.filter_map(|other| best(goal, until(other.reports, rung)));
                 let mut losses: Vec<f64> = values.map(|value| goal.loss(value)).collect();
                 losses.sort_by(f64::total_cmp);
                 let own = best(goal, until(reports, rung))?;
-                // One of `eta` goes on, this trial among them.
+                // One in `eta` trials continues, counting this one.
                 let share = ((losses.len() + 1) as f64 / eta) as usize;
                 let bound = *losses.get(share.checked_sub(1)?)?;
                 let reason = Reason {
                     reports: rung,
                     best: own,
-                    // The sign is the same both ways.
+                    // `loss` is its own inverse.
                     bound: goal.loss(bound),
                     trials: losses.len(),
                     is_median: false,
@@ -152,7 +156,7 @@ impl Stopping {
     }
 }
 
-/// The numbers among the reports up to one.
+/// Returns the finite values of the reports up to number `last`.
 fn until(reports: &[Report], last: u64) -> impl Iterator<Item = f64> + Clone {
     let reports = reports.iter().take_while(move |report| report.number <= last);
     reports.map(|report| report.value).filter(|value| value.is_finite())
@@ -167,7 +171,7 @@ fn best(goal: Goal, values: impl Iterator<Item = f64>) -> Option<f64> {
     values.min_by(|a, b| goal.loss(*a).total_cmp(&goal.loss(*b)))
 }
 
-/// The middle one, or between the two middle ones. There is at least one.
+/// Returns the median of `values`, which must not be empty.
 fn median(values: &mut [f64]) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;

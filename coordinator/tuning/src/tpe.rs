@@ -1,24 +1,25 @@
-//! Tree-structured Parzen estimators (Bergstra et al. 2011, and Watanabe 2023 for the defaults): draws where good trials
-//! are dense and the others are not.
+//! Tree-structured Parzen estimators (Bergstra et al. 2011, with the defaults of Watanabe 2023):
+//! samples where good trials are dense and the others are sparse.
 
-use crate::draw::Draw;
 use crate::history::History;
 use crate::parzen::Density;
+use crate::rng::SeededRng;
 use crate::sampling::Propose;
 use crate::settings::Settings;
 use crate::space::{Point, Space};
 
-/// So many of the bad trials are looked at, the last ones: where there are thousands, older ones weigh next to nothing.
-const LAST: usize = 1000;
+/// Only this many of the most recent bad trials are used. Among thousands, older ones have almost
+/// no weight.
+const MAX_BAD_TRIALS: usize = 1000;
 
 /// Settings of both `tpe` and `multivariate-tpe`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Tpe {
-    /// All parameters together, so that one may depend on another.
+    /// Whether all parameters are modelled jointly, so that they can depend on each other.
     is_joint: bool,
-    /// So many trials are drawn without a model.
+    /// The number of initial trials that are sampled at random.
     startup: usize,
-    /// The best of so many draws is taken.
+    /// The number of candidates from which the best is chosen.
     candidates: usize,
     gamma: Option<f64>,
     prior_weight: f64,
@@ -31,39 +32,39 @@ impl Default for Tpe {
 }
 
 impl Tpe {
-    /// Knows the settings of hyperopt and of Optuna, which Katib has in two services.
+    /// Accepts the settings of both hyperopt and Optuna, which are separate services in Katib.
     pub(crate) fn new(is_joint: bool, settings: &mut Settings<'_>) -> Self {
-        let gamma = settings.real(
+        let gamma = settings.float(
             "gamma",
             |gamma| 0.0 < gamma && gamma < 1.0,
             "gamma should be in the range of (0, 1)",
         );
-        let prior_weight = settings.real(
+        let prior_weight = settings.float(
             "prior_weight",
             |weight| weight > 0.0 && weight.is_finite(),
             "prior_weight should be great than zero",
         );
         let hyperopt =
-            settings.whole("n_EI_candidates", 1, "n_EI_candidates should be great than zero");
-        let refusal = "n_ei_candidates should be greate or equal than zero";
-        let optuna = settings.whole("n_ei_candidates", 0, refusal);
-        let refusal = "n_startup_trials should be greate or equal than zero";
-        let startup = settings.whole("n_startup_trials", 0, refusal);
-        let usual = Self::default();
+            settings.integer("n_EI_candidates", 1, "n_EI_candidates should be great than zero");
+        let message = "n_ei_candidates should be greate or equal than zero";
+        let optuna = settings.integer("n_ei_candidates", 0, message);
+        let message = "n_startup_trials should be greate or equal than zero";
+        let startup = settings.integer("n_startup_trials", 0, message);
+        let defaults = Self::default();
         Self {
             is_joint,
-            startup: startup.map_or(usual.startup, |startup| startup as usize),
-            // More draws than anybody needs would only take time.
+            startup: startup.map_or(defaults.startup, |startup| startup as usize),
+            // More candidates than this would only cost time.
             candidates: hyperopt
                 .or(optuna)
-                .map_or(usual.candidates, |candidates| candidates.clamp(1, 10_000) as usize),
+                .map_or(defaults.candidates, |candidates| candidates.clamp(1, 10_000) as usize),
             gamma,
-            prior_weight: prior_weight.unwrap_or(usual.prior_weight),
+            prior_weight: prior_weight.unwrap_or(defaults.prior_weight),
         }
     }
 
-    /// How many trials are good ones.
-    fn good(&self, len: usize) -> usize {
+    /// Returns how many of `len` trials count as good.
+    fn good_count(&self, len: usize) -> usize {
         let good = match self.gamma {
             Some(gamma) => gamma * (len as f64).sqrt(),
             None => 0.1 * len as f64,
@@ -71,7 +72,7 @@ impl Tpe {
         (good.ceil() as usize).min(25)
     }
 
-    /// The axes that are drawn together.
+    /// Returns the groups of axes that are sampled together.
     pub(crate) fn groups(&self, space: &Space) -> Vec<Vec<usize>> {
         let axes = 0..space.axes.len();
         if self.is_joint { vec![axes.collect()] } else { axes.map(|axis| vec![axis]).collect() }
@@ -86,39 +87,40 @@ impl Tpe {
         let mut order: Vec<usize> = (0..history.done.len()).collect();
         order.sort_by(|a, b| history.done[*a].loss.total_cmp(&history.done[*b].loss));
         let mut is_good = vec![false; order.len()];
-        order[..self.good(order.len())].iter().for_each(|index| is_good[*index] = true);
+        order[..self.good_count(order.len())].iter().for_each(|index| is_good[*index] = true);
         Model { tpe: self, space, is_good, groups }
     }
 }
 
-/// What is known when a batch begins.
+/// The model fitted at the start of a batch.
 pub(crate) struct Model<'a> {
     tpe: &'a Tpe,
     space: &'a Space,
-    /// For each trial with a value.
+    /// One flag for each trial that has a value.
     is_good: Vec<bool>,
     groups: Vec<Vec<usize>>,
 }
 
 impl Model<'_> {
-    /// Draws the axes of a group into a point.
-    fn draw(&self, history: &History, group: &[usize], draw: &mut Draw, point: &mut Point) {
+    /// Samples the axes of a group and writes them to `point`.
+    fn draw(&self, history: &History, group: &[usize], rng: &mut SeededRng, point: &mut Point) {
         let part = |is_good: bool| {
             let done = history.done.iter().zip(&self.is_good);
-            done.filter(move |(_, good)| **good == is_good).map(|(one, _)| &one.point)
+            done.filter(move |(_, good)| **good == is_good)
+                .map(|(observation, _)| &observation.point)
         };
         let weight = self.tpe.prior_weight;
         let good: Vec<&Point> = part(true).collect();
         let good = Density::new(self.space, group, &good, weight);
-        // What runs counts as bad, so that others look elsewhere.
+        // Running trials count as bad, so that parallel trials explore elsewhere.
         let bad: Vec<&Point> = part(false).chain(&history.running).collect();
-        let last = &bad[bad.len().saturating_sub(LAST)..];
+        let last = &bad[bad.len().saturating_sub(MAX_BAD_TRIALS)..];
         let bad = Density::new(self.space, group, last, weight);
         let mut best = f64::NEG_INFINITY;
         let mut candidate = point.clone();
         for _ in 0..self.tpe.candidates {
-            good.draw(draw, &mut candidate);
-            let gain = good.log(&candidate) - bad.log(&candidate);
+            good.draw(rng, &mut candidate);
+            let gain = good.log_density(&candidate) - bad.log_density(&candidate);
             if gain > best {
                 best = gain;
                 point.clone_from(&candidate);
@@ -128,11 +130,11 @@ impl Model<'_> {
 }
 
 impl Propose for Model<'_> {
-    fn propose(&mut self, history: &History, draw: &mut Draw) -> Point {
-        let mut point = self.space.draw(draw);
+    fn propose(&mut self, history: &History, rng: &mut SeededRng) -> Point {
+        let mut point = self.space.draw(rng);
         if history.done.len() >= self.tpe.startup.max(1) {
             for group in &self.groups {
-                self.draw(history, group, draw, &mut point);
+                self.draw(history, group, rng, &mut point);
             }
         }
         point

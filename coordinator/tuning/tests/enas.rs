@@ -1,4 +1,4 @@
-//! `enas`: what a trial gets, and that the controller learns.
+//! Tests the parameters that `enas` gives a trial, and that its controller learns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,22 +28,23 @@ fn operation(kind: &str, parameters: Vec<Parameter>) -> Operation {
     Operation { kind: kind.to_owned(), parameters }
 }
 
-/// Three operations, of which 1 is the right one.
+/// Returns three operations, of which number 1 is the best.
 fn convolutions() -> Vec<Operation> {
     vec![operation("convolution", vec![Parameter::choice("filter_size", &["3", "5", "7"])])]
 }
 
-/// The numbers of each layer.
+/// Parses the choices of each layer.
 fn layers(assignments: &BTreeMap<String, String>) -> Vec<Vec<usize>> {
     let text =
         assignments["architecture"].strip_prefix("[[").and_then(|text| text.strip_suffix("]]"));
     let layers = text.expect("a list of lists").split("], [");
     layers
-        .map(|layer| layer.split(", ").map(|one| one.parse().expect("a number")).collect())
+        .map(|layer| layer.split(", ").map(|number| number.parse().expect("a number")).collect())
         .collect()
 }
 
-/// The share of layers with the right operation, and the share of connections that there are.
+/// Returns the fraction of layers with the best operation, and the fraction of skip connections
+/// that are present.
 fn shares(assignments: &BTreeMap<String, String>) -> [f64; 2] {
     let layers = layers(assignments);
     let right = layers.iter().filter(|layer| layer[0] == 1).count();
@@ -51,13 +52,13 @@ fn shares(assignments: &BTreeMap<String, String>) -> [f64; 2] {
     [right as f64 / layers.len() as f64, skips.iter().sum::<usize>() as f64 / skips.len() as f64]
 }
 
-/// The means of the shares of some trials.
+/// Returns the mean of `shares` over the trials.
 fn means(trials: &[Trial]) -> [f64; 2] {
-    let all: Vec<[f64; 2]> = trials.iter().map(|trial| shares(&trial.assignments)).collect();
-    [0, 1].map(|which| all.iter().map(|one| one[which]).sum::<f64>() / all.len() as f64)
+    let pairs: Vec<[f64; 2]> = trials.iter().map(|trial| shares(&trial.assignments)).collect();
+    [0, 1].map(|which| pairs.iter().map(|pair| pair[which]).sum::<f64>() / pairs.len() as f64)
 }
 
-/// Asks for some trials and adds them.
+/// Requests `count` trials and appends them with their outcomes.
 fn run(
     search: &Search,
     seed: u64,
@@ -74,12 +75,14 @@ fn run(
 
 #[test]
 fn a_trial_gets_what_the_program_of_katib_reads() {
-    let one = operation("convolution", vec![Parameter::choice("filter_size", &["3"])]);
-    let suggestions = search(Goal::Maximize, 4, vec![one], &[]).suggest(1, &[], 20);
+    let convolution = operation("convolution", vec![Parameter::choice("filter_size", &["3"])]);
+    let suggestions = search(Goal::Maximize, 4, vec![convolution], &[]).suggest(1, &[], 20);
     for suggestion in suggestions.trials {
         let layers = layers(&suggestion.assignments);
         assert_eq!(layers.iter().map(Vec::len).collect::<Vec<_>>(), [1, 2, 3, 4]);
-        assert!(layers.iter().all(|layer| layer[0] == 0 && layer[1..].iter().all(|one| *one < 2)));
+        assert!(
+            layers.iter().all(|layer| layer[0] == 0 && layer[1..].iter().all(|skip| *skip < 2))
+        );
         assert_eq!(
             suggestion.assignments["nn_config"],
             "{'num_layers': 4, 'input_sizes': [32, 32, 3], 'output_sizes': [10], 'embedding': {'0': \
@@ -107,7 +110,8 @@ fn each_combination_of_values_is_an_operation() {
         let (_, embedding) = config.split_once("'embedding': ").expect("it has one");
         embedding.to_owned()
     };
-    let all = suggestions.trials.iter().map(|one| embedding(&one.assignments["nn_config"]));
+    let embeddings =
+        suggestions.trials.iter().map(|trial| embedding(&trial.assignments["nn_config"]));
     let expected = [
         "'convolution', 'opt_params': {'filter_size': 2, 'rate': 0.0}",
         "'convolution', 'opt_params': {'filter_size': 2, 'rate': 0.5}",
@@ -119,7 +123,7 @@ fn each_combination_of_values_is_an_operation() {
     let expected = expected.iter().enumerate();
     let expected =
         expected.map(|(id, rest)| format!("{{'{id}': {{'opt_id': {id}, 'opt_type': {rest}}}}}}}"));
-    assert_eq!(all.collect::<BTreeSet<_>>(), expected.collect::<BTreeSet<_>>());
+    assert_eq!(embeddings.collect::<BTreeSet<_>>(), expected.collect::<BTreeSet<_>>());
 }
 
 #[test]
@@ -130,18 +134,20 @@ fn suggestions_follow_from_the_seed_and_the_results() {
     let at_once = search().suggest(7, &trials, 4);
     assert_eq!(search().suggest(7, &trials, 4), at_once);
     assert_ne!(search().suggest(8, &trials, 4), at_once);
-    // What runs or has failed teaches nothing, so that a batch does not depend on how it is cut.
+    // Running and failed trials do not train the controller, so the result does not depend on the
+    // batch sizes.
     let known = trials.len();
     run(&search(), 7, &mut trials, 1, |_| Outcome::Running);
     run(&search(), 7, &mut trials, 1, |_| Outcome::Failed);
     run(&search(), 7, &mut trials, 2, |_| Outcome::Succeeded(f64::NAN));
     let one_by_one = trials[known..].iter().map(|trial| &trial.assignments);
-    assert!(one_by_one.eq(at_once.trials.iter().map(|one| &one.assignments)));
+    assert!(one_by_one.eq(at_once.trials.iter().map(|trial| &trial.assignments)));
 }
 
 #[test]
 fn late_architectures_are_better_than_early_ones() {
-    // Small, to be quick; and nothing but the results says how many connections there should be.
+    // A small controller keeps the test fast. Without a skip weight, only the results affect the
+    // connections.
     let settings = [("controller_hidden_size", "16"), ("controller_skip_weight", "None")];
     for seed in 0..5 {
         let (goal, sign) =
@@ -154,7 +160,7 @@ fn late_architectures_are_better_than_early_ones() {
         }
         let [early, late] = [&trials[..20], &trials[40..]].map(means);
         assert!(late[0] > early[0] && late[1] < early[1], "{seed}: {early:?}, then {late:?}");
-        // More than half of the way from chance, which is a third and a half, to the best.
+        // Expect more than half of the way from chance (a third and a half) to the optimum.
         assert!(late[0] > 2.0 / 3.0 && late[1] < 0.25, "{seed}: {early:?}, then {late:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! Searches whose next step depends on what became of the last one: who gets more epochs, and from whom a member of a
-//! population learns.
+//! Searches whose next step depends on earlier results: promotions in successive halving, and
+//! population based training.
 
 use std::collections::BTreeMap;
 
@@ -147,7 +147,8 @@ fn a_population_learns_from_its_best() {
     let (first, second) = trials.split_at(5);
     let again = second.iter().find(|trial| label(trial, "generation").unwrap() == "0").unwrap();
     assert_eq!([value(again), 0.0], [value(&first[2]), 0.0], "what failed is tried again");
-    let mut done: Vec<&Trial> = first.iter().filter(|one| one.outcome != Outcome::Failed).collect();
+    let mut done: Vec<&Trial> =
+        first.iter().filter(|trial| trial.outcome != Outcome::Failed).collect();
     done.sort_by(|a, b| value(a).total_cmp(&value(b)));
     let mut parents: Vec<String> =
         second.iter().filter_map(|trial| label(trial, "parent")).collect();

@@ -1,4 +1,4 @@
-//! What holds for the suggestions of every algorithm.
+//! Properties that the suggestions of every algorithm must have.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,8 @@ fn search(algorithm: &str, parameters: Vec<Parameter>) -> Search {
     Search::new(&description).expect("it is right")
 }
 
-/// Asks for some trials and adds them, with the outcome that a function says. Whether the search is over.
+/// Requests `count` trials and appends them with their outcomes. Returns whether the search has
+/// ended.
 fn run(
     search: &Search,
     seed: u64,
@@ -94,7 +95,7 @@ proptest! {
             let search = search(algorithm, parameters.clone());
             let mut trials = Vec::new();
             for _ in 0..5 {
-                run(&search, seed, &mut trials, 4, |one| Outcome::Succeeded(number(one, "free")));
+                run(&search, seed, &mut trials, 4, |assignments| Outcome::Succeeded(number(assignments, "free")));
             }
             let again = search.suggest(seed, &trials[..16], 4).trials;
             let again: Vec<_> = again.iter().map(|suggestion| &suggestion.assignments).collect();
@@ -123,7 +124,9 @@ fn a_finite_space_is_used_up_before_anything_comes_twice() {
         let search = search(algorithm, parameters.clone());
         let mut trials = Vec::new();
         for _ in 0..5 {
-            run(&search, 7, &mut trials, 3, |one| Outcome::Succeeded(number(one, "b")));
+            run(&search, 7, &mut trials, 3, |assignments| {
+                Outcome::Succeeded(number(assignments, "b"))
+            });
         }
         let different: BTreeSet<_> = trials.iter().map(|trial| &trial.assignments).collect();
         assert_eq!(different.len(), 15, "{algorithm}");
@@ -174,13 +177,15 @@ fn models_find_what_chance_does_not() {
         let best = |seed| {
             let mut trials = Vec::new();
             for _ in 0..12 {
-                run(&search, seed, &mut trials, 4, |one| Outcome::Succeeded(branin(one)));
+                run(&search, seed, &mut trials, 4, |assignments| {
+                    Outcome::Succeeded(branin(assignments))
+                });
             }
             trials.iter().map(|trial| branin(&trial.assignments)).fold(f64::INFINITY, f64::min)
         };
-        let mut all: Vec<f64> = (0..3).map(best).collect();
-        all.sort_by(f64::total_cmp);
-        all[1]
+        let mut bests: Vec<f64> = (0..3).map(best).collect();
+        bests.sort_by(f64::total_cmp);
+        bests[1]
     };
     let chance = best("random") - 0.398;
     for algorithm in ["tpe", "multivariate-tpe", "cmaes", "bayesianoptimization"] {
@@ -209,7 +214,9 @@ fn less_is_better_only_where_it_is_said() {
         let search = Search::new(&description).unwrap();
         let mut trials = Vec::new();
         for _ in 0..40 {
-            run(&search, 1, &mut trials, 1, |one| Outcome::Succeeded(number(one, "x")));
+            run(&search, 1, &mut trials, 1, |assignments| {
+                Outcome::Succeeded(number(assignments, "x"))
+            });
         }
         trials[20..].iter().map(|trial| number(&trial.assignments, "x")).sum::<f64>() / 20.0
     };

@@ -1,4 +1,4 @@
-//! What is wrong with a description, in Katib's words, all of it at once.
+//! Validation reports all problems with a description at once, in Katib's wording.
 
 use muster_tuning::stopping::Stopping;
 use muster_tuning::{
@@ -34,21 +34,21 @@ fn settings_are_refused_in_the_words_of_katib() {
     refuses("tpe", &[("speed", "1")], &["unknown setting speed for algorithm tpe"]);
     refuses("tpe", &[("gamma", "1.5")], &["gamma should be in the range of (0, 1)"]);
     refuses("tpe", &[("n_EI_candidates", "0")], &["n_EI_candidates should be great than zero"]);
-    let refusal = "random_state should be great or equal than zero";
+    let message = "random_state should be great or equal than zero";
     for algorithm in ["random", "tpe", "cmaes", "bayesianoptimization"] {
-        refuses(algorithm, &[("random_state", "-1")], &[refusal]);
+        refuses(algorithm, &[("random_state", "-1")], &[message]);
     }
-    let why = "failed to validate prior_weight(aaa): could not convert string to float: 'aaa'";
-    refuses("tpe", &[("prior_weight", "aaa")], &[why]);
-    let refusal = "n_initial_points should be great or equal than zero";
-    refuses("bayesianoptimization", &[("n_initial_points", "-1")], &[refusal]);
+    let message = "failed to validate prior_weight(aaa): could not convert string to float: 'aaa'";
+    refuses("tpe", &[("prior_weight", "aaa")], &[message]);
+    let message = "n_initial_points should be great or equal than zero";
+    refuses("bayesianoptimization", &[("n_initial_points", "-1")], &[message]);
     for name in ["base_estimator", "acq_func", "acq_optimizer"] {
-        let refusal = format!("{name} unknown is not supported in Bayesian optimization");
-        refuses("bayesianoptimization", &[(name, "unknown")], &[&refusal]);
+        let message = format!("{name} unknown is not supported in Bayesian optimization");
+        refuses("bayesianoptimization", &[(name, "unknown")], &[&message]);
     }
     refuses("hyperband", &[("r_l", "9")], &["r_l and resource_name must be set."]);
-    let refusal = "value of resource_name setting must be in parameters.";
-    refuses("hyperband", &[("r_l", "9"), ("resource_name", "steps")], &[refusal]);
+    let message = "value of resource_name setting must be in parameters.";
+    refuses("hyperband", &[("r_l", "9"), ("resource_name", "steps")], &[message]);
     refuses(
         "pbt",
         &[("n_population", "5")],
@@ -95,18 +95,18 @@ fn a_grid_needs_steps_and_as_many_combinations_as_trials() {
     assert_eq!(texts(&grid), ["grid needs a step for the double parameter lr"]);
     grid.parameters[0].step = "0.01".into();
     grid.max_trials = Some(26);
-    let refusal = "Max Trial Count: 26 > all possible search combinations: 25";
-    assert_eq!(texts(&grid), [refusal]);
+    let message = "Max Trial Count: 26 > all possible search combinations: 25";
+    assert_eq!(texts(&grid), [message]);
     grid.max_trials = Some(25);
     assert!(Search::new(&grid).is_ok());
 }
 
 #[test]
 fn cmaes_needs_two_numbers() {
-    let mut one = description("cmaes", &[("restart_strategy", "often")]);
-    one.parameters.pop();
+    let mut cmaes = description("cmaes", &[("restart_strategy", "often")]);
+    cmaes.parameters.pop();
     assert_eq!(
-        texts(&one),
+        texts(&cmaes),
         [
             "cmaes only supports two or more dimensional continuous search space.",
             "restart_strategy often is not supported in CMAES optimization",
@@ -185,12 +185,12 @@ fn enas_refuses_what_takes_too_long() {
 fn rules_for_stopping_are_refused_in_the_words_of_katib() {
     let refuses = |name: &str, pairs: &[(&str, &str)], expected: &str| {
         let problems = Stopping::new(name, &settings(pairs)).unwrap_err();
-        assert_eq!(problems.iter().map(|one| &*one.text).collect::<Vec<_>>(), [expected]);
+        assert_eq!(problems.iter().map(|problem| &*problem.text).collect::<Vec<_>>(), [expected]);
     };
     refuses("never", &[], "unknown algorithm name never");
     refuses("medianstop", &[("speed", "1")], "unknown setting speed for algorithm medianstop");
-    let refusal = "min_trials_required must be greater than zero (>0)";
-    refuses("medianstop", &[("min_trials_required", "0")], refusal);
-    let refusal = "start_step must be greater or equal than one (>=1)";
-    refuses("medianstop", &[("start_step", "0")], refusal);
+    let message = "min_trials_required must be greater than zero (>0)";
+    refuses("medianstop", &[("min_trials_required", "0")], message);
+    let message = "start_step must be greater or equal than one (>=1)";
+    refuses("medianstop", &[("start_step", "0")], message);
 }
