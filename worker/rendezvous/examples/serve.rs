@@ -1,7 +1,8 @@
-//! A rendezvous store alone, for tests and benchmarks: `serve [--port N] [--shared-inits] [--world-size N]`.
+//! A standalone rendezvous store for tests and benchmarks: `serve [--port N] [--shared-inits]
+//! [--world-size N]`.
 //!
-//! It prints its port, and the seconds that it took to make the server, on the first line of stdout and what users must
-//! hear on stderr, and serves until it is ended.
+//! It prints its port and its startup time in seconds on the first line of stdout, prints events on
+//! stderr, and serves until stdin is closed.
 
 use std::error::Error;
 use std::io::{Read, Write, stdin, stdout};
@@ -20,14 +21,14 @@ fn main() -> Result<(), Box<dyn Error>> {
             "--port" => port = Some(value()?.parse()?),
             "--world-size" => options.world_size = Some(value()?.parse()?),
             "--shared-inits" => options.separate_inits = false,
-            other => return Err(format!("{other} is not known").into()),
+            other => return Err(format!("unknown argument {other}").into()),
         }
     }
     let begin = Instant::now();
     let server = Server::start(Reservation::bind(port)?, options)?;
     println!("{} {:.6}", server.port(), begin.elapsed().as_secs_f64());
     stdout().flush()?;
-    // Until whoever started it goes away.
+    // Serve until the parent closes stdin.
     stdin().read_to_end(&mut Vec::new())?;
     server.close();
     Ok(())

@@ -1,9 +1,9 @@
-//! Why a port could not be reserved or a server not be started.
+//! Errors from reserving a port or starting a server.
 
 use rustix::io::Errno;
 use thiserror::Error;
 
-/// Why a port could not be reserved or a server not be started.
+/// An error from reserving a port or starting a server.
 #[derive(Debug, Error)]
 pub enum Error {
     /// No socket could be bound.
@@ -11,17 +11,17 @@ pub enum Error {
         "no port for the rendezvous store could be bound: {source}; free some sockets, or check the machine's network settings"
     )]
     Bind {
-        /// What the kernel said.
+        /// The error from the kernel.
         source: Errno,
     },
-    /// The event loop's descriptors or thread could not be had.
+    /// The event loop's file descriptors or thread could not be created.
     #[error(
         "the rendezvous store could not start, {what} failed: {source}; raise the limit of open files (ulimit -n) or of processes"
     )]
     Start {
         /// The call that failed.
         what: &'static str,
-        /// What the kernel said.
+        /// The error from the kernel.
         source: std::io::Error,
     },
 }

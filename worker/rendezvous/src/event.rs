@@ -1,4 +1,4 @@
-//! What a user must hear.
+//! Events to report to the user.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -7,53 +7,53 @@ use std::net::IpAddr;
 use crate::options::EventSink;
 use crate::protocol::{Limit, Violation};
 
-/// Something that a user must hear. Its `Display` is the sentence to print.
+/// An event to report to the user. Its `Display` output is the message to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// Something that is not torch was refused.
+    /// A client that is not torch was rejected.
     NotTorch {
-        /// Where it connected from.
+        /// The client's address.
         peer: IpAddr,
-        /// What it said first: 32 bytes or fewer.
-        said: Vec<u8>,
+        /// The first bytes that it sent, at most 32.
+        first_bytes: Vec<u8>,
     },
     /// A client asked for an operation that this server does not have.
     UnknownOperation {
-        /// Where it connected from.
+        /// The client's address.
         peer: IpAddr,
         /// The operation's number.
         opcode: u8,
     },
     /// A client broke the protocol.
     Malformed {
-        /// Where it connected from.
+        /// The client's address.
         peer: IpAddr,
     },
-    /// A client asked for too much.
+    /// A client exceeded a limit.
     OverLimit {
-        /// Where it connected from.
+        /// The client's address.
         peer: IpAddr,
-        /// What it exceeded.
+        /// The limit that it exceeded.
         limit: Limit,
-        /// How much it asked for; for [`Limit::Memory`], how much there is.
+        /// The requested size. For [`Limit::Memory`], the limit itself.
         size: u64,
     },
     /// A client added to a value that is not a number.
     NotANumber {
-        /// Where it connected from.
+        /// The client's address.
         peer: IpAddr,
-        /// The key.
+        /// The key of the value.
         key: String,
     },
     /// Connections are refused because this process may open no more files.
     NoDescriptors {
-        /// The connections it has.
+        /// The number of open connections.
         connections: usize,
     },
-    /// The server's thread ended by itself, and every connection with it.
+    /// The server's thread failed, which closed every connection.
     Failed {
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
 }
@@ -61,10 +61,10 @@ pub enum Event {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotTorch { peer, said } => write!(
+            Self::NotTorch { peer, first_bytes } => write!(
                 f,
                 "the rendezvous store refused a connection from {peer} that is not torch.distributed's: it began with \"{}\"; check what else uses MASTER_PORT",
-                said.escape_ascii()
+                first_bytes.escape_ascii()
             ),
             Self::UnknownOperation { peer, opcode } => write!(
                 f,
@@ -72,7 +72,7 @@ impl fmt::Display for Event {
             ),
             Self::Malformed { peer } => write!(
                 f,
-                "the rendezvous store closed a connection from {peer}: it opened the protocol twice; check what besides torch.distributed uses MASTER_PORT"
+                "the rendezvous store closed a connection from {peer}: it sent the handshake twice; check what besides torch.distributed uses MASTER_PORT"
             ),
             Self::OverLimit { peer, limit: Limit::Memory, size } => write!(
                 f,
@@ -98,10 +98,10 @@ impl fmt::Display for Event {
     }
 }
 
-/// Tells each peer's trouble of one kind once.
+/// Reports each kind of event once per peer.
 pub(crate) struct Reporter {
     sink: Option<EventSink>,
-    told: HashSet<(Option<IpAddr>, Kind)>,
+    reported: HashSet<(Option<IpAddr>, Kind)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -115,23 +115,26 @@ enum Kind {
     Failed,
 }
 
-/// How many different things are told before the rest is passed over.
-const TOLD: usize = 1_024;
+/// The maximum number of distinct events that are reported. Later ones are dropped.
+const MAX_REPORTED_EVENTS: usize = 1_024;
 
-/// How many of a stranger's first bytes are told.
-const SAID: usize = 32;
+/// The maximum number of a rejected client's first bytes to include in an event.
+const MAX_PREFIX_BYTES: usize = 32;
 
 impl Reporter {
     pub(crate) fn new(sink: Option<EventSink>) -> Self {
-        Self { sink, told: HashSet::new() }
+        Self { sink, reported: HashSet::new() }
     }
 
-    pub(crate) fn stranger(&mut self, peer: IpAddr, said: &[u8]) {
-        self.tell(Event::NotTorch { peer, said: said[..said.len().min(SAID)].to_vec() });
+    pub(crate) fn not_torch(&mut self, peer: IpAddr, first_bytes: &[u8]) {
+        self.report(Event::NotTorch {
+            peer,
+            first_bytes: first_bytes[..first_bytes.len().min(MAX_PREFIX_BYTES)].to_vec(),
+        });
     }
 
     pub(crate) fn violation(&mut self, peer: IpAddr, violation: Violation) {
-        self.tell(match violation {
+        self.report(match violation {
             Violation::UnknownOpcode(opcode) => Event::UnknownOperation { peer, opcode },
             Violation::SecondValidate => Event::Malformed { peer },
             Violation::OverLimit { limit, size } => Event::OverLimit { peer, limit, size },
@@ -139,15 +142,15 @@ impl Reporter {
         });
     }
 
-    pub(crate) fn tell(&mut self, event: Event) {
+    pub(crate) fn report(&mut self, event: Event) {
         let Some(sink) = &mut self.sink else { return };
-        if self.told.len() < TOLD && self.told.insert(key(&event)) {
+        if self.reported.len() < MAX_REPORTED_EVENTS && self.reported.insert(dedup_key(&event)) {
             sink(event);
         }
     }
 }
 
-fn key(event: &Event) -> (Option<IpAddr>, Kind) {
+fn dedup_key(event: &Event) -> (Option<IpAddr>, Kind) {
     match event {
         Event::NotTorch { peer, .. } => (Some(*peer), Kind::NotTorch),
         Event::UnknownOperation { peer, .. } => (Some(*peer), Kind::UnknownOperation),

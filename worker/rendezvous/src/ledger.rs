@@ -1,8 +1,8 @@
-//! Counts what clients make the server hold, and refuses what is too much.
+//! Accounts for the memory that clients make the server hold, and enforces its limit.
 //!
-//! Everything that grows with what clients send carries a [`Charge`] or is a [`Blob`], and gives its bytes back
-//! when it is dropped. So the count is exact whatever path a value takes: into the store, into a reply that a
-//! slow reader has not read yet, or out of both.
+//! Everything that grows with client input carries a [`Charge`] or is a [`Blob`], and releases its
+//! bytes when it is dropped. The count therefore stays exact wherever a value is: in the store, in
+//! a reply that a slow reader has not read yet, or in both.
 
 use std::borrow::Borrow;
 use std::cell::Cell;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use crate::protocol::{Limit, Violation};
 
-/// The bytes in use and their limit. Clones count together.
+/// The bytes in use and their limit. Clones share the count.
 #[derive(Clone, Debug)]
 pub(crate) struct Ledger(Rc<Account>);
 
@@ -28,20 +28,20 @@ pub(crate) struct Charge {
     bytes: usize,
 }
 
-/// Bytes that are shared, never copied, and counted once: a key, or a value.
+/// A key or value that is shared by reference and counted once.
 #[derive(Clone, Debug)]
-pub(crate) struct Blob(Rc<Held>);
+pub(crate) struct Blob(Rc<BlobData>);
 
 #[derive(Debug)]
-struct Held {
-    /// The request that carried the bytes may lie before them.
+struct BlobData {
+    /// The data begins at `start`; the rest of the request that carried it may precede it.
     bytes: Vec<u8>,
     start: usize,
     charge: Charge,
 }
 
-/// What a blob costs beside its bytes: two allocations, and its places in tables.
-pub(crate) const OVERHEAD: usize = 128;
+/// The memory that a blob costs in addition to its bytes: two allocations and its table entries.
+pub(crate) const BLOB_OVERHEAD_BYTES: usize = 128;
 
 // === impl Ledger ===
 
@@ -54,7 +54,7 @@ impl Ledger {
         self.0.used.get()
     }
 
-    /// Whether so many more bytes may be held.
+    /// Checks that `bytes` more bytes fit within the limit.
     pub(crate) fn admit(&self, bytes: usize) -> Result<(), Violation> {
         let limit = self.0.limit;
         if self.used().saturating_add(bytes) <= limit {
@@ -69,22 +69,22 @@ impl Ledger {
         Charge { ledger: self.clone(), bytes }
     }
 
-    /// A blob with a copy of these bytes.
+    /// Creates a blob from a copy of `bytes`.
     pub(crate) fn blob(&self, bytes: &[u8]) -> Blob {
         self.blob_from(bytes.to_vec(), 0)
     }
 
-    /// A blob of what follows `start`, without a copy.
+    /// Creates a blob from `bytes[start..]` without copying.
     pub(crate) fn blob_from(&self, bytes: Vec<u8>, start: usize) -> Blob {
-        let charge = self.charge(bytes.capacity() + OVERHEAD);
-        Blob(Rc::new(Held { bytes, start, charge }))
+        let charge = self.charge(bytes.capacity() + BLOB_OVERHEAD_BYTES);
+        Blob(Rc::new(BlobData { bytes, start, charge }))
     }
 }
 
 // === impl Charge ===
 
 impl Charge {
-    /// Counts this many bytes from now on.
+    /// Changes the number of bytes that are counted.
     pub(crate) fn resize(&mut self, bytes: usize) {
         if bytes != self.bytes {
             let others = self.ledger.used() - self.bytes;
@@ -111,25 +111,25 @@ impl Blob {
         self.0.bytes.len() - self.0.start
     }
 
-    /// Adds bytes at the end. Replies under way keep what they had.
+    /// Appends bytes. Replies in flight keep the old value.
     pub(crate) fn append(&mut self, more: &[u8]) {
-        if let Some(held) = Rc::get_mut(&mut self.0) {
-            held.bytes.extend_from_slice(more);
-            held.charge.resize(held.bytes.capacity() + OVERHEAD);
+        if let Some(data) = Rc::get_mut(&mut self.0) {
+            data.bytes.extend_from_slice(more);
+            data.charge.resize(data.bytes.capacity() + BLOB_OVERHEAD_BYTES);
         } else {
             let whole = [self.as_slice(), more].concat();
             *self = self.0.charge.ledger.blob_from(whole, 0);
         }
     }
 
-    /// Puts other bytes in. Replies under way keep what they had.
+    /// Replaces the contents. Replies in flight keep the old value.
     pub(crate) fn replace(&mut self, bytes: &[u8]) {
-        if let Some(held) =
-            Rc::get_mut(&mut self.0).filter(|held| held.bytes.capacity() >= bytes.len())
+        if let Some(data) =
+            Rc::get_mut(&mut self.0).filter(|data| data.bytes.capacity() >= bytes.len())
         {
-            held.bytes.clear();
-            held.bytes.extend_from_slice(bytes);
-            held.start = 0;
+            data.bytes.clear();
+            data.bytes.extend_from_slice(bytes);
+            data.start = 0;
         } else {
             *self = self.0.charge.ledger.blob(bytes);
         }

@@ -1,33 +1,34 @@
-//! What an embedder may set.
+//! Server options.
 
 use std::fmt;
 
 use crate::event::Event;
 
-/// Told of what a user must hear. Called on the server's thread: it must return soon.
+/// A callback for events. It runs on the server's thread, so it must return quickly.
 pub type EventSink = Box<dyn FnMut(Event) + Send>;
 
-/// How a server behaves.
+/// The options of a server.
 pub struct Options {
-    /// How many processes the job has. Used for clients that do not say who they are (torch before 2.4.1, or
-    /// [`Options::distinct_pids`] unset); the rules are at the top of `store/inits.rs`.
+    /// The number of processes in the job. It is used for clients that cannot be identified (torch
+    /// before 2.4.1, or [`Options::distinct_pids`] unset); the rules are at the top of
+    /// `store/inits.rs`.
     pub world_size: Option<u32>,
     /// Whether each round of `init_process_group` gets a namespace of its own. Without it the store behaves
     /// as upstream's, where a second round may read the addresses of the first.
     pub separate_inits: bool,
-    /// Whether an address and a process id name one process. Unset it where several replicas of one node run
-    /// in containers that share the node's network but not its process ids.
+    /// Whether an address and a process ID identify one process. Unset this if several replicas on
+    /// a node run in containers that share the node's network but not its PID namespace.
     pub distinct_pids: bool,
-    /// How many bytes clients can make the server hold, in values, keys, half-received requests and unread
-    /// replies together. Beside it there are the kernel's socket buffers and less than a kilobyte for each
-    /// connection.
+    /// The maximum number of bytes that clients can make the server hold in values, keys, partial
+    /// requests and unread replies. The kernel's socket buffers and less than a kilobyte per
+    /// connection are not counted.
     pub memory_limit: usize,
-    /// Told of what a user must hear.
+    /// The callback for events that the user should see.
     pub events: Option<EventSink>,
 }
 
 /// The default of [`Options::memory_limit`]: 2 GiB.
-const MEMORY_LIMIT: usize = 2 << 30;
+const DEFAULT_MEMORY_LIMIT: usize = 2 << 30;
 
 impl Default for Options {
     fn default() -> Self {
@@ -35,7 +36,7 @@ impl Default for Options {
             world_size: None,
             separate_inits: true,
             distinct_pids: true,
-            memory_limit: MEMORY_LIMIT,
+            memory_limit: DEFAULT_MEMORY_LIMIT,
             events: None,
         }
     }

@@ -1,25 +1,25 @@
-//! The bytes: the opening of a connection, and where a request ends.
+//! The wire format: the handshake of a connection, and request framing.
 
 mod fields;
-mod greeting;
+mod handshake;
 mod opcode;
 mod scan;
 
 use std::fmt;
 
 pub(crate) use fields::Fields;
-pub(crate) use greeting::{Greeting, Numbering, greet};
+pub(crate) use handshake::{Handshake, Numbering, parse_handshake};
 pub(crate) use opcode::{Field, Opcode};
 pub(crate) use scan::{Scan, Scanned};
 
-/// The longest key in bytes, with the `/` that torch puts before it.
-pub(crate) const MAX_KEY: u64 = 8 << 10;
-/// The longest value of one request in bytes.
-pub(crate) const MAX_VALUE: u64 = 8 << 20;
-/// The most keys of one request.
+/// The maximum length of a key, including the `/` that torch prepends.
+pub(crate) const MAX_KEY_BYTES: u64 = 8 << 10;
+/// The maximum length of a value in one request.
+pub(crate) const MAX_VALUE_BYTES: u64 = 8 << 20;
+/// The maximum number of keys in one request.
 pub(crate) const MAX_KEYS: u64 = 128 << 10;
 
-/// A request that is not served; its connection is closed.
+/// A protocol violation, which closes the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Violation {
     UnknownOpcode(u8),
@@ -28,7 +28,7 @@ pub(crate) enum Violation {
     NotANumber { key: String },
 }
 
-/// What a request may not exceed.
+/// A limit on requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Limit {
     /// A key's length: 8,192 bytes.
@@ -44,8 +44,8 @@ pub enum Limit {
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Key => write!(f, "a key may have {MAX_KEY} bytes"),
-            Self::Value => write!(f, "a value may have {MAX_VALUE} bytes"),
+            Self::Key => write!(f, "a key may have {MAX_KEY_BYTES} bytes"),
+            Self::Value => write!(f, "a value may have {MAX_VALUE_BYTES} bytes"),
             Self::Keys => write!(f, "one call may have {MAX_KEYS} keys"),
             Self::Memory => write!(f, "its memory is limited"),
         }

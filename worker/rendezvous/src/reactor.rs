@@ -1,8 +1,8 @@
-//! The event loop: one thread, all sockets.
+//! The event loop, which serves all sockets on one thread.
 //!
-//! A turn takes what epoll reports and serves each connection once: read, execute, reply. Whoever is woken by a
-//! request is told right after the replies to it. A connection whose replies the kernel does not take is not
-//! read from until it does.
+//! Each iteration serves every connection that epoll reports once: it reads, executes and replies.
+//! Connections that a request wakes are notified right after the replies to that request. While the
+//! kernel does not accept a connection's replies, the loop does not read from that connection.
 
 mod accept;
 mod connection;
@@ -17,7 +17,7 @@ use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
 
 use accept::Listener;
-use connection::{Closing, Connection, Desk};
+use connection::{CloseReason, Connection, Context};
 pub(crate) use connections::ConnectionId;
 use connections::Connections;
 pub(crate) use epoll::Epoll;
@@ -28,7 +28,7 @@ use crate::server::Shared;
 use crate::stats::Stats;
 use crate::store::{Rules, Store};
 
-/// What a reactor is made of.
+/// The inputs for creating a reactor.
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(crate) epoll: Epoll,
@@ -38,28 +38,28 @@ pub(crate) struct Setup {
     pub(crate) memory_limit: usize,
 }
 
-/// The event loop and all that it owns.
+/// The event loop and its state.
 pub(crate) struct Reactor<'a> {
     epoll: Epoll,
     listener: Listener,
     shared: Arc<Shared>,
     reporter: &'a mut Reporter,
     connections: Connections,
-    desk: Desk,
+    context: Context,
     woken: Vec<ConnectionId>,
     accepted: u64,
     refused: u64,
 }
 
-/// The listener's and the bell's tokens; no connection has them.
-const LISTENER: u64 = u64::MAX;
-const BELL: u64 = u64::MAX - 1;
+/// The epoll tokens of the listener and the wakeup eventfd. No connection ID has these values.
+const LISTENER_TOKEN: u64 = u64::MAX;
+const WAKEUP_TOKEN: u64 = u64::MAX - 1;
 
 impl<'a> Reactor<'a> {
     pub(crate) fn new(setup: Setup, reporter: &'a mut Reporter) -> Result<Self, Errno> {
         let Setup { epoll, listener, shared, rules, memory_limit } = setup;
         let ledger = Ledger::new(memory_limit);
-        epoll.add(shared.bell(), BELL, EventFlags::IN)?;
+        epoll.add(shared.wakeup_fd(), WAKEUP_TOKEN, EventFlags::IN)?;
         let listener = Listener::new(listener, &epoll)?;
         Ok(Self {
             epoll,
@@ -67,28 +67,28 @@ impl<'a> Reactor<'a> {
             shared,
             reporter,
             connections: Connections::default(),
-            desk: Desk::new(Store::new(rules, ledger.clone()), ledger),
+            context: Context::new(Store::new(rules, ledger.clone()), ledger),
             woken: Vec::new(),
             accepted: 0,
             refused: 0,
         })
     }
 
-    /// Serves until the handle says stop.
+    /// Serves until the handle requests a stop.
     pub(crate) fn run(mut self) -> Result<(), Errno> {
-        let mut events = Vec::with_capacity(Epoll::EVENTS);
+        let mut events = Vec::with_capacity(Epoll::MAX_EVENTS);
         while !self.shared.should_stop() {
-            let timeout = self.listener.rest();
+            let timeout = self.listener.remaining_pause();
             self.epoll.wait(&mut events, timeout)?;
             for event in events.drain(..) {
                 match event.data.u64() {
-                    LISTENER => self.accept(),
-                    BELL => self.answer(),
+                    LISTENER_TOKEN => self.accept(),
+                    WAKEUP_TOKEN => self.answer_queries(),
                     token => self.serve(ConnectionId::from(token)),
                 }
             }
-            self.listener.wake(&self.epoll)?;
-            self.connections.end_turn();
+            self.listener.resume_if_due(&self.epoll)?;
+            self.connections.end_iteration();
             self.publish();
         }
         Ok(())
@@ -97,86 +97,86 @@ impl<'a> Reactor<'a> {
     fn accept(&mut self) {
         let connections = &mut self.connections;
         let epoll = &self.epoll;
-        let ledger = &self.desk.ledger;
-        let tally = self.listener.accept(epoll, |socket, peer| {
+        let ledger = &self.context.ledger;
+        let counts = self.listener.accept(epoll, |socket, peer| {
             connections.insert(|id| {
                 epoll.add(&socket, id.into(), EventFlags::IN)?;
                 Ok(Connection::new(socket, id, peer, ledger))
             })
         });
-        self.accepted += tally.accepted;
-        self.refused += tally.refused;
-        if tally.refused > 0 {
+        self.accepted += counts.accepted;
+        self.refused += counts.refused;
+        if counts.refused > 0 {
             let connections = self.connections.len();
-            self.reporter.tell(crate::Event::NoDescriptors { connections });
+            self.reporter.report(crate::Event::NoDescriptors { connections });
         }
     }
 
-    fn answer(&mut self) {
+    fn answer_queries(&mut self) {
         let mut count = [0; 8];
-        // Only silences the bell; what it rang for is looked at in any case.
-        let _ = rustix::io::read(self.shared.bell(), &mut count);
-        for question in self.shared.take_questions() {
-            let waits = self.desk.store.longest_waits(question.most);
-            // Whoever asked may have given up.
-            let _ = question.answer.try_send(waits);
+        // This only resets the eventfd. The pending queries are handled whatever the result.
+        let _ = rustix::io::read(self.shared.wakeup_fd(), &mut count);
+        for query in self.shared.take_queries() {
+            let waits = self.context.store.longest_waits(query.limit);
+            // The caller may have stopped waiting.
+            let _ = query.reply.try_send(waits);
         }
     }
 
     fn serve(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(id) else { return };
-        let served = connection.turn(&mut self.desk);
-        self.desk.replies.trim();
-        match served.and_then(|()| connection.watch(&self.epoll)) {
+        let served = connection.process(&mut self.context);
+        self.context.replies.trim();
+        match served.and_then(|()| connection.update_interest(&self.epoll)) {
             Ok(()) => {}
-            Err(closing) => self.close(id, closing),
+            Err(reason) => self.close(id, reason),
         }
-        while self.desk.store.has_woken() {
-            self.tell_woken();
+        while self.context.store.has_woken() {
+            self.notify_woken();
         }
     }
 
-    fn tell_woken(&mut self) {
+    fn notify_woken(&mut self) {
         let mut woken = mem::take(&mut self.woken);
-        self.desk.store.take_woken(&mut woken);
+        self.context.store.take_woken(&mut woken);
         for id in woken.drain(..) {
             let Some(connection) = self.connections.get_mut(id) else { continue };
-            let told = connection.stop_waiting(&self.desk.ledger);
-            if let Err(closing) = told.and_then(|()| connection.watch(&self.epoll)) {
-                self.close(id, closing);
+            let notified = connection.stop_waiting(&self.context.ledger);
+            if let Err(reason) = notified.and_then(|()| connection.update_interest(&self.epoll)) {
+                self.close(id, reason);
             }
         }
         self.woken = woken;
     }
 
-    fn close(&mut self, id: ConnectionId, closing: Closing) {
+    fn close(&mut self, id: ConnectionId, reason: CloseReason) {
         let Some(connection) = self.connections.remove(id) else { return };
         let peer = connection.peer();
-        match closing {
-            Closing::Gone => {}
-            Closing::Refused(said) => {
+        match reason {
+            CloseReason::Disconnected => {}
+            CloseReason::Refused(first_bytes) => {
                 self.refused += 1;
-                self.reporter.stranger(peer, &said);
+                self.reporter.not_torch(peer, &first_bytes);
             }
-            Closing::Broke(violation) => {
+            CloseReason::Violation(violation) => {
                 self.refused += 1;
                 self.reporter.violation(peer, violation);
             }
         }
-        self.desk.store.disconnect(connection.session());
+        self.context.store.disconnect(connection.session());
     }
 
     fn publish(&self) {
-        let store = &self.desk.store;
+        let store = &self.context.store;
         self.shared.stats.write(&Stats {
             connections: self.connections.len() as u64,
             accepted: self.accepted,
             refused: self.refused,
-            requests: self.desk.requests,
+            requests: self.context.requests,
             waiting: store.waiting() as u64,
             keys: store.keys() as u64,
             inits: u64::from(store.inits()),
-            memory: self.desk.ledger.used() as u64,
+            memory: self.context.ledger.used() as u64,
         });
     }
 }

@@ -1,8 +1,8 @@
-//! Replies on their way out.
+//! Buffered outgoing replies.
 //!
-//! The replies to everything that one read brought are gathered and leave in one system call. Small values are
-//! copied into the gathered bytes. Large ones, and all of a reply that would copy too much, stay where they are
-//! and are named to the kernel (`sendmsg`), so that a thousand readers of one value cost one value.
+//! The replies to all requests of one read are sent with one system call. Small values are copied
+//! into the buffer. Large values, and all values once the buffer is large, are passed to `sendmsg`
+//! by reference, so that a thousand readers of one value share one copy.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -14,34 +14,34 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, send, sendmsg};
 
 use crate::ledger::Blob;
 
-/// Up to here a value is copied: cheaper than a slice of its own for the kernel.
-const COPY: usize = 2 << 10;
+/// Values up to this length are copied, which is cheaper than a separate slice for the kernel.
+const MAX_COPIED_VALUE_BYTES: usize = 2 << 10;
 
-/// How much is copied before values are shared whatever their length, and how much may be gathered before it
-/// should leave.
-pub(crate) const GATHER: usize = 256 << 10;
+/// Above this buffer size, values are shared regardless of their length and the replies should be
+/// flushed.
+pub(crate) const FLUSH_THRESHOLD_BYTES: usize = 256 << 10;
 
-/// The most slices that one call takes.
-const SLICES: usize = 128;
+/// The maximum number of slices per `sendmsg` call.
+const MAX_SLICES: usize = 128;
 
-/// How much sent bytes may take before they are cleared away.
-const SENT: usize = 64 << 10;
+/// The number of sent bytes that may accumulate at the front of the buffer before it is compacted.
+const COMPACT_THRESHOLD_BYTES: usize = 64 << 10;
 
-/// Replies in their order.
+/// A queue of replies.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     parts: VecDeque<Part>,
     /// The bytes of all [`Part::Bytes`].
     bytes: Vec<u8>,
-    /// How many of them are sent.
+    /// The number of those bytes that have been sent.
     sent: usize,
 }
 
 #[derive(Debug)]
 enum Part {
-    /// So many bytes.
+    /// The next bytes of the buffer, by length.
     Bytes(usize),
-    /// What follows the offset.
+    /// A shared value, from an offset on.
     Value(Blob, usize),
 }
 
@@ -50,9 +50,9 @@ impl Replies {
         self.parts.is_empty()
     }
 
-    /// Whether so much is gathered that it should leave.
-    pub(crate) fn is_much(&self) -> bool {
-        self.bytes.len() > GATHER || self.parts.len() > SLICES
+    /// Returns whether enough is buffered that it should be sent.
+    pub(crate) fn should_flush(&self) -> bool {
+        self.bytes.len() > FLUSH_THRESHOLD_BYTES || self.parts.len() > MAX_SLICES
     }
 
     /// How much memory this takes, without the shared values.
@@ -73,16 +73,16 @@ impl Replies {
         self.push(&word.to_le_bytes());
     }
 
-    /// A length and the bytes.
+    /// Appends a length followed by the bytes.
     pub(crate) fn push_string(&mut self, bytes: &[u8]) {
         self.push(&(bytes.len() as u64).to_le_bytes());
         self.push(bytes);
     }
 
-    /// A length and the value.
+    /// Appends a length followed by the value.
     pub(crate) fn push_value(&mut self, value: &Blob) {
         let len = value.len();
-        if len <= COPY && self.bytes.len() < GATHER {
+        if len <= MAX_COPIED_VALUE_BYTES && self.bytes.len() < FLUSH_THRESHOLD_BYTES {
             self.push_string(value.as_slice());
         } else {
             self.push(&(len as u64).to_le_bytes());
@@ -92,7 +92,7 @@ impl Replies {
         }
     }
 
-    /// Sends what the socket takes, and says whether that was all.
+    /// Sends as much as the socket accepts and returns whether everything was sent.
     pub(crate) fn send(&mut self, socket: impl AsFd) -> Result<bool, Errno> {
         while !self.parts.is_empty() {
             match self.send_some(&socket) {
@@ -114,9 +114,9 @@ impl Replies {
         {
             return send(socket, &self.bytes[self.sent..], flags);
         }
-        let mut slices = [IoSlice::new(&[]); SLICES];
+        let mut slices = [IoSlice::new(&[]); MAX_SLICES];
         let mut at = self.sent;
-        let count = self.parts.len().min(SLICES);
+        let count = self.parts.len().min(MAX_SLICES);
         for (slice, part) in slices.iter_mut().zip(&self.parts) {
             *slice = match part {
                 Part::Bytes(len) => {
@@ -131,33 +131,33 @@ impl Replies {
 
     fn consume(&mut self, mut sent: usize) {
         while sent > 0 {
-            let left = match self.parts.front_mut().expect("no more is sent than there was") {
+            let remaining = match self.parts.front_mut().expect("no more is sent than there was") {
                 Part::Bytes(len) => {
-                    let some = sent.min(*len);
-                    *len -= some;
-                    self.sent += some;
-                    sent -= some;
+                    let count = sent.min(*len);
+                    *len -= count;
+                    self.sent += count;
+                    sent -= count;
                     *len
                 }
                 Part::Value(value, offset) => {
-                    let some = sent.min(value.len() - *offset);
-                    *offset += some;
-                    sent -= some;
+                    let count = sent.min(value.len() - *offset);
+                    *offset += count;
+                    sent -= count;
                     value.len() - *offset
                 }
             };
-            if left == 0 {
+            if remaining == 0 {
                 self.parts.pop_front();
             }
         }
-        if self.sent > SENT && self.sent * 2 > self.bytes.len() {
+        if self.sent > COMPACT_THRESHOLD_BYTES && self.sent * 2 > self.bytes.len() {
             self.bytes.drain(..mem::take(&mut self.sent));
         }
     }
 
-    /// Gives back what an unusually large batch took.
+    /// Releases the memory of an unusually large batch.
     pub(crate) fn trim(&mut self) {
-        if self.is_empty() && self.memory() > 2 * GATHER {
+        if self.is_empty() && self.memory() > 2 * FLUSH_THRESHOLD_BYTES {
             *self = Self::default();
         }
     }
@@ -171,19 +171,19 @@ mod tests {
     use super::*;
     use crate::ledger::Ledger;
 
-    /// What a reader gets, when it reads only after the socket is full.
+    /// Returns the bytes that a reader receives if it reads only when the socket is full.
     fn sent(mut replies: Replies) -> Vec<u8> {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
-        let mut got = Vec::new();
+        let mut received = Vec::new();
         let mut chunk = vec![0; 1 << 16];
         while !replies.send(&ours).unwrap() {
             let n = theirs.read(&mut chunk).unwrap();
-            got.extend_from_slice(&chunk[..n]);
+            received.extend_from_slice(&chunk[..n]);
         }
         drop(ours);
-        theirs.read_to_end(&mut got).unwrap();
-        got
+        theirs.read_to_end(&mut received).unwrap();
+        received
     }
 
     #[test]
@@ -192,21 +192,25 @@ mod tests {
         let mut replies = Replies::default();
         let mut expected = Vec::new();
         for i in 0..400usize {
-            let value = vec![i as u8; [0, 3, COPY, COPY + 1, 50_000][i % 5]];
+            let value = vec![
+                i as u8;
+                [0, 3, MAX_COPIED_VALUE_BYTES, MAX_COPIED_VALUE_BYTES + 1, 50_000]
+                    [i % 5]
+            ];
             replies.push_value(&ledger.blob(&value));
             expected.extend_from_slice(&(value.len() as u64).to_le_bytes());
             expected.extend_from_slice(&value);
             replies.push_word(i as i64);
             expected.extend_from_slice(&(i as u64).to_le_bytes());
         }
-        assert!(replies.is_much());
+        assert!(replies.should_flush());
         assert!(sent(replies) == expected);
     }
 
     #[test]
     fn many_small_values_are_shared_rather_than_copied() {
         let ledger = Ledger::new(usize::MAX);
-        let value = ledger.blob(&[1; COPY]);
+        let value = ledger.blob(&[1; MAX_COPIED_VALUE_BYTES]);
         let mut replies = Replies::default();
         for _ in 0..10_000 {
             replies.push_value(&value);

@@ -1,4 +1,4 @@
-//! The port, bound long before it is served.
+//! A port that is bound ahead of being served.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -11,31 +11,31 @@ use rustix::net::{
 
 use crate::Error;
 
-/// A listening socket that nobody serves yet. Clients that connect wait in the kernel's queue, which is the best
-/// place for them: one that is accepted and not answered waits without a limit of time. When it is dropped, they
-/// see their connections reset.
+/// A listening socket that is not served yet. Clients wait in the kernel's accept queue, which is
+/// safer than accepting them: an accepted client waits for a reply without a timeout. Dropping the
+/// reservation resets their connections.
 #[derive(Debug)]
 pub struct Reservation {
     socket: OwnedFd,
     port: u16,
 }
 
-/// Longer than any queue; the kernel takes `net.core.somaxconn` instead.
-const BACKLOG: i32 = i32::MAX;
+/// Larger than any limit, so the kernel uses `net.core.somaxconn`.
+const LISTEN_BACKLOG: i32 = i32::MAX;
 
 impl Reservation {
-    /// Binds a port on all addresses of the machine, for IPv6 and IPv4 where it has both. If the preferred one is
-    /// taken, another is: see [`port`](Self::port).
+    /// Binds a port on all addresses of the machine, dual-stack if possible. If the preferred port
+    /// is in use, a free one is chosen; see [`port`](Self::port).
     pub fn bind(prefer_port: Option<u16>) -> Result<Self, Error> {
-        Self::on([Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()], prefer_port)
+        Self::bind_first([Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()], prefer_port)
     }
 
-    /// Binds a port that only this machine reaches, as this address, or as ::1 where there is no IPv4.
+    /// Binds a loopback port on `address`, or on ::1 if there is no IPv4.
     pub fn bind_loopback(address: Ipv4Addr, prefer_port: Option<u16>) -> Result<Self, Error> {
-        Self::on([address.into(), Ipv6Addr::LOCALHOST.into()], prefer_port)
+        Self::bind_first([address.into(), Ipv6Addr::LOCALHOST.into()], prefer_port)
     }
 
-    /// The port.
+    /// Returns the bound port.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -44,14 +44,18 @@ impl Reservation {
         self.socket
     }
 
-    /// The first address that this machine has, with the port if it is free.
-    fn on(addresses: [std::net::IpAddr; 2], prefer_port: Option<u16>) -> Result<Self, Error> {
+    /// Binds the first available address, on the preferred port if it is free.
+    fn bind_first(
+        addresses: [std::net::IpAddr; 2],
+        prefer_port: Option<u16>,
+    ) -> Result<Self, Error> {
         let mut failure = Errno::ADDRNOTAVAIL;
         for port in prefer_port.into_iter().chain([0]) {
             for address in addresses {
-                match Self::at(SocketAddr::new(address, port)) {
+                match Self::bind_address(SocketAddr::new(address, port)) {
                     Ok(reservation) => return Ok(reservation),
-                    // Taken for one family is taken: a second socket would split the job's processes.
+                    // Do not try the other address family: two sockets on one port would split the
+                    // job's processes.
                     Err(Errno::ADDRINUSE) => break,
                     Err(errno) => failure = errno,
                 }
@@ -60,7 +64,7 @@ impl Reservation {
         Err(Error::Bind { source: failure })
     }
 
-    fn at(address: SocketAddr) -> Result<Self, Errno> {
+    fn bind_address(address: SocketAddr) -> Result<Self, Errno> {
         let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
@@ -72,7 +76,7 @@ impl Reservation {
         // Accepted sockets inherit it.
         set_tcp_nodelay(&socket, true)?;
         bind(&socket, &address)?;
-        listen(&socket, BACKLOG)?;
+        listen(&socket, LISTEN_BACKLOG)?;
         let bound = SocketAddr::try_from(getsockname(&socket)?)?;
         Ok(Self { socket, port: bound.port() })
     }
@@ -84,7 +88,7 @@ impl AsFd for Reservation {
     }
 }
 
-/// A socket that somebody else bound, to be served.
+/// Takes over an already bound listener.
 impl TryFrom<TcpListener> for Reservation {
     type Error = Error;
 

@@ -1,4 +1,4 @@
-//! The server's thread, and the handle of whoever started it.
+//! The server's thread and its handle.
 
 use std::fmt;
 use std::io;
@@ -16,7 +16,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use crate::event::{Event, Reporter};
 use crate::reactor::{Epoll, Reactor, Setup};
-use crate::stats::Published;
+use crate::stats::SharedStats;
 use crate::store::Rules;
 use crate::{Error, Options, Reservation, Stats, Wait};
 
@@ -34,37 +34,37 @@ pub struct ServerHandle {
 /// What the thread and the handle share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) stats: Published,
+    pub(crate) stats: SharedStats,
     stop: AtomicBool,
-    questions: Mutex<Vec<Question>>,
-    /// Makes the thread look at the other fields.
-    bell: OwnedFd,
+    queries: Mutex<Vec<WaitsQuery>>,
+    /// An eventfd that wakes the thread to check the other fields.
+    wakeup_fd: OwnedFd,
 }
 
-/// The keys that are waited for, at most so many.
+/// A request for up to `limit` of the keys that connections wait for.
 #[derive(Debug)]
-pub(crate) struct Question {
-    pub(crate) most: usize,
-    pub(crate) answer: SyncSender<Vec<Wait>>,
+pub(crate) struct WaitsQuery {
+    pub(crate) limit: usize,
+    pub(crate) reply: SyncSender<Vec<Wait>>,
 }
 
-/// The thread needs little: the deepest thing on its stack is a list of slices for the kernel.
-const STACK: usize = 256 << 10;
+/// The thread needs little stack: its largest frame holds the slices for `sendmsg`.
+const STACK_BYTES: usize = 256 << 10;
 
-/// How long an answer is waited for before the server is looked at.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// How often a caller that waits for a reply checks that the server is still running.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Server {
     /// Serves a reserved port on a thread of its own.
     pub fn start(reservation: Reservation, options: Options) -> Result<ServerHandle, Error> {
         let port = reservation.port();
-        let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
+        let wakeup_fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
             .map_err(|errno| Error::start("eventfd", errno))?;
         let shared = Arc::new(Shared {
-            stats: Published::default(),
+            stats: SharedStats::default(),
             stop: AtomicBool::new(false),
-            questions: Mutex::default(),
-            bell,
+            queries: Mutex::default(),
+            wakeup_fd,
         });
         let epoll = Epoll::new().map_err(|errno| Error::start("epoll", errno))?;
         let setup = Setup {
@@ -81,22 +81,22 @@ impl Server {
         let reporter = Reporter::new(options.events);
         let thread = thread::Builder::new()
             .name("rendezvous".into())
-            .stack_size(STACK)
+            .stack_size(STACK_BYTES)
             .spawn(move || run(setup, reporter))
             .map_err(|error| Error::start("its thread", error))?;
         Ok(ServerHandle { shared, port, thread: Some(thread) })
     }
 }
 
-/// Serves to the end. However it comes, all sockets are closed then, and an end that nobody asked for is told.
+/// Runs the server. However it ends, all sockets are closed, and an unexpected end is reported.
 fn run(setup: Setup, mut reporter: Reporter) {
     let served = catch_unwind(AssertUnwindSafe(|| Reactor::new(setup, &mut reporter)?.run()));
     let reason = match served {
         Ok(Ok(())) => return,
         Ok(Err(errno)) => io::Error::from(errno).to_string(),
-        Err(_) => "a fault in the server, see the message before this one".to_owned(),
+        Err(_) => "the server panicked; see the previous message".to_owned(),
     };
-    reporter.tell(Event::Failed { reason });
+    reporter.report(Event::Failed { reason });
 }
 
 // === impl ServerHandle ===
@@ -107,20 +107,20 @@ impl ServerHandle {
         self.port
     }
 
-    /// Numbers about the server.
+    /// Returns the server's statistics.
     pub fn stats(&self) -> Stats {
         self.shared.stats.read()
     }
 
-    /// The keys that connections wait for, the longest waited first, at most so many. In a rendezvous that hangs,
-    /// they name the ranks that did not come.
-    pub fn waits(&self, most: usize) -> Vec<Wait> {
-        let (answer, answered) = sync_channel(1);
-        self.shared.ask(Question { most, answer });
+    /// Returns up to `limit` of the keys that connections wait for, longest wait first. In a hung
+    /// rendezvous they identify the missing ranks.
+    pub fn waits(&self, limit: usize) -> Vec<Wait> {
+        let (reply, replies) = sync_channel(1);
+        self.shared.submit(WaitsQuery { limit, reply });
         loop {
-            match answered.recv_timeout(PATIENCE) {
+            match replies.recv_timeout(LIVENESS_CHECK_INTERVAL) {
                 Ok(waits) => return waits,
-                // The server may have ended before it saw the question.
+                // The server may have stopped before it saw the query.
                 Err(RecvTimeoutError::Timeout) if self.is_running() => {}
                 Err(_) => return Vec::new(),
             }
@@ -134,21 +134,22 @@ impl ServerHandle {
 
     /// Closes every connection and the port. Clients see it at once, as a closed or a reset connection.
     pub fn close(mut self) {
-        self.end();
+        self.stop_and_join();
     }
 
-    fn end(&mut self) {
+    fn stop_and_join(&mut self) {
         let Some(thread) = self.thread.take() else { return };
         self.shared.stop.store(true, Ordering::Release);
-        self.shared.ring();
-        // Its own panics are caught and told, so an error here is the event sink's.
+        self.shared.wake();
+        // The thread catches and reports its own panics, so an error here comes from the event
+        // sink.
         let _ = thread.join();
     }
 }
 
 impl Drop for ServerHandle {
     fn drop(&mut self) {
-        self.end();
+        self.stop_and_join();
     }
 }
 
@@ -164,25 +165,25 @@ impl fmt::Debug for ServerHandle {
 // === impl Shared ===
 
 impl Shared {
-    pub(crate) fn bell(&self) -> &OwnedFd {
-        &self.bell
+    pub(crate) fn wakeup_fd(&self) -> &OwnedFd {
+        &self.wakeup_fd
     }
 
     pub(crate) fn should_stop(&self) -> bool {
         self.stop.load(Ordering::Acquire)
     }
 
-    pub(crate) fn take_questions(&self) -> Vec<Question> {
-        mem::take(&mut *self.questions.lock())
+    pub(crate) fn take_queries(&self) -> Vec<WaitsQuery> {
+        mem::take(&mut *self.queries.lock())
     }
 
-    fn ask(&self, question: Question) {
-        self.questions.lock().push(question);
-        self.ring();
+    fn submit(&self, query: WaitsQuery) {
+        self.queries.lock().push(query);
+        self.wake();
     }
 
-    fn ring(&self) {
-        // A full counter rings already.
-        let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
+    fn wake(&self) {
+        // If the counter is full, a wakeup is already pending.
+        let _ = rustix::io::write(&self.wakeup_fd, &1u64.to_ne_bytes());
     }
 }

@@ -1,8 +1,8 @@
-//! Numbers about a running server.
+//! Statistics of a running server.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Numbers about a running server, as of its last turn.
+/// Statistics of a running server, as of its last event loop iteration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -24,13 +24,13 @@ pub struct Stats {
     pub memory: u64,
 }
 
-/// The same numbers, written by the server and read by anyone.
+/// Statistics that the server's thread writes and any thread can read.
 #[derive(Debug, Default)]
-pub(crate) struct Published {
+pub(crate) struct SharedStats {
     cells: [AtomicU64; 8],
 }
 
-impl Published {
+impl SharedStats {
     pub(crate) fn write(&self, stats: &Stats) {
         for (cell, number) in self.cells.iter().zip(stats.numbers()) {
             cell.store(number, Ordering::Relaxed);

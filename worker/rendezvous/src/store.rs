@@ -1,7 +1,7 @@
-//! What the server holds, and what each operation does to it.
+//! The server's data and the operations on it.
 //!
-//! No sockets here: an operation writes its reply into [`Replies`] and names the connections whose wait it ended
-//! in [`Store::take_woken`].
+//! This module has no sockets. An operation writes its reply to [`Replies`], and
+//! [`Store::take_woken`] returns the connections whose wait it ended.
 
 mod inits;
 mod keyspace;
@@ -14,17 +14,17 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 pub(crate) use inits::Rules;
-use inits::{Access, Inits, Membership, SHARED, SpaceId};
+use inits::{Access, Inits, Membership, SHARED_SPACE, SpaceId};
 use keyspace::Keyspace;
 pub use waits::Wait;
 use waits::{Waits, Wake};
 
-use crate::ledger::{Blob, Ledger, OVERHEAD};
+use crate::ledger::{BLOB_OVERHEAD_BYTES, Blob, Ledger};
 use crate::protocol::{Fields, Opcode, Violation};
 use crate::reactor::ConnectionId;
 use crate::replies::Replies;
 
-/// The reply to a `WAIT` or a `BARRIER` that is over.
+/// The reply that ends a `WAIT` or a `BARRIER`.
 pub(crate) const STOP_WAITING: u8 = 0;
 
 /// Values, queues, waits and rounds.
@@ -33,33 +33,34 @@ pub(crate) struct Store {
     ledger: Ledger,
     inits: Inits,
     shared: Keyspace,
-    /// Oldest first; as many as there are rounds alive, which is two but for a moment.
+    /// The keyspaces of the live rounds, oldest first. There are usually at most two.
     rounds: Vec<(SpaceId, Keyspace)>,
     waits: Waits,
     woken: Vec<ConnectionId>,
-    /// Whoever a `QUEUE_PUSH` woke and has not said anything since. If it goes away, the next one is woken.
-    owed: HashMap<ConnectionId, (SpaceId, Blob)>,
+    /// Connections that a `QUEUE_PUSH` woke and that have sent nothing since. If one of them gives
+    /// up, the next waiter is woken instead.
+    pending_wakeups: HashMap<ConnectionId, (SpaceId, Blob)>,
 }
 
-/// One connection, as the store knows it.
+/// The store's state for one connection.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: ConnectionId,
     address: IpAddr,
     membership: Membership,
-    /// It has a wait, or had one whose end it was not told yet.
+    /// Whether it has a wait, or has not yet been notified that its wait ended.
     waiting: bool,
 }
 
-/// One request: its operation, and its bytes from the operation's on.
+/// One request: its operation, and its bytes starting with the opcode.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'a> {
     pub(crate) opcode: Opcode,
     pub(crate) bytes: &'a [u8],
 }
 
-/// A session and where its replies go.
-struct Turn<'a> {
+/// The session that sent a request, and the buffer for its replies.
+struct Caller<'a> {
     session: &'a mut Session,
     replies: &'a mut Replies,
 }
@@ -71,8 +72,8 @@ impl Session {
         Self { id, address, membership: Membership::default(), waiting: false }
     }
 
-    /// It was told that its wait is over.
-    pub(crate) fn told(&mut self) {
+    /// Records that the client was notified of the end of its wait.
+    pub(crate) fn mark_notified(&mut self) {
         self.waiting = false;
     }
 }
@@ -88,7 +89,7 @@ impl Store {
             rounds: Vec::new(),
             waits: Waits::default(),
             woken: Vec::new(),
-            owed: HashMap::new(),
+            pending_wakeups: HashMap::new(),
         }
     }
 
@@ -101,42 +102,42 @@ impl Store {
         !self.woken.is_empty()
     }
 
-    /// Does what a request says.
+    /// Executes a request.
     pub(crate) fn execute(
         &mut self,
         session: &mut Session,
         request: Request<'_>,
         replies: &mut Replies,
     ) -> Result<(), Violation> {
-        self.begin(session.id, request.opcode);
+        self.settle_wakeup(session.id, request.opcode);
         self.ledger.admit(growth(request))?;
         let fields = Fields::new(request.bytes);
-        let turn = Turn { session, replies };
+        let caller = Caller { session, replies };
         match request.opcode {
-            Opcode::Set => self.set(turn, fields),
-            Opcode::CompareSet => self.compare_set(turn, fields),
-            Opcode::Get => self.get(turn, fields),
-            Opcode::Add => return self.add(turn, fields),
-            Opcode::Check => self.check(turn, fields),
-            Opcode::Wait => self.wait(turn, fields),
-            Opcode::GetNumKeys => self.count_keys(turn),
-            Opcode::DeleteKey => self.delete(turn, fields),
-            Opcode::Append => self.append(turn, fields),
-            Opcode::MultiGet => self.multi_get(turn, fields),
-            Opcode::MultiSet => self.multi_set(turn, fields),
-            Opcode::CancelWait => self.cancel_wait(turn),
-            Opcode::Ping => Self::ping(turn, fields),
-            Opcode::QueuePush => self.queue_push(turn, fields),
-            Opcode::QueuePop => self.queue_pop(turn, fields),
-            Opcode::QueueLen => self.queue_len(turn, fields),
-            Opcode::ListKeys => self.list_keys(turn),
-            Opcode::Barrier => return self.barrier(turn, fields),
+            Opcode::Set => self.set(caller, fields),
+            Opcode::CompareSet => self.compare_set(caller, fields),
+            Opcode::Get => self.get(caller, fields),
+            Opcode::Add => return self.add(caller, fields),
+            Opcode::Check => self.check(caller, fields),
+            Opcode::Wait => self.wait(caller, fields),
+            Opcode::GetNumKeys => self.count_keys(caller),
+            Opcode::DeleteKey => self.delete(caller, fields),
+            Opcode::Append => self.append(caller, fields),
+            Opcode::MultiGet => self.multi_get(caller, fields),
+            Opcode::MultiSet => self.multi_set(caller, fields),
+            Opcode::CancelWait => self.cancel_wait(caller),
+            Opcode::Ping => Self::ping(caller, fields),
+            Opcode::QueuePush => self.queue_push(caller, fields),
+            Opcode::QueuePop => self.queue_pop(caller, fields),
+            Opcode::QueueLen => self.queue_len(caller, fields),
+            Opcode::ListKeys => self.list_keys(caller),
+            Opcode::Barrier => return self.barrier(caller, fields),
         }
         Ok(())
     }
 
-    /// Does what a `SET` or `QUEUE_PUSH` says, and keeps the request as the value's memory. Other requests come
-    /// back.
+    /// Executes a `SET` or `QUEUE_PUSH` and reuses the request's buffer for the value. Returns the
+    /// buffer for any other request.
     pub(crate) fn execute_owned(
         &mut self,
         session: &mut Session,
@@ -147,24 +148,24 @@ impl Store {
         if !matches!(opcode, Opcode::Set | Opcode::QueuePush) {
             return Some(bytes);
         }
-        self.begin(session.id, opcode);
+        self.settle_wakeup(session.id, opcode);
         let mut fields = Fields::new(&bytes);
         let key = fields.string().to_vec();
         let start = bytes.len() - fields.string().len();
         let value = self.ledger.blob_from(bytes, start);
-        let mut turn = Turn { session, replies };
+        let mut caller = Caller { session, replies };
         if opcode == Opcode::Set {
-            self.put(&mut turn, &key, value);
+            self.put(&mut caller, &key, value);
         } else {
-            self.push(&mut turn, &key, value);
+            self.push(&mut caller, &key, value);
         }
         None
     }
 
-    /// A connection is closed.
+    /// Removes the state of a closed connection.
     pub(crate) fn disconnect(&mut self, session: &Session) {
         self.waits.cancel(session.id);
-        self.pass_on(session.id);
+        self.forward_wakeup(session.id);
         self.inits.leave(&session.membership);
         for space in self.inits.retire() {
             self.rounds.retain(|(round, _)| *round != space);
@@ -172,9 +173,9 @@ impl Store {
         }
     }
 
-    /// The keys that are waited for, the longest waited first, at most so many.
-    pub(crate) fn longest_waits(&self, most: usize) -> Vec<Wait> {
-        self.waits.longest(most, Instant::now())
+    /// Returns up to `limit` of the keys that connections wait for, longest wait first.
+    pub(crate) fn longest_waits(&self, limit: usize) -> Vec<Wait> {
+        self.waits.longest(limit, Instant::now())
     }
 
     pub(crate) fn waiting(&self) -> usize {
@@ -189,20 +190,21 @@ impl Store {
         self.inits.count()
     }
 
-    /// Whoever was woken for a queue and gives up leaves its turn to the next.
-    fn begin(&mut self, connection: ConnectionId, opcode: Opcode) {
-        if self.owed.is_empty() {
+    /// Settles a pending queue wakeup. If the connection cancels its wait, the wakeup goes to the
+    /// next waiter.
+    fn settle_wakeup(&mut self, connection: ConnectionId, opcode: Opcode) {
+        if self.pending_wakeups.is_empty() {
             return;
         }
         if opcode == Opcode::CancelWait {
-            self.pass_on(connection);
+            self.forward_wakeup(connection);
         } else {
-            self.owed.remove(&connection);
+            self.pending_wakeups.remove(&connection);
         }
     }
 
-    fn pass_on(&mut self, connection: ConnectionId) {
-        if let Some((space, key)) = self.owed.remove(&connection)
+    fn forward_wakeup(&mut self, connection: ConnectionId) {
+        if let Some((space, key)) = self.pending_wakeups.remove(&connection)
             && self.space(space).queue_len(key.as_slice()) > 0
         {
             self.wake_one(space, key.as_slice());
@@ -210,7 +212,7 @@ impl Store {
     }
 
     fn space(&mut self, id: SpaceId) -> &mut Keyspace {
-        if id == SHARED {
+        if id == SHARED_SPACE {
             return &mut self.shared;
         }
         let found = self.rounds.iter().rposition(|(round, _)| *round == id);
@@ -225,22 +227,22 @@ impl Store {
         self.inits.place(&mut session.membership, access, key)
     }
 
-    /// The namespace of a key that is not set by the request.
+    /// Returns the namespace of a key that the request does not set.
     fn find(&mut self, session: &mut Session, key: &[u8]) -> (SpaceId, &mut Keyspace) {
         let space = self.place(session, Access::Other, key);
         (space, self.space(space))
     }
 
-    /// Ends waits, and tells this connection first if its own was among them: its reply to this very request
-    /// comes after.
-    fn wake(&mut self, turn: &mut Turn<'_>, space: SpaceId, key: &[u8], wake: Wake) {
+    /// Ends waits on a key. If the caller's own wait is among them, it is notified before the reply
+    /// to this request.
+    fn wake(&mut self, caller: &mut Caller<'_>, space: SpaceId, key: &[u8], wake: Wake) {
         self.waits.notify(space, key, wake, &mut self.woken);
-        if turn.session.waiting
-            && let Some(own) = self.woken.iter().rposition(|woken| *woken == turn.session.id)
+        if caller.session.waiting
+            && let Some(own) = self.woken.iter().rposition(|woken| *woken == caller.session.id)
         {
             self.woken.remove(own);
-            turn.session.waiting = false;
-            turn.replies.push(&[STOP_WAITING]);
+            caller.session.waiting = false;
+            caller.replies.push(&[STOP_WAITING]);
         }
     }
 
@@ -248,12 +250,12 @@ impl Store {
         let before = self.woken.len();
         self.waits.notify(space, key, Wake::One, &mut self.woken);
         if let Some(connection) = self.woken.get(before) {
-            self.owed.insert(*connection, (space, self.ledger.blob(key)));
+            self.pending_wakeups.insert(*connection, (space, self.ledger.blob(key)));
         }
     }
 }
 
-/// By how much a request can make the store grow, at most.
+/// Returns an upper bound on the memory that a request can add to the store.
 fn growth(request: Request<'_>) -> usize {
     let strings = match request.opcode {
         Opcode::Set
@@ -266,7 +268,7 @@ fn growth(request: Request<'_>) -> usize {
         Opcode::MultiSet => 2 * Fields::new(request.bytes).word() as usize,
         _ => return 0,
     };
-    request.bytes.len() + strings * OVERHEAD
+    request.bytes.len() + strings * BLOB_OVERHEAD_BYTES
 }
 
 #[cfg(test)]

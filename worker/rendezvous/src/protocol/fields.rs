@@ -1,6 +1,6 @@
-//! Reads the fields of a request that [`Scan`](super::Scan) has found to be whole.
+//! Reads the fields of a request that [`Scan`](super::Scan) has found to be complete.
 
-/// What is left of the request.
+/// The unread part of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'a> {
     rest: &'a [u8],
@@ -29,10 +29,10 @@ impl<'a> Fields<'a> {
         self.array()
     }
 
-    /// The strings of a list: its count, then they.
+    /// Reads a list: a count followed by that many strings.
     pub(crate) fn keys(&mut self) -> Keys<'a> {
-        let left = self.word();
-        Keys { fields: *self, left }
+        let remaining = self.word();
+        Keys { fields: *self, remaining }
     }
 
     fn array<const N: usize>(&mut self) -> [u8; N] {
@@ -46,14 +46,14 @@ impl<'a> Fields<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keys<'a> {
     fields: Fields<'a>,
-    left: u64,
+    remaining: u64,
 }
 
 impl<'a> Iterator for Keys<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         Some(self.fields.string())
     }
 }

@@ -1,6 +1,6 @@
 //! The operations and the fields of their requests.
 
-/// An operation. The numbers are the wire's.
+/// An operation. [`Opcode::from_byte`] has the wire numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Opcode {
     Set,
@@ -32,14 +32,14 @@ pub(crate) enum Field {
     Word,
     /// Four bytes.
     Nonce,
-    /// A count, and as many keys.
+    /// A count followed by that many keys.
     Keys,
-    /// A count, and as many keys with a value after each.
+    /// A count followed by that many key-value pairs.
     Pairs,
 }
 
 impl Opcode {
-    /// `None` for the opening's number, 0, and for what a newer torch may have.
+    /// Returns `None` for 0, which is the handshake, and for operations of a newer torch.
     pub(crate) fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Set,

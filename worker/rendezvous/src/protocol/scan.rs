@@ -1,52 +1,52 @@
-//! Finds where a request ends, without reading any part of it twice.
+//! Finds the end of a request without reading any part of it twice.
 //!
-//! torch sends a request in pieces of 1,440 bytes, so most long ones arrive so. A [`Scan`] remembers how far it
-//! came and goes on from there when more bytes are in; lengths are judged as soon as they are seen, so a
-//! client that announces too much is refused before it sends it.
+//! torch sends a request in pieces of 1,440 bytes, so most long requests arrive incomplete. A
+//! [`Scan`] keeps its position and resumes when more bytes arrive. Lengths are checked as soon as
+//! they are read, so a client that announces too much is rejected before it sends the data.
 
-use super::{Field, Limit, MAX_KEY, MAX_KEYS, MAX_VALUE, Numbering, Opcode, Violation};
+use super::{Field, Limit, MAX_KEY_BYTES, MAX_KEYS, MAX_VALUE_BYTES, Numbering, Opcode, Violation};
 
-/// How far one request has been read. It starts at the operation's byte.
+/// The progress of scanning one request, which starts at the opcode.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     numbering: Numbering,
     opcode: Option<Opcode>,
-    /// The field under way.
+    /// The index of the current field.
     field: usize,
-    /// The strings that are left of a list; `None` before its count.
-    left: Option<u64>,
-    /// The offset of what was not read yet.
+    /// The number of strings that remain in the current list, or `None` before its count is read.
+    remaining: Option<u64>,
+    /// The offset of the first unread byte.
     at: usize,
 }
 
 /// What [`Scan::advance`] found.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Scanned {
-    /// The request is whole, and so long.
-    Whole { opcode: Opcode, len: usize },
-    /// More is needed.
+    /// The request is complete and `len` bytes long.
+    Complete { opcode: Opcode, len: usize },
+    /// More bytes are needed.
     Partial {
-        /// The request is at least so long.
+        /// A lower bound on the request's length.
         at_least: usize,
-        /// It is exactly so long.
+        /// Whether that bound is the exact length.
         exact: bool,
     },
 }
 
-/// A field, or a part of it, whose bytes are not all there.
+/// A field whose bytes have not all arrived.
 struct Missing {
     until: usize,
     exact: bool,
 }
 
-const LENGTH: usize = 8;
+const WORD_BYTES: usize = 8;
 
 impl Scan {
     pub(crate) fn new(numbering: Numbering) -> Self {
         Self { numbering, ..Self::default() }
     }
 
-    /// Reads on in `bytes`, which begin with the request and may hold more than it.
+    /// Continues scanning `bytes`, which begin with the request and may extend beyond it.
     pub(crate) fn advance(&mut self, bytes: &[u8]) -> Result<Scanned, Violation> {
         let Some(opcode) = self.opcode(bytes)? else {
             return Ok(Scanned::Partial { at_least: 1, exact: false });
@@ -58,16 +58,16 @@ impl Scan {
                 return Ok(Scanned::Partial { at_least: until, exact });
             }
             self.field += 1;
-            self.left = None;
+            self.remaining = None;
         }
-        Ok(Scanned::Whole { opcode, len: self.at })
+        Ok(Scanned::Complete { opcode, len: self.at })
     }
 
     fn opcode(&mut self, bytes: &[u8]) -> Result<Option<Opcode>, Violation> {
         if let (None, Some(&byte)) = (self.opcode, bytes.first()) {
             let number = match self.numbering {
                 Numbering::Current => byte,
-                Numbering::Old => byte.saturating_add(1),
+                Numbering::Legacy => byte.saturating_add(1),
             };
             let opcode = Opcode::from_byte(number).ok_or(match number {
                 0 => Violation::SecondValidate,
@@ -101,13 +101,13 @@ impl Scan {
 
     fn string(&mut self, bytes: &[u8], limit: Limit) -> Result<Result<(), Missing>, Violation> {
         let Some(len) = word_at(bytes, self.at) else {
-            return Ok(Err(Missing { until: self.at + LENGTH, exact: false }));
+            return Ok(Err(Missing { until: self.at + WORD_BYTES, exact: false }));
         };
-        let most = if limit == Limit::Key { MAX_KEY } else { MAX_VALUE };
-        if len > most {
+        let max_len = if limit == Limit::Key { MAX_KEY_BYTES } else { MAX_VALUE_BYTES };
+        if len > max_len {
             return Err(Violation::OverLimit { limit, size: len });
         }
-        let until = self.at + LENGTH + len as usize;
+        let until = self.at + WORD_BYTES + len as usize;
         if bytes.len() < until {
             return Ok(Err(Missing { until, exact: true }));
         }
@@ -115,39 +115,39 @@ impl Scan {
         Ok(Ok(()))
     }
 
-    /// Keys, or keys and values by turns.
+    /// Skips a list of keys, or of alternating keys and values.
     fn list(&mut self, bytes: &[u8], pairs: bool) -> Result<Result<(), Missing>, Violation> {
-        let mut left = match self.left {
-            Some(left) => left,
+        let mut remaining = match self.remaining {
+            Some(remaining) => remaining,
             None => {
                 let Some(count) = word_at(bytes, self.at) else {
-                    return Ok(Err(Missing { until: self.at + LENGTH, exact: false }));
+                    return Ok(Err(Missing { until: self.at + WORD_BYTES, exact: false }));
                 };
                 if count > MAX_KEYS {
                     return Err(Violation::OverLimit { limit: Limit::Keys, size: count });
                 }
-                self.at += LENGTH;
+                self.at += WORD_BYTES;
                 if pairs { count * 2 } else { count }
             }
         };
-        while left > 0 {
-            let value = pairs && left % 2 == 1;
+        while remaining > 0 {
+            let value = pairs && remaining % 2 == 1;
             let limit = if value { Limit::Value } else { Limit::Key };
             if let Err(missing) = self.string(bytes, limit)? {
-                self.left = Some(left);
-                let until = missing.until + (left as usize - 1) * LENGTH;
-                return Ok(Err(Missing { until, exact: missing.exact && left == 1 }));
+                self.remaining = Some(remaining);
+                let until = missing.until + (remaining as usize - 1) * WORD_BYTES;
+                return Ok(Err(Missing { until, exact: missing.exact && remaining == 1 }));
             }
-            left -= 1;
+            remaining -= 1;
         }
-        self.left = Some(0);
+        self.remaining = Some(0);
         Ok(Ok(()))
     }
 }
 
 /// The little-endian word at an offset.
 fn word_at(bytes: &[u8], at: usize) -> Option<u64> {
-    let word = bytes.get(at..)?.first_chunk::<LENGTH>()?;
+    let word = bytes.get(at..)?.first_chunk::<WORD_BYTES>()?;
     Some(u64::from_le_bytes(*word))
 }
 

@@ -1,8 +1,9 @@
-//! One connection: bytes in, requests executed, replies out.
+//! One connection: reads requests, executes them and writes the replies.
 //!
-//! Most requests arrive whole, in a buffer that all connections share; an idle connection has none. What is left of
-//! a request that is not whole moves to a buffer of the connection's own, which is made as long as the request
-//! says it will be, so that a value of a megabyte is read where it stays.
+//! Most requests arrive complete and are read into a buffer that all connections share, so an idle
+//! connection has no buffer. An incomplete request moves to the connection's own buffer, which is
+//! sized to the announced length. A large value is therefore read directly into its final
+//! allocation.
 
 use std::mem;
 use std::net::IpAddr;
@@ -15,7 +16,7 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 
 use super::{ConnectionId, Epoll};
 use crate::ledger::{Charge, Ledger};
-use crate::protocol::{Greeting, Numbering, Scan, Scanned, Violation, greet};
+use crate::protocol::{Handshake, Numbering, Scan, Scanned, Violation, parse_handshake};
 use crate::replies::Replies;
 use crate::store::{Request, STOP_WAITING, Session, Store};
 
@@ -23,89 +24,89 @@ use crate::store::{Request, STOP_WAITING, Session, Store};
 pub(super) struct Connection {
     socket: OwnedFd,
     peer: IpAddr,
-    /// `None` before its first bytes.
+    /// `None` until the handshake is complete.
     numbering: Option<Numbering>,
     session: Session,
     scan: Scan,
     input: Input,
     output: Option<Box<Output>>,
-    watched: EventFlags,
-    /// The client has sent all it will; what is left is to deliver its replies.
-    ending: bool,
+    interest: EventFlags,
+    /// The client has closed its side; only its replies remain to be sent.
+    is_half_closed: bool,
 }
 
-/// What came of a request that is not whole.
+/// The received part of an incomplete request.
 #[derive(Debug)]
 struct Input {
     bytes: Vec<u8>,
     charge: Charge,
-    wanted: Wanted,
+    expected: ExpectedLength,
 }
 
-/// How long the request is at least, and whether it is exactly so long.
+/// A lower bound on the request's length, and whether it is exact.
 #[derive(Debug, Default)]
-struct Wanted {
+struct ExpectedLength {
     at_least: usize,
     exact: bool,
 }
 
-/// What one read brought.
+/// The result of one read.
 #[derive(Clone, Copy, Debug)]
-enum Got {
-    /// As many bytes as there was room for; there may be more.
+enum ReadOutcome {
+    /// The read filled the buffer, so more data may be available.
     Full(usize),
-    /// All there was.
-    Some,
-    Nothing,
+    /// The read returned all available data.
+    Drained,
+    WouldBlock,
     /// The client will send no more.
-    End,
+    Eof,
 }
 
-/// Replies that the kernel did not take yet.
+/// Replies that the kernel has not accepted yet.
 #[derive(Debug)]
 struct Output {
     replies: Replies,
     charge: Charge,
 }
 
-/// What the connections share, as there is one thread.
-pub(super) struct Desk {
+/// The state that all connections share. It needs no lock because there is one thread.
+pub(super) struct Context {
     pub(super) store: Store,
     pub(super) ledger: Ledger,
     pub(super) replies: Replies,
     pub(super) requests: u64,
-    inbox: Vec<u8>,
+    read_buffer: Vec<u8>,
 }
 
 /// Why a connection is closed.
 #[derive(Debug)]
-pub(super) enum Closing {
-    /// The client closed it, or it broke.
-    Gone,
-    /// It is no client, and these were its first bytes.
+pub(super) enum CloseReason {
+    /// The client closed the connection, or it failed.
+    Disconnected,
+    /// The peer is not torch. Contains its first bytes.
     Refused(Vec<u8>),
-    /// It asked for something that is not done.
-    Broke(Violation),
+    /// The client violated the protocol.
+    Violation(Violation),
 }
 
-/// What one read takes, but for a request that is known to be longer.
-const INBOX: usize = 64 << 10;
+/// The size of the shared read buffer.
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
-/// How much one connection may send before the others have their turn.
-const TURN: usize = 1 << 20;
+/// The number of bytes read from one connection before the others are served.
+const MAX_READ_PER_ITERATION: usize = 1 << 20;
 
-/// The least that is made room for when it is not known how much comes.
-const PIECE: usize = 4 << 10;
+/// The minimum buffer growth when the length of a request is unknown.
+const MIN_BUFFER_GROWTH: usize = 4 << 10;
 
-/// From this length on a value keeps the buffer it was read into.
-const KEEP: usize = 32 << 10;
+/// A value of at least this length keeps the buffer that it was read into.
+const ZERO_COPY_THRESHOLD: usize = 32 << 10;
 
 // === impl Desk ===
 
-impl Desk {
+impl Context {
     pub(super) fn new(store: Store, ledger: Ledger) -> Self {
-        let inbox = Vec::with_capacity(INBOX);
-        Self { store, ledger, replies: Replies::default(), requests: 0, inbox }
+        let read_buffer = Vec::with_capacity(READ_BUFFER_BYTES);
+        Self { store, ledger, replies: Replies::default(), requests: 0, read_buffer }
     }
 }
 
@@ -119,10 +120,14 @@ impl Connection {
             numbering: None,
             session: Session::new(id, peer),
             scan: Scan::default(),
-            input: Input { bytes: Vec::new(), charge: ledger.charge(0), wanted: Wanted::default() },
+            input: Input {
+                bytes: Vec::new(),
+                charge: ledger.charge(0),
+                expected: ExpectedLength::default(),
+            },
             output: None,
-            watched: EventFlags::IN,
-            ending: false,
+            interest: EventFlags::IN,
+            is_half_closed: false,
         }
     }
 
@@ -134,58 +139,58 @@ impl Connection {
         &self.session
     }
 
-    /// Reads and serves what there is, to the end of the turn.
-    fn receive(&mut self, desk: &mut Desk) -> Result<(), Closing> {
+    /// Reads and executes the available requests, up to `MAX_READ_PER_ITERATION` bytes.
+    fn receive(&mut self, context: &mut Context) -> Result<(), CloseReason> {
         let mut taken = 0;
-        while taken < TURN && self.output.is_none() {
-            let got = if self.input.bytes.is_empty() {
-                self.receive_shared(desk)?
+        while taken < MAX_READ_PER_ITERATION && self.output.is_none() {
+            let outcome = if self.input.bytes.is_empty() {
+                self.receive_shared(context)?
             } else {
-                self.receive_own(desk)?
+                self.receive_own(context)?
             };
-            match got {
-                Got::Full(len) => taken += len,
-                Got::Some | Got::Nothing => break,
-                Got::End if self.output.is_none() => return Err(Closing::Gone),
-                Got::End => self.ending = true,
+            match outcome {
+                ReadOutcome::Full(len) => taken += len,
+                ReadOutcome::Drained | ReadOutcome::WouldBlock => break,
+                ReadOutcome::Eof if self.output.is_none() => return Err(CloseReason::Disconnected),
+                ReadOutcome::Eof => self.is_half_closed = true,
             }
         }
         Ok(())
     }
 
     /// Reads into the shared buffer.
-    fn receive_shared(&mut self, desk: &mut Desk) -> Result<Got, Closing> {
-        let mut inbox = mem::take(&mut desk.inbox);
-        inbox.clear();
-        let got = read(&self.socket, &mut inbox).and_then(|got| {
-            let used = self.serve(&inbox, desk)?;
-            if used < inbox.len() {
-                self.input.keep(&inbox[used..], &desk.ledger)?;
+    fn receive_shared(&mut self, context: &mut Context) -> Result<ReadOutcome, CloseReason> {
+        let mut read_buffer = mem::take(&mut context.read_buffer);
+        read_buffer.clear();
+        let outcome = read(&self.socket, &mut read_buffer).and_then(|outcome| {
+            let used = self.serve(&read_buffer, context)?;
+            if used < read_buffer.len() {
+                self.input.keep(&read_buffer[used..], &context.ledger)?;
             }
-            Ok(got)
+            Ok(outcome)
         });
-        desk.inbox = inbox;
-        got
+        context.read_buffer = read_buffer;
+        outcome
     }
 
-    /// Reads on, into the connection's own buffer.
-    fn receive_own(&mut self, desk: &mut Desk) -> Result<Got, Closing> {
-        self.input.make_room(&desk.ledger)?;
-        let got = read(&self.socket, &mut self.input.bytes)?;
-        self.serve_own(desk)?;
-        Ok(got)
+    /// Reads more of a request into the connection's own buffer.
+    fn receive_own(&mut self, context: &mut Context) -> Result<ReadOutcome, CloseReason> {
+        self.input.reserve(&context.ledger)?;
+        let outcome = read(&self.socket, &mut self.input.bytes)?;
+        self.serve_own(context)?;
+        Ok(outcome)
     }
 
-    /// Serves what is in the connection's own buffer.
-    fn serve_own(&mut self, desk: &mut Desk) -> Result<(), Closing> {
+    /// Executes the requests in the connection's own buffer.
+    fn serve_own(&mut self, context: &mut Context) -> Result<(), CloseReason> {
         let mut bytes = mem::take(&mut self.input.bytes);
-        if self.numbering.is_some() && bytes.len() >= KEEP {
-            match self.serve_owned(bytes, desk)? {
-                Some(others) => bytes = others,
+        if self.numbering.is_some() && bytes.len() >= ZERO_COPY_THRESHOLD {
+            match self.serve_owned(bytes, context)? {
+                Some(unused) => bytes = unused,
                 None => return Ok(()),
             }
         }
-        let used = self.serve(&bytes, desk)?;
+        let used = self.serve(&bytes, context)?;
         if used < bytes.len() {
             bytes.drain(..used);
             self.input.bytes = bytes;
@@ -195,65 +200,71 @@ impl Connection {
         Ok(())
     }
 
-    /// Serves the one request that these bytes are, if its value can keep them.
-    fn serve_owned(&mut self, bytes: Vec<u8>, desk: &mut Desk) -> Result<Option<Vec<u8>>, Closing> {
-        match self.scan.advance(&bytes).map_err(Closing::Broke)? {
-            Scanned::Whole { opcode, len } if len == bytes.len() => {
-                let (session, replies) = (&mut self.session, &mut desk.replies);
-                let left = desk.store.execute_owned(session, opcode, bytes, replies);
-                if left.is_none() {
-                    desk.requests += 1;
+    /// Executes `bytes` if they are exactly one request whose value can take over the buffer.
+    /// Otherwise returns them.
+    fn serve_owned(
+        &mut self,
+        bytes: Vec<u8>,
+        context: &mut Context,
+    ) -> Result<Option<Vec<u8>>, CloseReason> {
+        match self.scan.advance(&bytes).map_err(CloseReason::Violation)? {
+            Scanned::Complete { opcode, len } if len == bytes.len() => {
+                let (session, replies) = (&mut self.session, &mut context.replies);
+                let unused = context.store.execute_owned(session, opcode, bytes, replies);
+                if unused.is_none() {
+                    context.requests += 1;
                     self.scan = Scan::new(self.numbering.unwrap_or_default());
                     self.input.charge.resize(0);
-                    self.flush(desk)?;
+                    self.flush(context)?;
                 }
-                Ok(left)
+                Ok(unused)
             }
             _ => Ok(Some(bytes)),
         }
     }
 
-    /// Serves the whole requests of these bytes, and says how many bytes they have.
-    fn serve(&mut self, bytes: &[u8], desk: &mut Desk) -> Result<usize, Closing> {
-        let served = self.execute(bytes, desk);
-        // Replies to what came before a mistake are still due.
-        let flushed = self.flush(desk);
+    /// Executes the complete requests in `bytes` and returns their total length.
+    fn serve(&mut self, bytes: &[u8], context: &mut Context) -> Result<usize, CloseReason> {
+        let served = self.execute(bytes, context);
+        // Replies to the requests before a violation must still be sent.
+        let flushed = self.flush(context);
         let used = served?;
         flushed?;
         Ok(used)
     }
 
-    fn execute(&mut self, bytes: &[u8], desk: &mut Desk) -> Result<usize, Closing> {
+    fn execute(&mut self, bytes: &[u8], context: &mut Context) -> Result<usize, CloseReason> {
         let mut used = 0;
         if self.numbering.is_none() {
-            match greet(bytes) {
-                Greeting::Client { numbering, opening } => {
+            match parse_handshake(bytes) {
+                Handshake::Client { numbering, handshake_len } => {
                     self.numbering = Some(numbering);
                     self.scan = Scan::new(numbering);
-                    used = opening;
+                    used = handshake_len;
                 }
-                Greeting::Incomplete => return Ok(0),
-                Greeting::Refused => return Err(Closing::Refused(bytes.to_vec())),
+                Handshake::Incomplete => return Ok(0),
+                Handshake::Refused => return Err(CloseReason::Refused(bytes.to_vec())),
             }
         }
-        self.input.wanted = Wanted::default();
+        self.input.expected = ExpectedLength::default();
         while used < bytes.len() && self.output.is_none() {
             let bytes = &bytes[used..];
-            match self.scan.advance(bytes).map_err(Closing::Broke)? {
-                Scanned::Whole { opcode, len } => {
+            match self.scan.advance(bytes).map_err(CloseReason::Violation)? {
+                Scanned::Complete { opcode, len } => {
                     let request = Request { opcode, bytes: &bytes[..len] };
-                    desk.store
-                        .execute(&mut self.session, request, &mut desk.replies)
-                        .map_err(Closing::Broke)?;
-                    desk.requests += 1;
+                    context
+                        .store
+                        .execute(&mut self.session, request, &mut context.replies)
+                        .map_err(CloseReason::Violation)?;
+                    context.requests += 1;
                     self.scan = Scan::new(self.numbering.unwrap_or_default());
                     used += len;
-                    if desk.replies.is_much() {
-                        self.flush(desk)?;
+                    if context.replies.should_flush() {
+                        self.flush(context)?;
                     }
                 }
                 Scanned::Partial { at_least, exact } => {
-                    self.input.wanted = Wanted { at_least, exact };
+                    self.input.expected = ExpectedLength { at_least, exact };
                     break;
                 }
             }
@@ -261,24 +272,25 @@ impl Connection {
         Ok(used)
     }
 
-    /// Sends the gathered replies. What the kernel does not take becomes the connection's output.
-    fn flush(&mut self, desk: &mut Desk) -> Result<(), Closing> {
-        match desk.replies.send(&self.socket) {
+    /// Sends the buffered replies. Whatever the kernel does not accept becomes the connection's
+    /// output.
+    fn flush(&mut self, context: &mut Context) -> Result<(), CloseReason> {
+        match context.replies.send(&self.socket) {
             Ok(true) => Ok(()),
             Ok(false) => {
-                let output = Output::new(mem::take(&mut desk.replies), &desk.ledger)?;
+                let output = Output::new(mem::take(&mut context.replies), &context.ledger)?;
                 self.output = Some(Box::new(output));
                 Ok(())
             }
             Err(_) => {
-                desk.replies = Replies::default();
-                Err(Closing::Gone)
+                context.replies = Replies::default();
+                Err(CloseReason::Disconnected)
             }
         }
     }
 
-    /// Sends on; when all is sent, serves what waited for that.
-    fn drain(&mut self, desk: &mut Desk) -> Result<(), Closing> {
+    /// Continues sending the output. Once it is sent, executes the requests that were waiting.
+    fn drain(&mut self, context: &mut Context) -> Result<(), CloseReason> {
         if let Some(output) = &mut self.output
             && !output.send(&self.socket)?
         {
@@ -286,19 +298,23 @@ impl Connection {
         }
         self.output = None;
         if !self.input.bytes.is_empty() {
-            self.serve_own(desk)?;
+            self.serve_own(context)?;
         }
-        if self.ending && self.output.is_none() { Err(Closing::Gone) } else { Ok(()) }
+        if self.is_half_closed && self.output.is_none() {
+            Err(CloseReason::Disconnected)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Does what can be done now.
-    pub(super) fn turn(&mut self, desk: &mut Desk) -> Result<(), Closing> {
-        if self.output.is_some() { self.drain(desk) } else { self.receive(desk) }
+    /// Handles a readiness event.
+    pub(super) fn process(&mut self, context: &mut Context) -> Result<(), CloseReason> {
+        if self.output.is_some() { self.drain(context) } else { self.receive(context) }
     }
 
-    /// Tells the client that what it waits for is there.
-    pub(super) fn stop_waiting(&mut self, ledger: &Ledger) -> Result<(), Closing> {
-        self.session.told();
+    /// Notifies the client that its wait has ended.
+    pub(super) fn stop_waiting(&mut self, ledger: &Ledger) -> Result<(), CloseReason> {
+        self.session.mark_notified();
         if let Some(output) = &mut self.output {
             output.replies.push(&[STOP_WAITING]);
             return Ok(());
@@ -311,17 +327,17 @@ impl Connection {
                 self.output = Some(Box::new(Output::new(replies, ledger)?));
                 Ok(())
             }
-            Err(_) => Err(Closing::Gone),
+            Err(_) => Err(CloseReason::Disconnected),
         }
     }
 
-    /// Watches for what comes next: room for replies, or requests.
-    pub(super) fn watch(&mut self, epoll: &Epoll) -> Result<(), Closing> {
-        let wanted = if self.output.is_some() { EventFlags::OUT } else { EventFlags::IN };
-        if wanted != self.watched {
+    /// Registers for writability while there is output, and for readability otherwise.
+    pub(super) fn update_interest(&mut self, epoll: &Epoll) -> Result<(), CloseReason> {
+        let interest = if self.output.is_some() { EventFlags::OUT } else { EventFlags::IN };
+        if interest != self.interest {
             let id = self.session.id.into();
-            epoll.modify(&self.socket, id, wanted).map_err(|_| Closing::Gone)?;
-            self.watched = wanted;
+            epoll.modify(&self.socket, id, interest).map_err(|_| CloseReason::Disconnected)?;
+            self.interest = interest;
         }
         Ok(())
     }
@@ -330,24 +346,25 @@ impl Connection {
 // === impl Input ===
 
 impl Input {
-    /// Keeps the beginning of a request.
-    fn keep(&mut self, bytes: &[u8], ledger: &Ledger) -> Result<(), Closing> {
-        let len = bytes.len().max(self.wanted.at_least);
-        ledger.admit(len).map_err(Closing::Broke)?;
+    /// Stores the beginning of a request.
+    fn keep(&mut self, bytes: &[u8], ledger: &Ledger) -> Result<(), CloseReason> {
+        let len = bytes.len().max(self.expected.at_least);
+        ledger.admit(len).map_err(CloseReason::Violation)?;
         self.bytes = Vec::with_capacity(len);
         self.bytes.extend_from_slice(bytes);
         self.charge.resize(self.bytes.capacity());
         Ok(())
     }
 
-    /// Makes room for the rest of a request, or for a good part of it.
-    fn make_room(&mut self, ledger: &Ledger) -> Result<(), Closing> {
+    /// Grows the buffer for the rest of a request, or for a large part of it.
+    fn reserve(&mut self, ledger: &Ledger) -> Result<(), CloseReason> {
         let len = self.bytes.len();
-        let missing = self.wanted.at_least.saturating_sub(len).max(1);
+        let missing = self.expected.at_least.saturating_sub(len).max(1);
         if self.bytes.capacity() - len < missing {
             // A list's length is known only at its end: grow by doubling.
-            let more = if self.wanted.exact { missing } else { missing.max(len).max(PIECE) };
-            ledger.admit(more).map_err(Closing::Broke)?;
+            let more =
+                if self.expected.exact { missing } else { missing.max(len).max(MIN_BUFFER_GROWTH) };
+            ledger.admit(more).map_err(CloseReason::Violation)?;
             self.bytes.reserve_exact(more);
             self.charge.resize(self.bytes.capacity());
         }
@@ -358,28 +375,28 @@ impl Input {
 // === impl Output ===
 
 impl Output {
-    fn new(replies: Replies, ledger: &Ledger) -> Result<Self, Closing> {
+    fn new(replies: Replies, ledger: &Ledger) -> Result<Self, CloseReason> {
         let memory = replies.memory();
-        ledger.admit(memory).map_err(Closing::Broke)?;
+        ledger.admit(memory).map_err(CloseReason::Violation)?;
         Ok(Self { replies, charge: ledger.charge(memory) })
     }
 
-    /// Whether all is sent.
-    fn send(&mut self, socket: &OwnedFd) -> Result<bool, Closing> {
-        let all = self.replies.send(socket).map_err(|_| Closing::Gone)?;
+    /// Sends as much as possible and returns whether everything was sent.
+    fn send(&mut self, socket: &OwnedFd) -> Result<bool, CloseReason> {
+        let is_done = self.replies.send(socket).map_err(|_| CloseReason::Disconnected)?;
         self.charge.resize(self.replies.memory());
-        Ok(all)
+        Ok(is_done)
     }
 }
 
-/// Reads once into a buffer's room, of which there is some.
-fn read(socket: &OwnedFd, buffer: &mut Vec<u8>) -> Result<Got, Closing> {
-    let room = buffer.capacity() - buffer.len();
+/// Reads once into the buffer's spare capacity, which must not be empty.
+fn read(socket: &OwnedFd, buffer: &mut Vec<u8>) -> Result<ReadOutcome, CloseReason> {
+    let capacity = buffer.capacity() - buffer.len();
     match recv(socket, spare_capacity(buffer), RecvFlags::empty()) {
-        Ok((0, _)) => Ok(Got::End),
-        Ok((len, _)) if len == room => Ok(Got::Full(len)),
-        Ok(_) => Ok(Got::Some),
-        Err(Errno::AGAIN | Errno::INTR) => Ok(Got::Nothing),
-        Err(_) => Err(Closing::Gone),
+        Ok((0, _)) => Ok(ReadOutcome::Eof),
+        Ok((len, _)) if len == capacity => Ok(ReadOutcome::Full(len)),
+        Ok(_) => Ok(ReadOutcome::Drained),
+        Err(Errno::AGAIN | Errno::INTR) => Ok(ReadOutcome::WouldBlock),
+        Err(_) => Err(CloseReason::Disconnected),
     }
 }

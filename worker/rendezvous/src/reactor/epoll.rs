@@ -8,13 +8,13 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::io::Errno;
 
-/// A set of watched sockets. A socket that is closed leaves it by itself.
+/// A set of watched sockets. Closing a socket removes it from the set.
 #[derive(Debug)]
 pub(crate) struct Epoll(OwnedFd);
 
 impl Epoll {
-    /// How many events one turn takes.
-    pub(crate) const EVENTS: usize = 512;
+    /// The maximum number of events per iteration.
+    pub(crate) const MAX_EVENTS: usize = 512;
 
     pub(crate) fn new() -> Result<Self, Errno> {
         epoll::create(CreateFlags::CLOEXEC).map(Self)
@@ -38,7 +38,7 @@ impl Epoll {
         epoll::modify(&self.0, socket, EventData::new_u64(token), flags)
     }
 
-    /// Waits until something happens, or the time is over. `events` is empty and has room.
+    /// Waits for events or the timeout. `events` must be empty and have spare capacity.
     pub(crate) fn wait(
         &self,
         events: &mut Vec<Event>,

@@ -1,37 +1,44 @@
-//! Which namespace a key belongs to.
+//! Decides which namespace a key belongs to.
 //!
-//! # The trouble
-//! Since torch 2.6 every call of `init_process_group` uses the same keys (`/default_pg/0//cpu//0/<rank>` for gloo;
-//! up to 2.5 `//worker/attempt_<restarts>/default_pg/...`, where the number changes only with the process). When
-//! the processes of a job initialise a second time in one store, whoever comes first reads what its peers wrote
-//! the first time, and connects to addresses that nobody listens on. Upstream's store has this fault: with a
-//! third of a second between two processes, one second call of six succeeds.
+//! # The problem
+//! Since torch 2.6, every call of `init_process_group` uses the same keys
+//! (`/default_pg/0//cpu//0/<rank>` for gloo). Up to 2.5 they are
+//! `//worker/attempt_<restarts>/default_pg/...`, where the number changes only when the process
+//! restarts. When the processes of a job initialise a second time in one store, the first to arrive
+//! reads what its peers wrote the first time and connects to dead addresses. Upstream's store has
+//! this bug: with a third of a second between two processes, one in six second calls succeeds.
 //!
 //! # The rules
-//! A *round* is one call of `init_process_group` by all processes together. Each round has a namespace.
-//! 1. Only keys of process groups (the two shapes above) live in rounds. All others are shared: stores that users
-//!    open themselves, torchrun's rendezvous, RPC, and what users put into a store before they hand it on.
-//! 2. A connection of a round announces itself with `ADD init/ 1`, which env:// does before anything else. At its
-//!    first group key it *enters*: the newest round, or a new one if it was in the newest before.
-//! 3. Who it is, is told by its first group key. If it writes one that ends with a number, the key itself tells:
-//!    gloo writes its own rank's address before it reads, in every version from 2.2 to 2.15, for the default
-//!    backend, with lazy connections and in debug mode alike; NCCL's root writes its id. So equal process ids
-//!    behind one address and clients without any do no harm. If it reads, as NCCL's other ranks do, its address
-//!    and process id tell. They may name several processes ([`Rules::distinct_pids`]), or be unknown (torch
-//!    before 2.4.1 sends none): then rounds are counted full by the world size, and without that, nobody who only
-//!    reads opens a second round.
-//! 4. It stays in its round until it is closed. The signals of NCCL's monitor (`exception_dump`,
-//!    `remote_error`) have no group in their keys; they follow the connection, so that a timeout in one
-//!    round does not end the next.
-//! 5. A connection that does not announce itself (a clone, or a store of the user's own) uses group keys and
-//!    signals in the latest round of its process, or shared ones if there is none.
+//! A *round* is one call of `init_process_group` by all processes together. Each round has a
+//! namespace.
+//! - Only process group keys (the two forms above) belong to rounds. All other keys are shared:
+//!   stores that users open themselves, torchrun's rendezvous, RPC, and keys that users set before
+//!   they pass a store on.
+//! - A connection announces an initialisation with `ADD init/ 1`, which env:// sends first. With
+//!   its first group key it *enters* the newest round, or a new round if the same participant is
+//!   already in the newest.
+//! - The first group key also identifies the participant. If the connection writes a key that ends
+//!   with a number, that key is its identity: gloo writes its own rank's address before it reads
+//!   (in every version from 2.2 to 2.15, for the default backend, with lazy connections and in
+//!   debug mode), and NCCL's root writes its ID. Duplicate or missing process IDs therefore do no
+//!   harm.
+//! - If the connection reads first, as NCCL's other ranks do, its address and process ID are its
+//!   identity. These may be ambiguous ([`Rules::distinct_pids`]) or unknown (torch before 2.4.1
+//!   sends no process ID). A round is then full once the world size is reached; without a world
+//!   size, a reader never opens a new round.
+//! - A connection stays in its round until it is closed. The signals of NCCL's monitor
+//!   (`exception_dump`, `remote_error`) have no group in their keys. They use the connection's
+//!   round, so that a timeout in one round does not abort the next.
+//! - A connection that does not announce itself (a clone, or a user's own store) uses the latest
+//!   round of its process for group keys and signals, or the shared namespace if there is none.
 //!
-//! Why the newest round, not the n-th for a process's n-th call: a process that joins late, after the others gave
-//! up and called again, finds them; a spare that takes a lost rank's place does too. A round cannot be passed
-//! by: gloo's and NCCL's initialisation ends for nobody before everyone has entered. The exception is gloo with
-//! TORCH_GLOO_LAZY_INIT=1, initialised and destroyed without one collective in between.
+//! A process enters the newest round, rather than the n-th round on its n-th call, so that a late
+//! process finds peers that gave up and called again. The same holds for a spare that replaces a
+//! lost rank. A round cannot be skipped, because gloo's and NCCL's initialisation completes only
+//! after every process has entered. The exception is gloo with TORCH_GLOO_LAZY_INIT=1, if it is
+//! initialised and destroyed without a collective in between.
 //!
-//! A round that is older than the newest two and has no connection left is forgotten, with its keys.
+//! A round that is older than the newest two and has no connections left is removed with its keys.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
@@ -40,15 +47,15 @@ use std::net::IpAddr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SpaceId(u32);
 
-/// The namespace of all that is in no round.
-pub(crate) const SHARED: SpaceId = SpaceId(0);
+/// The namespace of all keys that belong to no round.
+pub(crate) const SHARED_SPACE: SpaceId = SpaceId(0);
 
 /// How to tell processes apart.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// Whether there are rounds at all.
+    /// Whether rounds get separate namespaces.
     pub(crate) separate: bool,
-    /// Whether an address and a process id name one process.
+    /// Whether an address and a process ID identify one process.
     pub(crate) distinct_pids: bool,
     /// How many processes make a round full, if known.
     pub(crate) world_size: Option<u32>,
@@ -61,7 +68,7 @@ pub(crate) struct Process {
     pub(crate) pid: u32,
 }
 
-/// What is known of a connection.
+/// A connection's identity and round.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
     process: Option<Process>,
@@ -72,13 +79,13 @@ pub(crate) struct Membership {
 /// How a request uses its first key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It sets it.
+    /// The request sets the key.
     Write,
     /// Anything else.
     Other,
 }
 
-/// The rounds.
+/// Tracks the initialisation rounds.
 #[derive(Debug)]
 pub(crate) struct Inits {
     rules: Rules,
@@ -91,39 +98,39 @@ pub(crate) struct Inits {
 #[derive(Debug)]
 struct Round {
     space: SpaceId,
-    /// Who entered by a key.
+    /// The participants that were identified by a key.
     keys: HashSet<Box<[u8]>>,
-    /// Who entered by a process id.
+    /// The participants that were identified by their process.
     processes: HashSet<Process>,
     entered: u32,
-    /// The connections that are in it now.
+    /// The number of open connections in the round.
     open: usize,
 }
 
-/// Whose key it is.
+/// The class of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Owner {
+enum KeyClass {
     Group,
     Signal,
-    Anyone,
+    Shared,
 }
 
-/// How many rounds are kept whoever uses them.
-const KEPT: usize = 2;
+/// The number of newest rounds that are kept even without connections.
+const RETAINED_ROUNDS: usize = 2;
 
-const GROUP: &[u8] = b"default_pg/";
-const ATTEMPT: &[u8] = b"worker/attempt_";
-const SIGNALS: [&[u8]; 2] = [b"/exception_dump", b"/remote_error"];
+const GROUP_PREFIX: &[u8] = b"default_pg/";
+const ATTEMPT_PREFIX: &[u8] = b"worker/attempt_";
+const SIGNAL_KEYS: [&[u8]; 2] = [b"/exception_dump", b"/remote_error"];
 
 // === impl Membership ===
 
 impl Membership {
-    /// The client said who it is.
+    /// Records the client's process.
     pub(crate) fn identify(&mut self, process: Process) {
         self.process = Some(process);
     }
 
-    /// The client announced an initialisation.
+    /// Records that the client announced an initialisation.
     pub(crate) fn announce(&mut self) {
         self.announced = true;
     }
@@ -132,7 +139,7 @@ impl Membership {
         self.process
     }
 
-    /// Its round, once it is in one.
+    /// Returns the connection's round, once it has entered one.
     pub(crate) fn space(&self) -> Option<SpaceId> {
         self.space
     }
@@ -142,40 +149,46 @@ impl Membership {
 
 impl Inits {
     pub(crate) fn new(rules: Rules) -> Self {
-        Self { rules, rounds: VecDeque::new(), latest: HashMap::new(), last: SHARED }
+        Self { rules, rounds: VecDeque::new(), latest: HashMap::new(), last: SHARED_SPACE }
     }
 
-    /// The namespace of a key for a connection. The connection may enter a round by it.
-    pub(crate) fn place(&mut self, who: &mut Membership, access: Access, key: &[u8]) -> SpaceId {
+    /// Returns the namespace of a key for a connection, which may thereby enter a round.
+    pub(crate) fn place(
+        &mut self,
+        membership: &mut Membership,
+        access: Access,
+        key: &[u8],
+    ) -> SpaceId {
         if !self.rules.separate {
-            return SHARED;
+            return SHARED_SPACE;
         }
-        let owner = owner(key);
-        if owner == Owner::Anyone {
-            return SHARED;
+        let class = key_class(key);
+        if class == KeyClass::Shared {
+            return SHARED_SPACE;
         }
-        if let Some(space) = who.space {
+        if let Some(space) = membership.space {
             return space;
         }
-        if who.announced {
-            if owner == Owner::Signal {
-                return SHARED;
+        if membership.announced {
+            if class == KeyClass::Signal {
+                return SHARED_SPACE;
             }
-            return self.enter(who, access, key);
+            return self.enter(membership, access, key);
         }
-        let latest = who.process.and_then(|process| self.latest.get(&process).copied());
-        latest.map_or(SHARED, |space| self.stay(who, space))
+        let latest = membership.process.and_then(|process| self.latest.get(&process).copied());
+        latest.map_or(SHARED_SPACE, |space| self.join(membership, space))
     }
 
-    fn enter(&mut self, who: &mut Membership, access: Access, key: &[u8]) -> SpaceId {
+    fn enter(&mut self, membership: &mut Membership, access: Access, key: &[u8]) -> SpaceId {
         let by_key = access == Access::Write && ends_with_number(key);
-        let process = if by_key { None } else { who.process };
+        let process = if by_key { None } else { membership.process };
         let is_new = match self.rounds.back() {
             None => true,
             Some(newest) if by_key => newest.keys.contains(key),
             Some(newest) => {
                 let full = self.rules.world_size.is_some_and(|world| newest.entered >= world);
-                // Where processes can be told apart, a program may start more of them than the world is said to have.
+                // If processes can be told apart, ignore the world size: a program may start more
+                // processes than it declares.
                 match process.filter(|_| self.rules.distinct_pids) {
                     Some(process) => newest.processes.contains(&process),
                     None => full,
@@ -193,42 +206,42 @@ impl Inits {
         }
         newest.processes.extend(process);
         let space = newest.space;
-        if let Some(process) = who.process {
+        if let Some(process) = membership.process {
             self.latest.insert(process, space);
         }
-        self.stay(who, space)
+        self.join(membership, space)
     }
 
-    fn stay(&mut self, who: &mut Membership, space: SpaceId) -> SpaceId {
-        who.space = Some(space);
+    fn join(&mut self, membership: &mut Membership, space: SpaceId) -> SpaceId {
+        membership.space = Some(space);
         if let Some(round) = self.rounds.iter_mut().rfind(|round| round.space == space) {
             round.open += 1;
         }
         space
     }
 
-    /// A connection is closed.
-    pub(crate) fn leave(&mut self, who: &Membership) {
-        if let Some(space) = who.space
+    /// Removes a closed connection from its round.
+    pub(crate) fn leave(&mut self, membership: &Membership) {
+        if let Some(space) = membership.space
             && let Some(round) = self.rounds.iter_mut().rfind(|round| round.space == space)
         {
             round.open -= 1;
         }
     }
 
-    /// Forgets rounds that nobody needs, and says which.
+    /// Removes the rounds that are no longer needed and returns their IDs.
     pub(crate) fn retire(&mut self) -> Vec<SpaceId> {
-        let old = self.rounds.len().saturating_sub(KEPT);
-        let gone: Vec<_> =
+        let old = self.rounds.len().saturating_sub(RETAINED_ROUNDS);
+        let retired: Vec<_> =
             self.rounds.iter().take(old).filter(|round| round.open == 0).map(|r| r.space).collect();
-        if !gone.is_empty() {
-            self.rounds.retain(|round| !gone.contains(&round.space));
-            self.latest.retain(|_, space| !gone.contains(space));
+        if !retired.is_empty() {
+            self.rounds.retain(|round| !retired.contains(&round.space));
+            self.latest.retain(|_, space| !retired.contains(space));
         }
-        gone
+        retired
     }
 
-    /// How many rounds there were.
+    /// Returns the number of rounds so far.
     pub(crate) fn count(&self) -> u32 {
         self.last.0
     }
@@ -242,20 +255,24 @@ impl Round {
     }
 }
 
-fn owner(key: &[u8]) -> Owner {
-    if SIGNALS.iter().any(|signal| key.starts_with(signal)) {
-        return Owner::Signal;
+fn key_class(key: &[u8]) -> KeyClass {
+    if SIGNAL_KEYS.iter().any(|signal| key.starts_with(signal)) {
+        return KeyClass::Signal;
     }
-    let Some(rest) = key.strip_prefix(b"/") else { return Owner::Anyone };
-    if rest.starts_with(GROUP) {
-        return Owner::Group;
+    let Some(rest) = key.strip_prefix(b"/") else { return KeyClass::Shared };
+    if rest.starts_with(GROUP_PREFIX) {
+        return KeyClass::Group;
     }
-    let attempt = rest.strip_prefix(b"/").and_then(|rest| rest.strip_prefix(ATTEMPT));
+    let attempt = rest.strip_prefix(b"/").and_then(|rest| rest.strip_prefix(ATTEMPT_PREFIX));
     let group = attempt.and_then(|rest| {
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         rest[digits..].strip_prefix(b"/")
     });
-    if group.is_some_and(|rest| rest.starts_with(GROUP)) { Owner::Group } else { Owner::Anyone }
+    if group.is_some_and(|rest| rest.starts_with(GROUP_PREFIX)) {
+        KeyClass::Group
+    } else {
+        KeyClass::Shared
+    }
 }
 
 /// Whether the last part of the key's path is a number: a rank, or a communicator's.

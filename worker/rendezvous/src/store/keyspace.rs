@@ -5,20 +5,20 @@ use std::collections::{HashMap, VecDeque};
 use super::number;
 use crate::ledger::{Blob, Ledger};
 
-/// The values and queues of one namespace. A value and a queue may have the same key; they do not know of each
-/// other, but for [`Keyspace::has`].
+/// The values and queues of one namespace. A value and a queue may have the same key and are
+/// independent, except in [`Keyspace::has`].
 #[derive(Debug, Default)]
 pub(crate) struct Keyspace {
     values: HashMap<Blob, Blob>,
     queues: HashMap<Blob, VecDeque<Blob>>,
 }
 
-/// What came of a comparison.
+/// The result of a compare-and-set.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Compared<'a> {
-    /// The new value is in place.
+pub(crate) enum CompareOutcome<'a> {
+    /// The new value was stored.
     Swapped(&'a Blob),
-    /// Another value is there.
+    /// The current value differs from the expected one.
     Differs(&'a Blob),
     /// There is no value, and one was expected.
     Missing,
@@ -50,16 +50,16 @@ impl Keyspace {
         }
     }
 
-    /// Adds to the decimal number at the key, and says the sum; `None` if the value is not a number. It wraps, as
-    /// upstream's does.
+    /// Adds to the decimal number at the key and returns the sum, or `None` if the value is not a
+    /// number. The sum wraps, as it does upstream.
     pub(crate) fn add(&mut self, key: &[u8], amount: i64, ledger: &Ledger) -> Option<i64> {
         let mut text = number::Text::default();
         if let Some(value) = self.values.get_mut(key) {
             let sum = number::parse(value.as_slice())?.wrapping_add(amount);
-            value.replace(text.of(sum));
+            value.replace(text.format(sum));
             return Some(sum);
         }
-        self.values.insert(ledger.blob(key), ledger.blob(text.of(amount)));
+        self.values.insert(ledger.blob(key), ledger.blob(text.format(amount)));
         Some(amount)
     }
 
@@ -69,24 +69,24 @@ impl Keyspace {
         key: &[u8],
         [expected, new]: [&[u8]; 2],
         ledger: &Ledger,
-    ) -> Compared<'_> {
+    ) -> CompareOutcome<'_> {
         if !self.values.contains_key(key) {
             if !expected.is_empty() {
-                return Compared::Missing;
+                return CompareOutcome::Missing;
             }
             let value = self.values.entry(ledger.blob(key)).insert_entry(ledger.blob(new));
-            return Compared::Swapped(value.into_mut());
+            return CompareOutcome::Swapped(value.into_mut());
         }
         let current = self.values.get_mut(key).expect("it was just found");
         if current.as_slice() == expected {
             *current = ledger.blob(new);
-            Compared::Swapped(current)
+            CompareOutcome::Swapped(current)
         } else {
-            Compared::Differs(current)
+            CompareOutcome::Differs(current)
         }
     }
 
-    /// Whether there was a value.
+    /// Deletes a value and returns whether it existed.
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
         self.values.remove(key).is_some()
     }
@@ -99,7 +99,7 @@ impl Keyspace {
         }
     }
 
-    /// The length before, and the oldest value.
+    /// Pops the oldest value. Also returns the queue's previous length.
     pub(crate) fn queue_pop(&mut self, key: &[u8]) -> Option<(usize, Blob)> {
         let queue = self.queues.get_mut(key)?;
         let len = queue.len();

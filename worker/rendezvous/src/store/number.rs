@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-/// The number at the beginning of a text: white space, a sign and digits, whatever follows. `None` if there are no
-/// digits, or too many.
+/// Parses leading white space, a sign and digits, and ignores the rest. Returns `None` if there are
+/// no digits or the number overflows.
 pub(crate) fn parse(text: &[u8]) -> Option<i64> {
     let start = text.iter().position(|byte| !is_space(*byte))?;
     let (negative, digits) = match &text[start..] {
@@ -22,21 +22,21 @@ pub(crate) fn parse(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// What C calls a space.
+/// Matches C's `isspace`.
 fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-/// Room for the text of a number.
+/// A buffer for formatting a number.
 #[derive(Debug, Default)]
 pub(crate) struct Text([u8; 20]);
 
 impl Text {
-    /// The number in decimal.
-    pub(crate) fn of(&mut self, number: i64) -> &[u8] {
-        let mut left = &mut self.0[..];
-        write!(left, "{number}").expect("no number of 64 bits has more than 20 characters");
-        let used = 20 - left.len();
+    /// Formats the number in decimal.
+    pub(crate) fn format(&mut self, number: i64) -> &[u8] {
+        let mut unused = &mut self.0[..];
+        write!(unused, "{number}").expect("no number of 64 bits has more than 20 characters");
+        let used = 20 - unused.len();
         &self.0[..used]
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn numbers_are_written_in_decimal() {
         for number in [0, 1, -1, i64::MAX, i64::MIN] {
-            assert_eq!(Text::default().of(number), number.to_string().as_bytes());
+            assert_eq!(Text::default().format(number), number.to_string().as_bytes());
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Who waits for which keys.
+//! Tracks which connections wait for which keys.
 //!
-//! A connection has at most one wait: a set of keys, each struck off when it appears. A key that appears and is
-//! deleted again stays struck off, as in upstream's server. Among those who wait for one key, the longest
-//! waiting is first.
+//! A connection has at most one wait: a set of keys, each of which is satisfied when it appears. A
+//! key stays satisfied even if it is deleted again, as in upstream's server. The waiters of one key
+//! are ordered by arrival.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ pub(crate) struct Waits {
 
 type Keys = HashMap<Blob, BTreeMap<Ticket, Waiter>>;
 
-/// A place in the order of waits.
+/// A sequence number that orders waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Ticket(u64);
 
@@ -36,18 +36,18 @@ struct Waiter {
 pub(crate) enum Goal {
     /// There is a value, or something in the queue.
     Presence,
-    /// A value is set, or the barrier is complete. That its counter exists is not enough.
+    /// A value is set, or the barrier is complete. The existence of its counter is not enough.
     Barrier,
 }
 
-/// Whom a change of a key concerns.
+/// Which waiters a change to a key wakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wake {
-    /// Everyone.
+    /// All waiters.
     All,
-    /// Everyone who waits for the key to exist.
+    /// All waiters with [`Goal::Presence`].
     Present,
-    /// The first who waits for nothing else.
+    /// The first waiter that needs no other key.
     One,
 }
 
@@ -55,16 +55,16 @@ pub(crate) enum Wake {
 struct Parked {
     ticket: Ticket,
     since: Instant,
-    /// How many keys are not struck off.
+    /// The number of keys that are not satisfied yet.
     missing: usize,
     keys: Vec<(SpaceId, Blob)>,
     _charge: Charge,
 }
 
-/// What some connections wait for.
+/// A key that connections are waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// The key; bytes that are not text are replaced.
+    /// The key, converted lossily to UTF-8.
     pub key: String,
     /// How many connections wait for it.
     pub connections: usize,
@@ -72,8 +72,8 @@ pub struct Wait {
     pub longest: Duration,
 }
 
-/// What a wait for one key takes beside the key itself.
-const OVERHEAD: usize = 96;
+/// The memory that waiting for one key costs, in addition to the key.
+const WAIT_OVERHEAD_BYTES: usize = 96;
 
 impl Waits {
     /// Whether nobody waits.
@@ -86,7 +86,7 @@ impl Waits {
         self.by_connection.len()
     }
 
-    /// Starts a wait for these keys, of which there is at least one, in place of any before.
+    /// Starts a wait for `keys`, which must not be empty, and replaces any earlier wait.
     pub(crate) fn park(
         &mut self,
         connection: ConnectionId,
@@ -103,7 +103,7 @@ impl Waits {
             let waiters = self.by_key.entry(*space).or_default().entry(key.clone()).or_default();
             waiters.insert(ticket, waiter).is_none()
         });
-        let charge = ledger.charge(keys.len() * OVERHEAD);
+        let charge = ledger.charge(keys.len() * WAIT_OVERHEAD_BYTES);
         let parked = Parked { ticket, since, missing: keys.len(), keys, _charge: charge };
         self.by_connection.insert(connection, parked);
     }
@@ -121,7 +121,7 @@ impl Waits {
         }
     }
 
-    /// Strikes a key off, and adds the connections whose wait that ends to `woken`.
+    /// Marks a key as satisfied, and adds the connections whose wait this ends to `woken`.
     pub(crate) fn notify(
         &mut self,
         space: SpaceId,
@@ -137,13 +137,13 @@ impl Waits {
         match wake {
             Wake::All => {
                 for waiter in std::mem::take(waiters).into_values() {
-                    strike(&mut self.by_connection, waiter.connection, woken);
+                    satisfy_key(&mut self.by_connection, waiter.connection, woken);
                 }
             }
             Wake::Present => waiters.retain(|_, waiter| {
                 let ends = waiter.goal == Goal::Presence;
                 if ends {
-                    strike(&mut self.by_connection, waiter.connection, woken);
+                    satisfy_key(&mut self.by_connection, waiter.connection, woken);
                 }
                 !ends
             }),
@@ -153,7 +153,7 @@ impl Waits {
                     let first = waiters.iter().find(|(_, waiter)| waiter.goal == Goal::Presence);
                     let Some((&ticket, &Waiter { connection, .. })) = first else { break };
                     waiters.remove(&ticket);
-                    strike(&mut self.by_connection, connection, woken);
+                    satisfy_key(&mut self.by_connection, connection, woken);
                 }
             }
         }
@@ -162,13 +162,13 @@ impl Waits {
         }
     }
 
-    /// Forgets the waiters' table of a namespace that has none.
+    /// Removes the waiter table of a retired namespace.
     pub(crate) fn forget(&mut self, space: SpaceId) {
         self.by_key.remove(&space);
     }
 
-    /// The keys that are waited for, the longest waited first, at most so many.
-    pub(crate) fn longest(&self, most: usize, now: Instant) -> Vec<Wait> {
+    /// Returns up to `limit` of the keys that connections wait for, longest wait first.
+    pub(crate) fn longest(&self, limit: usize, now: Instant) -> Vec<Wait> {
         let mut found: Vec<_> = self
             .by_key
             .values()
@@ -182,7 +182,7 @@ impl Waits {
         found.sort_by(|a, b| (a.0, a.1.as_slice()).cmp(&(b.0, b.1.as_slice())));
         found
             .into_iter()
-            .take(most)
+            .take(limit)
             .map(|(since, key, connections)| Wait {
                 key: String::from_utf8_lossy(key.as_slice()).into_owned(),
                 connections,
@@ -192,7 +192,7 @@ impl Waits {
     }
 }
 
-fn strike(
+fn satisfy_key(
     parked: &mut HashMap<ConnectionId, Parked>,
     connection: ConnectionId,
     woken: &mut Vec<ConnectionId>,

@@ -1,4 +1,4 @@
-//! A client that sends what it is told to, and servers for it.
+//! A raw protocol client and a server fixture.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
@@ -7,29 +7,29 @@ use std::time::{Duration, Instant};
 
 use muster_rendezvous::{Event, Options, Reservation, Server, ServerHandle};
 
-/// Longer than anything here takes. A test that waits so long has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Longer than any operation should take. A test fails if it waits this long.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// `VALIDATE` and its number.
+/// `VALIDATE` with its magic number.
 pub(crate) const VALIDATE: &[u8] = b"\0\xCE\xF7\x85\x3C";
 
-/// `PING` with a number that no process has.
+/// `PING` with a nonce that is not a valid process ID.
 pub(crate) const PING: &[u8] = b"\x0d\xFE\xDC\xBA\x98";
 
-/// A server with what it told.
-pub(crate) struct Site {
+/// A server and the events that it reports.
+pub(crate) struct TestServer {
     pub(crate) server: ServerHandle,
     pub(crate) events: Receiver<Event>,
 }
 
-impl Site {
+impl TestServer {
     pub(crate) fn new() -> Self {
         Self::with(Options::default())
     }
 
     pub(crate) fn with(options: Options) -> Self {
-        let (tell, events) = channel();
-        let sink = Box::new(move |event| tell.send(event).expect("the test listens to the end"));
+        let (sender, events) = channel();
+        let sink = Box::new(move |event| sender.send(event).expect("the test listens to the end"));
         let reservation =
             Reservation::bind_loopback(std::net::Ipv4Addr::LOCALHOST, None).expect("a free port");
         let server = Server::start(reservation, Options { events: Some(sink), ..options });
@@ -40,33 +40,33 @@ impl Site {
         SocketAddr::new(Ipv4Addr::LOCALHOST.into(), self.server.port())
     }
 
-    /// A client that has not said anything.
+    /// Returns a client that has sent nothing yet.
     pub(crate) fn connect(&self) -> Client {
         Client::connect(self.address())
     }
 
-    /// A client that has opened the protocol.
+    /// Returns a client that has sent the handshake.
     pub(crate) fn client(&self) -> Client {
         let mut client = self.connect();
         client.send(VALIDATE);
         client
     }
 
-    /// Waits until the server's numbers are so.
-    pub(crate) fn until(&self, what: &str, so: impl Fn(&muster_rendezvous::Stats) -> bool) {
-        until(what, || so(&self.server.stats()));
+    /// Waits until the server's statistics satisfy `condition`.
+    pub(crate) fn until(&self, what: &str, condition: impl Fn(&muster_rendezvous::Stats) -> bool) {
+        until(what, || condition(&self.server.stats()));
     }
 
     pub(crate) fn event(&self) -> Event {
-        self.events.recv_timeout(PATIENCE).expect("something to hear")
+        self.events.recv_timeout(TEST_TIMEOUT).expect("an event")
     }
 }
 
 /// Waits for a condition.
-pub(crate) fn until(what: &str, mut so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !so() {
-        assert!(start.elapsed() < PATIENCE, "{what} did not come about");
+    while !condition() {
+        assert!(start.elapsed() < TEST_TIMEOUT, "timed out waiting for {what}");
         std::thread::park_timeout(Duration::from_millis(1));
     }
 }
@@ -86,8 +86,8 @@ impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("the port is open");
         stream.set_nodelay(true).expect("an option of every socket");
-        stream.set_read_timeout(Some(PATIENCE)).expect("an option of every socket");
-        stream.set_write_timeout(Some(PATIENCE)).expect("an option of every socket");
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("an option of every socket");
+        stream.set_write_timeout(Some(TEST_TIMEOUT)).expect("an option of every socket");
         Self { stream }
     }
 
@@ -95,7 +95,7 @@ impl Client {
         self.stream.write_all(bytes).expect("the server reads");
     }
 
-    /// The next bytes; there must be so many, and no end before.
+    /// Reads exactly `len` bytes.
     pub(crate) fn read(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
         self.stream.read_exact(&mut bytes).expect("the server answers");
@@ -111,21 +111,26 @@ impl Client {
         self.read(len as usize)
     }
 
-    /// Sends and reads the reply, which has no more than this.
+    /// Sends a request and asserts that `reply` is the entire response.
     pub(crate) fn expect(&mut self, request: &[u8], reply: &[u8]) {
         self.send(request);
-        self.settled(reply);
+        self.expect_replies(reply);
     }
 
-    /// All that was sent is executed, and this is what came back for it.
-    pub(crate) fn settled(&mut self, reply: &[u8]) {
+    /// Asserts that all requests so far were executed and produced exactly `reply`.
+    pub(crate) fn expect_replies(&mut self, reply: &[u8]) {
         self.send(PING);
-        let got = self.read(reply.len() + 4);
+        let received = self.read(reply.len() + 4);
         let expected = [reply, &PING[1..]].concat();
-        assert!(got == expected, "{} and not {}", got.escape_ascii(), expected.escape_ascii());
+        assert!(
+            received == expected,
+            "{} and not {}",
+            received.escape_ascii(),
+            expected.escape_ascii()
+        );
     }
 
-    /// The connection's end; there must be nothing before it.
+    /// Asserts that the connection ends without further data.
     pub(crate) fn end(&mut self) -> End {
         let mut byte = [0];
         match self.stream.read(&mut byte) {
@@ -141,31 +146,31 @@ pub(crate) fn localhost() -> IpAddr {
     Ipv4Addr::LOCALHOST.into()
 }
 
-// Requests, by hand, so that the tests do not share code with what they test.
+// The requests are encoded by hand, so that the tests share no code with the server.
 
 pub(crate) fn string(bytes: &[u8]) -> Vec<u8> {
-    let mut all = (bytes.len() as u64).to_le_bytes().to_vec();
-    all.extend_from_slice(bytes);
-    all
+    let mut encoded = (bytes.len() as u64).to_le_bytes().to_vec();
+    encoded.extend_from_slice(bytes);
+    encoded
 }
 
 /// An operation with strings.
 pub(crate) fn op(opcode: u8, strings: &[&[u8]]) -> Vec<u8> {
-    let mut all = vec![opcode];
+    let mut encoded = vec![opcode];
     for bytes in strings {
-        all.extend(string(bytes));
+        encoded.extend(string(bytes));
     }
-    all
+    encoded
 }
 
-/// An operation with a list of strings; of pairs, if `per` is 2.
+/// Encodes an operation with a list of strings, or of pairs if `per` is 2.
 pub(crate) fn list(opcode: u8, strings: &[&[u8]], per: usize) -> Vec<u8> {
-    let mut all = vec![opcode];
-    all.extend((strings.len() as u64 / per as u64).to_le_bytes());
+    let mut encoded = vec![opcode];
+    encoded.extend((strings.len() as u64 / per as u64).to_le_bytes());
     for bytes in strings {
-        all.extend(string(bytes));
+        encoded.extend(string(bytes));
     }
-    all
+    encoded
 }
 
 pub(crate) fn set(key: &[u8], value: &[u8]) -> Vec<u8> {

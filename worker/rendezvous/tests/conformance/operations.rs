@@ -1,12 +1,12 @@
-//! Every operation on the wire, and the mistakes that close a connection.
+//! Every operation on the wire, and the violations that close a connection.
 
 use std::io::Write as _;
 
 use muster_rendezvous::{Event, Limit, Options};
 
 use crate::client::{
-    CANCEL_WAIT, COUNT_KEYS, LIST_KEYS, PING, Site, add, barrier, check, get, list, localhost,
-    multi_get, op, set, string, wait,
+    CANCEL_WAIT, COUNT_KEYS, LIST_KEYS, PING, TestServer, add, barrier, check, get, list,
+    localhost, multi_get, op, set, string, wait,
 };
 
 const STOP: &[u8] = &[0];
@@ -17,8 +17,8 @@ fn word(number: i64) -> Vec<u8> {
 
 #[test]
 fn values_are_set_and_read() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.expect(&get(b"/k"), &string(b""));
     client.expect(&set(b"/k", b"value"), b"");
     client.expect(&get(b"/k"), &string(b"value"));
@@ -34,8 +34,8 @@ fn values_are_set_and_read() {
 
 #[test]
 fn keys_are_any_bytes() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     let keys = [&b""[..], b"/", b"//", b"/\0in", b"/nl\nx", "/ключ".as_bytes(), &[0xFF; 100]];
     for key in keys {
         client.expect(&set(key, key), b"");
@@ -48,8 +48,8 @@ fn keys_are_any_bytes() {
 
 #[test]
 fn comparisons_answer_as_upstream() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     let compare = |expected: &[u8], new: &[u8]| op(2, &[b"/c", expected, new]);
     client.expect(&compare(b"x", b"v0"), &string(b"x"));
     client.expect(&check(&[b"/c"]), &[1]);
@@ -63,8 +63,8 @@ fn comparisons_answer_as_upstream() {
 
 #[test]
 fn sums_answer_as_upstream() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.expect(&add(b"/n", 5), &word(5));
     client.expect(&add(b"/n", -7), &word(-2));
     client.expect(&get(b"/n"), &string(b"-2"));
@@ -79,19 +79,19 @@ fn sums_answer_as_upstream() {
 #[test]
 fn adding_to_what_is_no_number_closes_and_is_told() {
     for text in [&b"abc"[..], b"", b"9223372036854775808"] {
-        let site = Site::new();
-        let mut client = site.client();
+        let fixture = TestServer::new();
+        let mut client = fixture.client();
         client.expect(&set(b"/t", text), b"");
         client.send(&add(b"/t", 1));
         client.end();
-        assert_eq!(site.event(), Event::NotANumber { peer: localhost(), key: "/t".into() });
+        assert_eq!(fixture.event(), Event::NotANumber { peer: localhost(), key: "/t".into() });
     }
 }
 
 #[test]
 fn many_keys_go_in_one_call() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.expect(&list(11, &[b"/a", b"1", b"/b", b"22"], 2), b"");
     let values = [string(b"1"), string(b""), string(b"22")].concat();
     client.expect(&multi_get(&[b"/a", b"/none", b"/b"]), &values);
@@ -106,8 +106,8 @@ fn many_keys_go_in_one_call() {
 
 #[test]
 fn keys_are_counted_and_listed_with_the_counter_of_inits_and_without_queues() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.expect(&add(b"init/", 1), &word(1));
     client.expect(&set(b"/k", b""), b"");
     client.expect(&op(14, &[b"/q", b"x"]), b"");
@@ -121,8 +121,8 @@ fn keys_are_counted_and_listed_with_the_counter_of_inits_and_without_queues() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     let mut requests = Vec::new();
     let mut replies = Vec::new();
     for i in 0..3_000i64 {
@@ -137,24 +137,24 @@ fn pipelined_requests_are_answered_in_order() {
 
 #[test]
 fn a_wait_is_answered_when_another_client_sets_the_key() {
-    let site = Site::new();
-    let (mut waiter, mut other) = (site.client(), site.client());
+    let fixture = TestServer::new();
+    let (mut waiter, mut other) = (fixture.client(), fixture.client());
     waiter.expect(&wait(&[b"/a", b"/b"]), b"");
-    site.until("the wait", |stats| stats.waiting == 1);
-    let waits = site.server.waits(1);
+    fixture.until("the wait", |stats| stats.waiting == 1);
+    let waits = fixture.server.waits(1);
     assert_eq!((waits.len(), waits[0].connections), (1, 1));
     assert!(["/a", "/b"].contains(&waits[0].key.as_str()));
     other.expect(&set(b"/a", b"x"), b"");
-    waiter.settled(b"");
+    waiter.expect_replies(b"");
     other.expect(&add(b"/b", 0), &word(0));
     assert_eq!(waiter.read(1), STOP);
-    assert_eq!(site.server.waits(9), []);
+    assert_eq!(fixture.server.waits(9), []);
 }
 
 #[test]
 fn a_waiting_client_may_ask_other_things() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.expect(&wait(&[b"/w"]), b"");
     client.expect(COUNT_KEYS, &word(0));
     client.expect(&set(b"/w", b"v"), STOP);
@@ -162,34 +162,34 @@ fn a_waiting_client_may_ask_other_things() {
 
 #[test]
 fn a_second_wait_replaces_the_first() {
-    let site = Site::new();
-    let (mut waiter, mut other) = (site.client(), site.client());
+    let fixture = TestServer::new();
+    let (mut waiter, mut other) = (fixture.client(), fixture.client());
     waiter.expect(&[wait(&[b"/1"]), wait(&[b"/2"])].concat(), b"");
     other.expect(&set(b"/1", b""), b"");
-    waiter.settled(b"");
+    waiter.expect_replies(b"");
     other.expect(&set(b"/2", b""), b"");
-    waiter.settled(STOP);
+    waiter.expect_replies(STOP);
 }
 
 #[test]
 fn a_wait_is_cancelled_and_that_is_always_answered() {
-    let site = Site::new();
-    let (mut waiter, mut other) = (site.client(), site.client());
+    let fixture = TestServer::new();
+    let (mut waiter, mut other) = (fixture.client(), fixture.client());
     waiter.expect(CANCEL_WAIT, &[1]);
     waiter.expect(&wait(&[b"/k"]), b"");
     waiter.expect(CANCEL_WAIT, &[1]);
     other.expect(&set(b"/k", b""), b"");
-    waiter.settled(b"");
+    waiter.expect_replies(b"");
     waiter.expect(&barrier(b"/b", 2), b"");
     waiter.expect(CANCEL_WAIT, &[1]);
     other.expect(&barrier(b"/b", 2), STOP);
-    waiter.settled(b"");
+    waiter.expect_replies(b"");
 }
 
 #[test]
 fn a_barrier_lets_all_through_together() {
-    let site = Site::new();
-    let mut clients: Vec<_> = (0..5).map(|_| site.client()).collect();
+    let fixture = TestServer::new();
+    let mut clients: Vec<_> = (0..5).map(|_| fixture.client()).collect();
     for client in &mut clients[..4] {
         client.expect(&barrier(b"/b", 5), b"");
     }
@@ -205,8 +205,8 @@ fn a_barrier_lets_all_through_together() {
 
 #[test]
 fn queues_are_first_in_first_out_for_values_and_for_clients() {
-    let site = Site::new();
-    let mut pusher = site.client();
+    let fixture = TestServer::new();
+    let mut pusher = fixture.client();
     let queue = b"/q";
     let push = |value: &[u8]| op(14, &[queue, value]);
     let pop = op(15, &[queue]);
@@ -220,17 +220,17 @@ fn queues_are_first_in_first_out_for_values_and_for_clients() {
     pusher.expect(&pop, &[word(2), string(b"A")].concat());
     pusher.expect(&pop, &[word(1), string(b"")].concat());
     pusher.expect(&check(&[queue]), &[1]);
-    let mut waiters: Vec<_> = (0..3).map(|_| site.client()).collect();
+    let mut waiters: Vec<_> = (0..3).map(|_| fixture.client()).collect();
     for waiter in &mut waiters {
         waiter.expect(&wait(&[queue]), b"");
     }
     pusher.expect(&push(b"1"), b"");
     assert_eq!(waiters[0].read(1), STOP);
-    waiters[1].settled(b"");
-    waiters[2].settled(b"");
+    waiters[1].expect_replies(b"");
+    waiters[2].expect_replies(b"");
     pusher.expect(&push(b"2"), b"");
     assert_eq!(waiters[1].read(1), STOP);
-    waiters[2].settled(b"");
+    waiters[2].expect_replies(b"");
     pusher.expect(&set(queue, b"a value"), b"");
     assert_eq!(waiters[2].read(1), STOP);
     pusher.expect(&op(8, &[queue]), &word(1));
@@ -239,8 +239,9 @@ fn queues_are_first_in_first_out_for_values_and_for_clients() {
 
 #[test]
 fn the_wake_of_a_client_that_is_gone_goes_to_the_next() {
-    let site = Site::new();
-    let (mut first, mut second, mut pusher) = (site.client(), site.client(), site.client());
+    let fixture = TestServer::new();
+    let (mut first, mut second, mut pusher) =
+        (fixture.client(), fixture.client(), fixture.client());
     first.expect(&wait(&[b"/q"]), b"");
     second.expect(&wait(&[b"/q"]), b"");
     pusher.expect(&op(14, &[b"/q", b"x"]), b"");
@@ -251,16 +252,16 @@ fn the_wake_of_a_client_that_is_gone_goes_to_the_next() {
 
 #[test]
 fn limits_are_exact() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     let key = [&b"/"[..], &[b'k'; 8191]].concat();
     let value = vec![7; 8 << 20];
     client.expect(&set(&key, b"v"), b"");
     client.expect(&set(b"/v", &value), b"");
     client.expect(&get(b"/v"), &string(&value));
     client.expect(&check(&vec![&key[..]; 100]), &[0]);
-    let most = vec![&b"/v"[..]; 131_072];
-    client.expect(&check(&most), &[0]);
+    let max_keys = vec![&b"/v"[..]; 131_072];
+    client.expect(&check(&max_keys), &[0]);
     let too_long = [&key[..], b"k"].concat();
     let too_much = [&value[..], b"x"].concat();
     let too_many = vec![&b"/v"[..]; 131_073];
@@ -271,28 +272,28 @@ fn limits_are_exact() {
         (Limit::Keys, 131_073, wait(&too_many)),
         (Limit::Keys, 131_073, multi_get(&too_many)),
     ] {
-        let site = Site::new();
-        let mut client = site.client();
-        // As far as the length, which is enough.
+        let fixture = TestServer::new();
+        let mut client = fixture.client();
+        // Sending the request up to its length field is enough.
         let announced = &request[..request.len().min(8_300)];
         client.send(&announced[..announced.len().min(60)]);
-        // It may have closed by now.
+        // The server may have closed the connection by now.
         let _ = client.stream.write_all(&announced[60.min(announced.len())..]);
         client.end();
-        assert_eq!(site.event(), Event::OverLimit { peer: localhost(), limit, size });
+        assert_eq!(fixture.event(), Event::OverLimit { peer: localhost(), limit, size });
     }
 }
 
 #[test]
 fn a_full_store_closes_whoever_would_add_to_it() {
-    let site = Site::with(Options { memory_limit: 4 << 20, ..Options::default() });
-    let mut client = site.client();
+    let fixture = TestServer::with(Options { memory_limit: 4 << 20, ..Options::default() });
+    let mut client = fixture.client();
     client.expect(&set(b"/a", &vec![0; 2 << 20]), b"");
-    let mut greedy = site.client();
+    let mut greedy = fixture.client();
     greedy.send(&set(b"/b", &vec![0; 3 << 20])[..1 << 16]);
     greedy.end();
     let expected = Event::OverLimit { peer: localhost(), limit: Limit::Memory, size: 4 << 20 };
-    assert_eq!(site.event(), expected);
+    assert_eq!(fixture.event(), expected);
     client.expect(&op(8, &[b"/a"]), &word(1));
     client.expect(&set(b"/b", &vec![0; 3 << 20]), b"");
     client.expect(PING, &PING[1..]);

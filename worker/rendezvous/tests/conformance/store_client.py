@@ -24,7 +24,7 @@ def connect(port, seconds=5):
     return dist.TCPStore(HOST, port, None, False, timedelta(seconds=seconds), wait_for_workers=False)
 
 
-def tell(name, do):
+def report(name, do):
     try:
         result = repr(do())
     except Exception as error:
@@ -36,44 +36,44 @@ def tell(name, do):
 def operations(port):
     store = connect(port)
     brief = timedelta(milliseconds=50)
-    tell("set", lambda: store.set("a", "1"))
-    tell("get", lambda: store.get("a"))
-    tell("get bytes", lambda: (store.set("b", b"\0\xff" * 1000), store.get("b"))[1])
-    tell("get empty", lambda: (store.set("e", ""), store.get("e"))[1])
-    tell("add", lambda: [store.add("n", 3), store.add("n", -5), store.add("n", 0)])
-    tell("get number", lambda: store.get("n"))
-    tell("add to text", lambda: store.add("a", 41))
-    tell("check", lambda: [store.check(["a"]), store.check(["a", "no"]), store.check([])])
-    tell("wait", lambda: store.wait(["a", "n"]))
-    tell("wait in vain", lambda: store.wait(["no"], brief))
-    tell("still there", lambda: store.get("a"))
-    tell("compare_set new", lambda: store.compare_set("c", "", "first"))
-    tell("compare_set missing", lambda: store.compare_set("no", "expected", "x"))
-    tell("compare_set right", lambda: store.compare_set("c", "first", "second"))
-    tell("compare_set wrong", lambda: store.compare_set("c", "first", "third"))
-    tell("delete", lambda: [store.delete_key("b"), store.delete_key("b"), store.delete_key("no")])
-    tell("num_keys", store.num_keys)
+    report("set", lambda: store.set("a", "1"))
+    report("get", lambda: store.get("a"))
+    report("get bytes", lambda: (store.set("b", b"\0\xff" * 1000), store.get("b"))[1])
+    report("get empty", lambda: (store.set("e", ""), store.get("e"))[1])
+    report("add", lambda: [store.add("n", 3), store.add("n", -5), store.add("n", 0)])
+    report("get number", lambda: store.get("n"))
+    report("add to text", lambda: store.add("a", 41))
+    report("check", lambda: [store.check(["a"]), store.check(["a", "no"]), store.check([])])
+    report("wait", lambda: store.wait(["a", "n"]))
+    report("wait in vain", lambda: store.wait(["no"], brief))
+    report("still there", lambda: store.get("a"))
+    report("compare_set new", lambda: store.compare_set("c", "", "first"))
+    report("compare_set missing", lambda: store.compare_set("no", "expected", "x"))
+    report("compare_set right", lambda: store.compare_set("c", "first", "second"))
+    report("compare_set wrong", lambda: store.compare_set("c", "first", "third"))
+    report("delete", lambda: [store.delete_key("b"), store.delete_key("b"), store.delete_key("no")])
+    report("num_keys", store.num_keys)
     store.set_timeout(brief)
-    tell("get in vain", lambda: store.get("no"))
+    report("get in vain", lambda: store.get("no"))
     store.set_timeout(timedelta(seconds=5))
     prefixed = dist.PrefixStore("p", dist.PrefixStore("q", store))
-    tell("prefix", lambda: (prefixed.set("a", "deep"), prefixed.get("a"), store.get("a"))[1:])
-    tell("large", lambda: (store.set("l", "x" * 4_000_000), len(store.get("l")))[1])
+    report("prefix", lambda: (prefixed.set("a", "deep"), prefixed.get("a"), store.get("a"))[1:])
+    report("large", lambda: (store.set("l", "x" * 4_000_000), len(store.get("l")))[1])
     if hasattr(store, "append"):
-        tell("append", lambda: (store.append("ap", "x"), store.append("ap", "yz"), store.get("ap"))[2])
+        report("append", lambda: (store.append("ap", "x"), store.append("ap", "yz"), store.get("ap"))[2])
     if hasattr(store, "multi_set"):
-        tell("multi_set", lambda: store.multi_set(["m1", "m2"], ["one", "two"]))
-        tell("multi_get", lambda: store.multi_get(["m1", "a", "m2"]))
-        tell("multi_get none", lambda: store.multi_get([]))
+        report("multi_set", lambda: store.multi_set(["m1", "m2"], ["one", "two"]))
+        report("multi_get", lambda: store.multi_get(["m1", "a", "m2"]))
+        report("multi_get none", lambda: store.multi_get([]))
     if hasattr(store, "queue_push"):
-        tell("queue", lambda: [store.queue_push("q", "1"), store.queue_push("q", "2"), store.queue_len("q")])
-        tell("queue_pop", lambda: [store.queue_pop("q"), store.queue_pop("q"), store.queue_len("q")])
-        tell("queue_pop empty", lambda: store.queue_pop("q", False))
+        report("queue", lambda: [store.queue_push("q", "1"), store.queue_push("q", "2"), store.queue_len("q")])
+        report("queue_pop", lambda: [store.queue_pop("q"), store.queue_pop("q"), store.queue_len("q")])
+        report("queue_pop empty", lambda: store.queue_pop("q", False))
     if hasattr(store, "list_keys"):
-        tell("list_keys", lambda: sorted(store.list_keys()))
+        report("list_keys", lambda: sorted(store.list_keys()))
     if hasattr(store, "clone"):
-        tell("clone", lambda: store.clone().get("a"))
-    tell("another connection", lambda: connect(port).get("a"))
+        report("clone", lambda: store.clone().get("a"))
+    report("another connection", lambda: connect(port).get("a"))
 
 
 def train(port, rank, world, rounds):

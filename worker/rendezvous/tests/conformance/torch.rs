@@ -7,12 +7,14 @@ use std::process::{Child, Command, Output, Stdio};
 use muster_rendezvous::Options;
 use muster_tests::skip;
 
-use crate::client::Site;
+use crate::client::TestServer;
 
-/// The newest. `cargo xtask verify --all` names more, those with the old numbers among them.
-const VERSIONS: &str = "2.15.0";
-/// `torch_environment.py` says with it that this machine cannot build an environment.
-const CANNOT: i32 = 75;
+/// The newest version. `cargo xtask verify --all` tests more, including those with the legacy
+/// opcodes.
+const DEFAULT_VERSIONS: &str = "2.15.0";
+/// The exit code with which `torch_environment.py` reports that it cannot build an environment
+/// here.
+const EXIT_UNAVAILABLE: i32 = 75;
 
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance").join(name)
@@ -23,7 +25,8 @@ fn cache() -> PathBuf {
     named.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/test-envs"))
 }
 
-/// The interpreter with a version of torch; `None`, and a word why, where there can be none.
+/// Returns an interpreter with the given torch version. Prints the reason and returns `None` if
+/// there is none.
 fn python(version: &str) -> Option<PathBuf> {
     let built = Command::new("python3")
         .arg(script("torch_environment.py"))
@@ -37,7 +40,7 @@ fn python(version: &str) -> Option<PathBuf> {
             return None;
         }
     };
-    if built.status.code() == Some(CANNOT) {
+    if built.status.code() == Some(EXIT_UNAVAILABLE) {
         skip!(Package, "{}", String::from_utf8_lossy(&built.stderr).trim());
         return None;
     }
@@ -47,7 +50,7 @@ fn python(version: &str) -> Option<PathBuf> {
 }
 
 fn versions() -> Vec<String> {
-    let named = std::env::var("MUSTER_TEST_TORCH").unwrap_or_else(|_| VERSIONS.to_owned());
+    let named = std::env::var("MUSTER_TEST_TORCH").unwrap_or_else(|_| DEFAULT_VERSIONS.to_owned());
     named.split(',').map(|version| version.trim().to_owned()).collect()
 }
 
@@ -58,12 +61,12 @@ fn client(python: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-fn said(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// The lines that begin so; gloo has a word of its own in some versions.
+/// Returns the lines that start with `prefix`. Some versions of gloo print lines of their own.
 fn lines_with(text: &str, prefix: &str) -> Vec<String> {
     text.lines().filter(|line| line.starts_with(prefix)).map(str::to_owned).collect()
 }
@@ -92,14 +95,14 @@ impl Drop for TorchServer {
     }
 }
 
-/// What each operation gives must be what it gives with torch's own server.
+/// Asserts that every operation gives the same result as with torch's own server.
 fn operations_are_the_same(python: &Path, version: &str) {
     let theirs = TorchServer::start(python);
     let expected = client(python, &["operations", &theirs.port]).output().expect("python");
-    let site = Site::new();
-    let port = site.server.port().to_string();
+    let fixture = TestServer::new();
+    let port = fixture.server.port().to_string();
     let ours = client(python, &["operations", &port]).output().expect("python");
-    let (expected, ours) = (said(&expected), said(&ours));
+    let (expected, ours) = (stdout_of(&expected), stdout_of(&ours));
     assert!(expected.lines().count() > 20, "torch {version}: {expected}");
     for (expected, ours) in expected.lines().zip(ours.lines()) {
         let [expected, ours] = [expected, ours].map(|line| line.get(..300).unwrap_or(line));
@@ -108,28 +111,28 @@ fn operations_are_the_same(python: &Path, version: &str) {
     assert_eq!(ours.lines().count(), expected.lines().count(), "torch {version}");
 }
 
-/// Four ranks meet, again and again in the same processes.
-fn ranks_meet_again_and_again(python: &Path, version: &str) {
-    let site = Site::with(Options { world_size: Some(4), ..Options::default() });
-    let port = site.server.port().to_string();
+/// Four ranks initialise repeatedly in the same processes.
+fn ranks_initialize_repeatedly(python: &Path, version: &str) {
+    let fixture = TestServer::with(Options { world_size: Some(4), ..Options::default() });
+    let port = fixture.server.port().to_string();
     let ranks: Vec<Child> = ["0", "1", "2", "3"]
         .iter()
         .map(|rank| client(python, &["train", &port, rank, "4", "6"]).spawn().expect("python"))
         .collect();
     for (rank, child) in ranks.into_iter().enumerate() {
-        let text = said(&child.wait_with_output().expect("it is our child"));
+        let text = stdout_of(&child.wait_with_output().expect("it is our child"));
         let text = lines_with(&text, "round ");
         let value = if rank == 0 || rank == 3 { "[12.0, 12.0, 12.0]" } else { "[6.0, 6.0, 6.0]" };
         let expected = (0..6).map(|number| format!("round {number}: {value}")).collect::<Vec<_>>();
         assert_eq!(text, expected, "torch {version}, rank {rank}");
     }
-    site.until("six rounds of init", |stats| stats.inits == 6);
+    fixture.until("six rounds of init", |stats| stats.inits == 6);
 }
 
-/// Two launchers of torchrun meet at our store, which neither of them hosts.
+/// Two torchrun launchers rendezvous at this store, which neither of them hosts.
 fn torchrun_meets_here(python: &Path, version: &str) {
-    let site = Site::new();
-    let endpoint = format!("127.0.0.1:{}", site.server.port());
+    let fixture = TestServer::new();
+    let endpoint = format!("127.0.0.1:{}", fixture.server.port());
     let launch = || {
         let mut command = Command::new(python);
         command.args(["-m", "torch.distributed.run", "--nnodes", "2", "--nproc-per-node", "1"]);
@@ -143,7 +146,7 @@ fn torchrun_meets_here(python: &Path, version: &str) {
     let launchers = [launch(), launch()];
     let mut lines: Vec<String> = launchers
         .into_iter()
-        .map(|launcher| said(&launcher.wait_with_output().expect("it is our child")))
+        .map(|launcher| stdout_of(&launcher.wait_with_output().expect("it is our child")))
         .flat_map(|text| lines_with(&text, "rank "))
         .collect();
     lines.sort();
@@ -155,7 +158,7 @@ fn every_version_of_torch_finds_what_it_expects() {
     for version in versions() {
         let Some(python) = python(&version) else { continue };
         operations_are_the_same(&python, &version);
-        ranks_meet_again_and_again(&python, &version);
+        ranks_initialize_repeatedly(&python, &version);
         torchrun_meets_here(&python, &version);
     }
 }

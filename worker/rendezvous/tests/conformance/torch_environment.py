@@ -14,14 +14,14 @@ import shutil
 import subprocess
 import sys
 
-CANNOT = 75
+EXIT_UNAVAILABLE = 75
 STAND_INS = pathlib.Path(__file__).with_name("cuda_stand_ins.py")
 # What `import torch.distributed` pulls in; all of them pure but numpy.
 PURE = ["typing-extensions", "sympy", "networkx", "jinja2", "filelock", "fsspec"]
 INTERPRETERS = ["3.11", "3.12", "3.10"]
 
 
-class Cannot(Exception):
+class Unavailable(Exception):
     """Why the environment cannot be built here."""
 
 
@@ -29,7 +29,7 @@ def run(command, what):
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode != 0:
         last = (done.stderr or done.stdout).strip().splitlines()[-1:]
-        raise Cannot(f"{what} failed: {' '.join(last) or done.returncode}")
+        raise Unavailable(f"{what} failed: {' '.join(last) or done.returncode}")
     return done.stdout
 
 
@@ -53,7 +53,7 @@ def interpreter():
     for version in INTERPRETERS:
         if found := shutil.which(f"python{version}"):
             return found
-    raise Cannot(f"none of Python {', '.join(INTERPRETERS)} was found; this one is {running}")
+    raise Unavailable(f"none of Python {', '.join(INTERPRETERS)} was found; this one is {running}")
 
 
 def numpy_for(version):
@@ -65,7 +65,7 @@ def numpy_for(version):
 def build(version, cache, folder):
     for tool in ("gcc", "readelf"):
         if shutil.which(tool) is None:
-            raise Cannot(f"{tool} was not found; install gcc and binutils")
+            raise Unavailable(f"{tool} was not found; install gcc and binutils")
     installer = uv(cache)
     scratch = folder.with_name(folder.name + ".new")
     shutil.rmtree(scratch, ignore_errors=True)
@@ -78,7 +78,7 @@ def build(version, cache, folder):
     run([sys.executable, str(STAND_INS), str(libraries)], "building the stand-ins for the CUDA libraries")
     answer = run([python, "-c", "import torch.distributed as d; print(d.is_gloo_available())"], "import torch")
     if answer.split()[-1:] != ["True"]:
-        raise Cannot(f"torch {version} has no gloo here")
+        raise Unavailable(f"torch {version} has no gloo here")
     scratch.rename(folder)
 
 
@@ -96,6 +96,6 @@ def main():
 if __name__ == "__main__":
     try:
         main()
-    except (Cannot, OSError) as problem:
+    except (Unavailable, OSError) as problem:
         print(f"no environment with torch {sys.argv[1]}: {problem}", file=sys.stderr)
-        sys.exit(CANNOT)
+        sys.exit(EXIT_UNAVAILABLE)

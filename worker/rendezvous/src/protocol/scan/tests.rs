@@ -17,15 +17,15 @@ fn announce(opcode: u8, words: &[u64]) -> Vec<u8> {
 fn samples() -> Vec<(Opcode, Vec<u8>)> {
     let key = string(b"/key");
     let value = string(b"value");
-    let one = 1u64.to_le_bytes();
-    let two = 2u64.to_le_bytes();
-    let list = [&two[..], &key, &key].concat();
-    let pairs = [&two[..], &key, &value, &key, &value].concat();
+    let one_le = 1u64.to_le_bytes();
+    let two_le = 2u64.to_le_bytes();
+    let list = [&two_le[..], &key, &key].concat();
+    let pairs = [&two_le[..], &key, &value, &key, &value].concat();
     let cases: [(u8, Vec<u8>); 18] = [
         (1, [&key[..], &value].concat()),
         (2, [&key[..], &value, &value].concat()),
         (3, key.clone()),
-        (4, [&key[..], &one].concat()),
+        (4, [&key[..], &one_le].concat()),
         (5, list.clone()),
         (6, list.clone()),
         (7, Vec::new()),
@@ -39,7 +39,7 @@ fn samples() -> Vec<(Opcode, Vec<u8>)> {
         (15, key.clone()),
         (16, key.clone()),
         (17, Vec::new()),
-        (18, [&key[..], &one].concat()),
+        (18, [&key[..], &one_le].concat()),
     ];
     cases
         .into_iter()
@@ -55,7 +55,7 @@ fn every_operation_ends_where_it_ends() {
     for (opcode, request) in samples() {
         let mut scan = Scan::default();
         let with_more = [&request[..], b"more"].concat();
-        let expected = Scanned::Whole { opcode, len: request.len() };
+        let expected = Scanned::Complete { opcode, len: request.len() };
         assert_eq!(scan.advance(&with_more), Ok(expected));
     }
 }
@@ -73,7 +73,7 @@ fn every_operation_may_come_byte_by_byte() {
                 other => panic!("{opcode:?} at {len}: {other:?}"),
             }
         }
-        let expected = Scanned::Whole { opcode, len: request.len() };
+        let expected = Scanned::Complete { opcode, len: request.len() };
         assert_eq!(scan.advance(&request), Ok(expected));
     }
 }
@@ -81,17 +81,23 @@ fn every_operation_may_come_byte_by_byte() {
 #[test]
 fn lengths_are_judged_before_the_bytes_come() {
     let over = |limit, size| Err(Violation::OverLimit { limit, size });
-    let judge = |bytes: &[u8]| Scan::default().advance(bytes);
-    assert!(judge(&announce(1, &[MAX_KEY])).is_ok());
-    assert_eq!(judge(&announce(1, &[MAX_KEY + 1])), over(Limit::Key, MAX_KEY + 1));
-    assert_eq!(judge(&announce(1, &[u64::MAX])), over(Limit::Key, u64::MAX));
-    assert!(judge(&announce(1, &[0, MAX_VALUE])).is_ok());
-    assert_eq!(judge(&announce(1, &[0, MAX_VALUE + 1])), over(Limit::Value, MAX_VALUE + 1));
+    let scan = |bytes: &[u8]| Scan::default().advance(bytes);
+    assert!(scan(&announce(1, &[MAX_KEY_BYTES])).is_ok());
+    assert_eq!(scan(&announce(1, &[MAX_KEY_BYTES + 1])), over(Limit::Key, MAX_KEY_BYTES + 1));
+    assert_eq!(scan(&announce(1, &[u64::MAX])), over(Limit::Key, u64::MAX));
+    assert!(scan(&announce(1, &[0, MAX_VALUE_BYTES])).is_ok());
+    assert_eq!(
+        scan(&announce(1, &[0, MAX_VALUE_BYTES + 1])),
+        over(Limit::Value, MAX_VALUE_BYTES + 1)
+    );
     for list in [5, 6, 10, 11] {
-        assert!(judge(&announce(list, &[MAX_KEYS])).is_ok());
-        assert_eq!(judge(&announce(list, &[MAX_KEYS + 1])), over(Limit::Keys, MAX_KEYS + 1));
-        assert_eq!(judge(&announce(list, &[1 << 63])), over(Limit::Keys, 1 << 63));
-        assert_eq!(judge(&announce(list, &[1, MAX_KEY + 1])), over(Limit::Key, MAX_KEY + 1));
+        assert!(scan(&announce(list, &[MAX_KEYS])).is_ok());
+        assert_eq!(scan(&announce(list, &[MAX_KEYS + 1])), over(Limit::Keys, MAX_KEYS + 1));
+        assert_eq!(scan(&announce(list, &[1 << 63])), over(Limit::Keys, 1 << 63));
+        assert_eq!(
+            scan(&announce(list, &[1, MAX_KEY_BYTES + 1])),
+            over(Limit::Key, MAX_KEY_BYTES + 1)
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! Processes that initialise again, late, twice at once, without telling who they are.
+//! Tests with processes that initialise again, late, concurrently, or without identifying
+//! themselves.
 
 use std::net::Ipv4Addr;
 
@@ -10,7 +11,7 @@ fn process(pid: u32) -> Process {
     Process { address: Ipv4Addr::LOCALHOST.into(), pid }
 }
 
-/// A connection that said its process id, or did not.
+/// Returns a connection with or without a process ID.
 fn connection(pid: impl Into<Option<u32>>) -> Membership {
     let mut membership = Membership::default();
     if let Some(pid) = pid.into() {
@@ -19,7 +20,7 @@ fn connection(pid: impl Into<Option<u32>>) -> Membership {
     membership
 }
 
-/// A connection of env://: it announces an initialisation.
+/// Returns a connection from env://, which announces an initialisation.
 fn announced(pid: impl Into<Option<u32>>) -> Membership {
     let mut membership = connection(pid);
     membership.announce();
@@ -30,15 +31,15 @@ fn gloo(rank: u32) -> Vec<u8> {
     format!("/default_pg/0//cpu//0/{rank}").into_bytes()
 }
 
-/// A rank of gloo: its first group key is its own, and it sets it.
+/// Enters as a gloo rank, which first sets its own key.
 fn gloo_enters(inits: &mut Inits, pid: impl Into<Option<u32>>, rank: u32) -> (SpaceId, Membership) {
-    let mut who = announced(pid);
-    (inits.place(&mut who, Access::Write, &gloo(rank)), who)
+    let mut membership = announced(pid);
+    (inits.place(&mut membership, Access::Write, &gloo(rank)), membership)
 }
 
 const NCCL_ID: &[u8] = b"/default_pg/0//cuda//0";
 
-/// A rank of NCCL: the root sets the id, the others wait for it.
+/// Enters as an NCCL rank: the root sets the ID and the others wait for it.
 fn nccl_enters(inits: &mut Inits, pid: impl Into<Option<u32>>, rank: u32) -> SpaceId {
     let access = if rank == 0 { Access::Write } else { Access::Other };
     inits.place(&mut announced(pid), access, NCCL_ID)
@@ -52,10 +53,10 @@ fn keys_of_groups_are_known_in_both_shapes() {
         b"//worker/attempt_0/default_pg/0//cpu//0/1",
         b"//worker/attempt_12/default_pg/0//cuda//0",
     ] {
-        assert_eq!(owner(key), Owner::Group, "{}", key.escape_ascii());
+        assert_eq!(key_class(key), KeyClass::Group, "{}", key.escape_ascii());
     }
     for key in [&b"/exception_dump"[..], b"/remote_error:0"] {
-        assert_eq!(owner(key), Owner::Signal, "{}", key.escape_ascii());
+        assert_eq!(key_class(key), KeyClass::Signal, "{}", key.escape_ascii());
     }
     for key in [
         &b"init/"[..],
@@ -69,7 +70,7 @@ fn keys_of_groups_are_known_in_both_shapes() {
         b"/torch.rendezvous.job.0/MASTER_ADDR",
         b"/0//cpu//0/1",
     ] {
-        assert_eq!(owner(key), Owner::Anyone, "{}", key.escape_ascii());
+        assert_eq!(key_class(key), KeyClass::Shared, "{}", key.escape_ascii());
     }
 }
 
@@ -78,7 +79,7 @@ fn each_call_of_all_processes_is_a_round() {
     let mut inits = Inits::new(RULES);
     let mut rounds = Vec::new();
     for call in 0..5u32 {
-        // Another one is first each time.
+        // A different rank is first in each call.
         let spaces: Vec<_> = (0..4)
             .map(|i| gloo_enters(&mut inits, 100 + (i + call) % 4, (i + call) % 4).0)
             .collect();
@@ -87,7 +88,7 @@ fn each_call_of_all_processes_is_a_round() {
     }
     rounds.dedup();
     assert_eq!(rounds.len(), 5);
-    assert!(!rounds.contains(&SHARED));
+    assert!(!rounds.contains(&SHARED_SPACE));
 }
 
 #[test]
@@ -184,40 +185,40 @@ fn processes_may_change_ranks_between_rounds() {
 #[test]
 fn a_connection_stays_in_its_round() {
     let mut inits = Inits::new(RULES);
-    let (first, mut who) = gloo_enters(&mut inits, 100, 0);
+    let (first, mut membership) = gloo_enters(&mut inits, 100, 0);
     gloo_enters(&mut inits, 100, 0);
     for access in [Access::Write, Access::Other] {
-        assert_eq!(inits.place(&mut who, access, b"/default_pg/0//1//cpu//0/0"), first);
+        assert_eq!(inits.place(&mut membership, access, b"/default_pg/0//1//cpu//0/0"), first);
     }
-    assert_eq!(inits.place(&mut who, Access::Other, b"/exception_dump"), first);
-    assert_eq!(inits.place(&mut who, Access::Write, b"/mine"), SHARED);
+    assert_eq!(inits.place(&mut membership, Access::Other, b"/exception_dump"), first);
+    assert_eq!(inits.place(&mut membership, Access::Write, b"/mine"), SHARED_SPACE);
 }
 
 #[test]
 fn signals_and_users_keys_do_not_enter() {
     let mut inits = Inits::new(RULES);
-    let mut who = announced(100);
-    assert_eq!(inits.place(&mut who, Access::Other, b"/exception_dump"), SHARED);
-    assert_eq!(inits.place(&mut who, Access::Write, b"/mine/7"), SHARED);
-    assert_eq!(inits.place(&mut who, Access::Other, b"init/"), SHARED);
-    assert_eq!(who.space(), None);
-    assert_eq!(inits.place(&mut who, Access::Write, &gloo(0)), SpaceId(1));
+    let mut membership = announced(100);
+    assert_eq!(inits.place(&mut membership, Access::Other, b"/exception_dump"), SHARED_SPACE);
+    assert_eq!(inits.place(&mut membership, Access::Write, b"/mine/7"), SHARED_SPACE);
+    assert_eq!(inits.place(&mut membership, Access::Other, b"init/"), SHARED_SPACE);
+    assert_eq!(membership.space(), None);
+    assert_eq!(inits.place(&mut membership, Access::Write, &gloo(0)), SpaceId(1));
 }
 
 #[test]
 fn a_clone_is_where_its_process_is() {
     let mut inits = Inits::new(RULES);
     let mut before = connection(100);
-    assert_eq!(inits.place(&mut before, Access::Other, &gloo(0)), SHARED);
+    assert_eq!(inits.place(&mut before, Access::Other, &gloo(0)), SHARED_SPACE);
     gloo_enters(&mut inits, 100, 0);
     let mut clone = connection(100);
-    assert_eq!(inits.place(&mut clone, Access::Other, b"/mine"), SHARED);
+    assert_eq!(inits.place(&mut clone, Access::Other, b"/mine"), SHARED_SPACE);
     assert_eq!(inits.place(&mut clone, Access::Other, b"/exception_dump"), SpaceId(1));
     gloo_enters(&mut inits, 100, 0);
     assert_eq!(inits.place(&mut clone, Access::Other, &gloo(0)), SpaceId(1), "it stays");
     assert_eq!(inits.place(&mut connection(100), Access::Other, &gloo(0)), SpaceId(2));
-    assert_eq!(inits.place(&mut connection(200), Access::Other, &gloo(0)), SHARED);
-    assert_eq!(inits.place(&mut connection(None), Access::Other, &gloo(0)), SHARED);
+    assert_eq!(inits.place(&mut connection(200), Access::Other, &gloo(0)), SHARED_SPACE);
+    assert_eq!(inits.place(&mut connection(None), Access::Other, &gloo(0)), SHARED_SPACE);
 }
 
 #[test]
@@ -237,7 +238,7 @@ fn old_rounds_are_forgotten_when_they_are_empty() {
 #[test]
 fn without_separation_all_is_shared() {
     let mut inits = Inits::new(Rules { separate: false, ..RULES });
-    assert_eq!(gloo_enters(&mut inits, 100, 0).0, SHARED);
-    assert_eq!(gloo_enters(&mut inits, 100, 0).0, SHARED);
+    assert_eq!(gloo_enters(&mut inits, 100, 0).0, SHARED_SPACE);
+    assert_eq!(gloo_enters(&mut inits, 100, 0).0, SHARED_SPACE);
     assert_eq!(inits.count(), 0);
 }

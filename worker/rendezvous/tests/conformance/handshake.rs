@@ -5,33 +5,34 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use muster_rendezvous::{Event, Options, Reservation, Server};
 use muster_tests::skip;
 
-use crate::client::{Client, PING, Site, VALIDATE, localhost};
+use crate::client::{Client, PING, TestServer, VALIDATE, localhost};
 
 #[test]
 fn the_opening_and_the_first_request_may_come_together() {
-    let site = Site::new();
-    let mut client = site.connect();
+    let fixture = TestServer::new();
+    let mut client = fixture.connect();
     client.send(&[VALIDATE, PING].concat());
     assert_eq!(client.read(4), PING[1..]);
 }
 
 #[test]
 fn the_opening_may_come_in_pieces() {
-    let site = Site::new();
+    let fixture = TestServer::new();
     for cut in 1..VALIDATE.len() {
-        let mut client = site.connect();
+        let mut client = fixture.connect();
         client.send(&VALIDATE[..cut]);
-        // That the server has read the piece cannot be seen; that it serves another client after it can.
-        site.client().settled(b"");
+        // There is no way to see that the server has read the piece, but serving a later client
+        // implies it.
+        fixture.client().expect_replies(b"");
         client.send(&VALIDATE[cut..]);
-        client.settled(b"");
+        client.expect_replies(b"");
     }
 }
 
 #[test]
 fn a_request_may_come_byte_by_byte() {
-    let site = Site::new();
-    let mut client = site.connect();
+    let fixture = TestServer::new();
+    let mut client = fixture.connect();
     for byte in [VALIDATE, PING].concat() {
         client.send(&[byte]);
     }
@@ -40,22 +41,22 @@ fn a_request_may_come_byte_by_byte() {
 
 #[test]
 fn whatever_is_not_torch_is_closed_at_once_and_told() {
-    for said in [&b"GET / HTTP/1.0\r\n\r\n"[..], b"\x16\x03\x01\x02\x00", b"\0wxyz", PING] {
-        let site = Site::new();
-        let mut client = site.connect();
-        client.send(said);
+    for first_bytes in [&b"GET / HTTP/1.0\r\n\r\n"[..], b"\x16\x03\x01\x02\x00", b"\0wxyz", PING] {
+        let fixture = TestServer::new();
+        let mut client = fixture.connect();
+        client.send(first_bytes);
         client.end();
-        let event = site.event();
-        assert_eq!(event, Event::NotTorch { peer: localhost(), said: said.to_vec() });
+        let event = fixture.event();
+        assert_eq!(event, Event::NotTorch { peer: localhost(), first_bytes: first_bytes.to_vec() });
         assert!(event.to_string().contains("MASTER_PORT"), "{event}");
-        site.until("the refusal in the numbers", |stats| stats.refused == 1);
+        fixture.until("the refusal in the numbers", |stats| stats.refused == 1);
     }
 }
 
 #[test]
 fn torch_before_2_2_is_served_with_its_own_numbers() {
-    let site = Site::new();
-    let mut client = site.connect();
+    let fixture = TestServer::new();
+    let mut client = fixture.connect();
     // ADD, in pieces, and GETNUMKEYS.
     for piece in [&b"\x03\x05\0"[..], b"\0\0\0\0\0\0init/\x07\0\0\0\0\0\0\0", b"\x06"] {
         client.send(piece);
@@ -66,33 +67,33 @@ fn torch_before_2_2_is_served_with_its_own_numbers() {
 
 #[test]
 fn a_second_opening_closes() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.send(VALIDATE);
     client.end();
-    assert_eq!(site.event(), Event::Malformed { peer: localhost() });
+    assert_eq!(fixture.event(), Event::Malformed { peer: localhost() });
 }
 
 #[test]
 fn newer_operations_close_and_are_told() {
     for opcode in [19, 255] {
-        let site = Site::new();
-        let mut client = site.client();
-        client.settled(b"");
+        let fixture = TestServer::new();
+        let mut client = fixture.client();
+        client.expect_replies(b"");
         client.send(&[opcode]);
         client.end();
-        assert_eq!(site.event(), Event::UnknownOperation { peer: localhost(), opcode });
+        assert_eq!(fixture.event(), Event::UnknownOperation { peer: localhost(), opcode });
     }
 }
 
 #[test]
 fn replies_to_what_came_before_a_mistake_are_sent() {
-    let site = Site::new();
-    let mut client = site.client();
+    let fixture = TestServer::new();
+    let mut client = fixture.client();
     client.send(&[PING, &[200]].concat());
     assert_eq!(client.read(4), PING[1..]);
     client.end();
-    site.client().settled(b"");
+    fixture.client().expect_replies(b"");
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn one_socket_serves_both_families() {
     for address in addresses {
         let mut client = Client::connect(address);
         client.send(VALIDATE);
-        client.settled(b"");
+        client.expect_replies(b"");
     }
     drop(server);
 }
@@ -147,5 +148,5 @@ fn a_port_is_nobody_elses_and_a_taken_one_is_left_alone() {
     let _server = Server::start(reservation, Options::default()).expect("a server");
     let mut client = Client::connect((localhost(), port).into());
     client.send(VALIDATE);
-    client.settled(b"");
+    client.expect_replies(b"");
 }
