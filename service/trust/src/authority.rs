@@ -20,9 +20,9 @@ use crate::files::{self, Error as FileError};
 use crate::subject::Subject;
 
 /// How long the authority is valid.
-const YEARS: u64 = 10;
+const CA_LIFETIME_YEARS: u64 = 10;
 /// Certificates are valid from a little before now, because clocks differ.
-pub(crate) const BEFORE: Duration = Duration::from_secs(300);
+pub(crate) const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(300);
 
 /// The file with the authority's certificate.
 pub const CA_FILE: &str = "ca.crt";
@@ -30,19 +30,19 @@ pub const CA_FILE: &str = "ca.crt";
 /// Why no certificate was issued.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// A file.
+    /// A file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The certificate of the authority.
+    /// The authority's certificate is invalid.
     #[error("the authority's certificate: {0}")]
     Certificate(#[from] CertificateError),
-    /// A key or a certificate request.
-    #[error("{what}: {why}")]
+    /// An operation on a key or a certificate request failed.
+    #[error("{what}: {reason}")]
     Crypto {
-        /// What failed.
+        /// The operation that failed.
         what: &'static str,
-        /// Why.
-        why: String,
+        /// The error from the crypto library.
+        reason: String,
     },
     /// A name that a certificate cannot contain.
     #[error("{0} has characters that are not allowed in a certificate")]
@@ -50,7 +50,7 @@ pub enum Error {
 }
 
 pub(crate) fn crypto<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Error {
-    move |why| Error::Crypto { what, why: why.to_string() }
+    move |reason| Error::Crypto { what, reason: reason.to_string() }
 }
 
 /// The authority of a cluster, with its key.
@@ -73,24 +73,24 @@ impl Authority {
     /// # Errors
     /// If the system provides no random numbers.
     pub fn create(cluster: &str, now: SystemTime) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(crypto("a key cannot be made"))?;
+        let key = KeyPair::generate().map_err(crypto("cannot generate a key"))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, format!("Muster cluster {cluster}"));
         // It signs only leaf certificates.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = (now - BEFORE).into();
-        params.not_after = (now + Duration::from_secs(YEARS * 365 * 86_400)).into();
+        params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
+        params.not_after = (now + Duration::from_secs(CA_LIFETIME_YEARS * 365 * 86_400)).into();
         params.serial_number = Some(serial()?);
-        let signed = params.self_signed(&key).map_err(crypto("the authority cannot be made"))?;
+        let signed = params.self_signed(&key).map_err(crypto("cannot create the authority"))?;
         Self::from_pem(cluster, &signed.pem(), &key.serialize_pem())
     }
 
-    /// From certificate and key.
+    /// Loads an authority from its certificate and key in PEM.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if either cannot be parsed.
     pub fn from_pem(cluster: &str, certificate: &str, key_pem: &str) -> Result<Self, Error> {
         let certificate = CaCertificate::from_pem(certificate)?;
         let key = KeyPair::from_pem(key_pem).map_err(crypto("the authority's key"))?;
@@ -122,7 +122,7 @@ impl Authority {
         Ok(())
     }
 
-    /// Its certificate.
+    /// Returns the authority's certificate.
     #[must_use]
     pub fn certificate(&self) -> &CaCertificate {
         &self.certificate
@@ -134,7 +134,7 @@ impl Authority {
         &self.cluster
     }
 
-    /// Its key, for a member that joins. Never send it to anyone else.
+    /// Returns the authority's private key, for a member that joins. Never send it to anyone else.
     #[must_use]
     pub fn key_pem(&self) -> &str {
         &self.key_pem
@@ -177,7 +177,7 @@ impl Authority {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.is_ca = IsCa::ExplicitNoCa;
-        params.not_before = (now - BEFORE).into();
+        params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
         params.not_after = (now + lifetime).into();
         params.serial_number = Some(serial()?);
         params.use_authority_key_identifier_extension = true;
@@ -188,7 +188,7 @@ impl Authority {
 }
 
 impl Authority {
-    /// Signs a certificate with these contents for a key; in DER.
+    /// Signs a certificate with these parameters for a key, and returns it in DER.
     pub(crate) fn sign(
         &self,
         mut params: CertificateParams,

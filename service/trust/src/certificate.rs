@@ -31,13 +31,13 @@ pub struct CaCertificate {
 }
 
 impl Fingerprint {
-    /// Its bytes.
+    /// Returns the digest.
     #[must_use]
     pub fn bytes(self) -> [u8; 32] {
         self.0
     }
 
-    /// Of a certificate in DER.
+    /// Computes the fingerprint of a certificate in DER.
     #[must_use]
     pub fn of(der: &[u8]) -> Self {
         let digest = digest::digest(&digest::SHA256, der);
@@ -86,14 +86,14 @@ impl CaCertificate {
         Self::from_der(der)
     }
 
-    /// Reads a PEM file with a certificate, which others may read.
+    /// Reads a certificate from a PEM file, which may be world-readable.
     ///
     /// # Errors
-    /// What is wrong, with the file's name.
+    /// Fails if the file cannot be read or holds no CA certificate. The error names the file.
     pub fn read(path: &Path) -> Result<Self, crate::FileError> {
-        let wrong = |source| crate::FileError::Io { path: path.display().to_string(), source };
-        let text = std::fs::read_to_string(path).map_err(wrong)?;
-        Self::from_pem(&text).map_err(|error| wrong(std::io::Error::other(error)))
+        let io_error = |source| crate::FileError::Io { path: path.display().to_string(), source };
+        let text = std::fs::read_to_string(path).map_err(io_error)?;
+        Self::from_pem(&text).map_err(|error| io_error(std::io::Error::other(error)))
     }
 
     pub(crate) fn from_der(der: CertificateDer<'static>) -> Result<Self, Error> {
@@ -105,13 +105,13 @@ impl CaCertificate {
         &self.der
     }
 
-    /// Its fingerprint.
+    /// Returns the certificate's fingerprint.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.der)
     }
 
-    /// As PEM.
+    /// Encodes the certificate as PEM.
     #[must_use]
     pub fn pem(&self) -> String {
         crate::identity::pem("CERTIFICATE", &self.der)
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn a_fingerprint_has_one_text() {
-        let print = Fingerprint::of(b"x");
-        assert_eq!(Fingerprint::parse(&print.to_string()), Some(print));
-        assert_eq!(Fingerprint::parse(&print.to_string().to_uppercase()), None);
-        assert_eq!(Fingerprint::parse(&print.to_string()[1..]), None);
-        assert_eq!(Fingerprint::parse(&format!("+{}", &print.to_string()[1..])), None);
+        let fingerprint = Fingerprint::of(b"x");
+        assert_eq!(Fingerprint::parse(&fingerprint.to_string()), Some(fingerprint));
+        assert_eq!(Fingerprint::parse(&fingerprint.to_string().to_uppercase()), None);
+        assert_eq!(Fingerprint::parse(&fingerprint.to_string()[1..]), None);
+        assert_eq!(Fingerprint::parse(&format!("+{}", &fingerprint.to_string()[1..])), None);
     }
 }

@@ -17,9 +17,9 @@ use crate::tls;
 /// The other end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its address.
+    /// The remote address.
     pub address: SocketAddr,
-    /// The address at which it was accepted.
+    /// The local address that accepted the connection.
     pub at: SocketAddr,
     /// The subject of its certificate, if it has one.
     pub subject: Option<Subject>,
@@ -45,7 +45,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The other end.
+    /// Returns the other end of the connection.
     #[must_use]
     pub fn peer(&self) -> &Peer {
         &self.peer

@@ -15,7 +15,7 @@ pub struct Credentials {
     bearer: Option<MetadataValue<Ascii>>,
 }
 
-/// A bearer token as a header; `None` if it has characters that no token has.
+/// Formats a bearer token as a header value. Returns `None` if it contains invalid characters.
 fn header(token: &str) -> Option<MetadataValue<Ascii>> {
     let mut value: MetadataValue<Ascii> = format!("Bearer {token}").parse().ok()?;
     value.set_sensitive(true);
@@ -23,31 +23,31 @@ fn header(token: &str) -> Option<MetadataValue<Ascii>> {
 }
 
 impl Credentials {
-    /// A token without TLS, for loopback; `None` if it has characters that no token has.
+    /// Uses a token without TLS, for loopback. Returns `None` if it contains invalid characters.
     #[must_use]
     pub fn plain(token: &str) -> Option<Self> {
         Some(Self { dialler: Dialler::plain(), bearer: Some(header(token)?) })
     }
 
-    /// A certificate.
+    /// Authenticates with a client certificate.
     #[must_use]
     pub fn identity(identity: &Identity) -> Self {
         Self { dialler: Dialler::with_identity(identity), bearer: None }
     }
 
-    /// A token, for members whose certificates this authority has signed.
+    /// Authenticates with a token, and trusts members whose certificates this authority has signed.
     #[must_use]
     pub fn bearer(token: &str, ca: &CaCertificate) -> Option<Self> {
         Some(Self { dialler: Dialler::trusting(ca), bearer: Some(header(token)?) })
     }
 
-    /// A token, for members whose authority has this fingerprint.
+    /// Authenticates with a token, and trusts members whose authority has this fingerprint.
     #[must_use]
     pub fn pinned(token: &str, fingerprint: Fingerprint) -> Option<Self> {
         Some(Self { dialler: Dialler::pinning(fingerprint), bearer: Some(header(token)?) })
     }
 
-    /// Makes connections with these credentials.
+    /// Returns the dialler that connects with these credentials.
     #[must_use]
     pub fn dialler(&self) -> &Dialler {
         &self.dialler

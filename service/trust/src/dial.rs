@@ -21,7 +21,7 @@ use tower_service::Service;
 
 use crate::certificate::{CaCertificate, Fingerprint};
 use crate::identity::Identity;
-use crate::tls::{self, Trusts};
+use crate::tls::{self, TrustAnchor};
 
 /// The server name in every member's certificate. Clients check it whatever address they connect to, because members
 /// can move to other addresses.
@@ -32,7 +32,7 @@ pub const AGENT_NAME: &str = "agent.muster.internal";
 
 /// An invalid address.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{0:?} is no address: HOST:PORT, [IPv6]:PORT")]
+#[error("{0:?} is not an address: use HOST:PORT or [IPv6]:PORT")]
 pub struct AddressError(pub String);
 
 /// Makes connections; cheap to clone.
@@ -49,38 +49,39 @@ struct Tls {
 }
 
 impl Tls {
-    fn to_members(trusts: Trusts, identity: Option<&Identity>) -> Option<Self> {
-        Some(Self { config: tls::client(trusts, identity), name: SERVER_NAME })
+    fn to_members(anchor: TrustAnchor, identity: Option<&Identity>) -> Option<Self> {
+        Some(Self { config: tls::client(anchor, identity), name: SERVER_NAME })
     }
 }
 
 impl Dialler {
-    /// Without TLS, for loopback.
+    /// Connects without TLS, for loopback.
     #[must_use]
     pub fn plain() -> Self {
         Self { tls: None }
     }
 
-    /// With this identity, to members of its cluster.
+    /// Connects to the members of the identity's cluster, with its certificate.
     #[must_use]
     pub fn with_identity(identity: &Identity) -> Self {
-        let trusts = Trusts::Ca(identity.ca().clone());
-        Self { tls: Tls::to_members(trusts, Some(identity)) }
+        let anchor = TrustAnchor::Ca(identity.ca().clone());
+        Self { tls: Tls::to_members(anchor, Some(identity)) }
     }
 
-    /// Without a certificate, to members whose certificates this authority has signed.
+    /// Connects without a client certificate to members whose certificates this authority has
+    /// signed.
     #[must_use]
     pub fn trusting(ca: &CaCertificate) -> Self {
-        Self { tls: Tls::to_members(Trusts::Ca(ca.clone()), None) }
+        Self { tls: Tls::to_members(TrustAnchor::Ca(ca.clone()), None) }
     }
 
-    /// Without a certificate, to members whose authority has this fingerprint.
+    /// Connects without a client certificate to members whose authority has this fingerprint.
     #[must_use]
     pub fn pinning(fingerprint: Fingerprint) -> Self {
-        Self { tls: Tls::to_members(Trusts::Pinned(fingerprint), None) }
+        Self { tls: Tls::to_members(TrustAnchor::Pinned(fingerprint), None) }
     }
 
-    /// The same, but to agents instead of members.
+    /// Returns a dialler with the same credentials that connects to agents instead of members.
     #[must_use]
     pub fn to_agents(&self) -> Self {
         let tls = self.tls.as_ref();
@@ -98,12 +99,12 @@ impl Dialler {
     /// # Errors
     /// If the address is invalid.
     pub fn endpoint(&self, address: &str) -> Result<Endpoint, AddressError> {
-        let wrong = || AddressError(address.to_owned());
+        let invalid = || AddressError(address.to_owned());
         if address.is_empty() || address.contains(['/', '?', '#', '@', ' ']) {
-            return Err(wrong());
+            return Err(invalid());
         }
         // Always http: the connector below does TLS, not tonic.
-        Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())
+        Endpoint::from_shared(format!("http://{address}")).map_err(|_| invalid())
     }
 
     /// A channel that connects on first use.
@@ -142,7 +143,7 @@ impl Service<Uri> for Connector {
                 Some(Tls { config, name }) => {
                     let name = ServerName::try_from(name).expect("a DNS name");
                     let connected = TlsConnector::from(config).connect(name, stream).await;
-                    Box::pin(Explained(connected.map_err(handshake_error)?))
+                    Box::pin(ExplainedStream(connected.map_err(handshake_error)?))
                 }
             };
             Ok(TokioIo::new(io))
@@ -152,9 +153,9 @@ impl Service<Uri> for Connector {
 
 /// Explains errors of an open connection. With TLS 1.3, a server refuses a client's certificate only after the client has
 /// completed the handshake.
-struct Explained(TlsStream<TcpStream>);
+struct ExplainedStream(TlsStream<TcpStream>);
 
-impl AsyncRead for Explained {
+impl AsyncRead for ExplainedStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -164,7 +165,7 @@ impl AsyncRead for Explained {
     }
 }
 
-impl AsyncWrite for Explained {
+impl AsyncWrite for ExplainedStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -197,23 +198,22 @@ impl AsyncWrite for Explained {
 /// As [`explain`], for errors during the handshake.
 fn handshake_error(error: io::Error) -> io::Error {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => io::Error::new(
-            error.kind(),
-            "the server there speaks no TLS, or has too many connections",
-        ),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
+            io::Error::new(error.kind(), "the server does not use TLS, or has too many connections")
+        }
         _ => explain(error),
     }
 }
 
-/// Says what a TLS error means for the user.
+/// Replaces a TLS error with a message that explains it to the user.
 fn explain(error: io::Error) -> io::Error {
     use rustls::{AlertDescription as Alert, CertificateError as Certificate, Error as Tls};
     let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>()) else {
         return error;
     };
-    let why = match tls {
+    let message = match tls {
         Tls::InvalidCertificate(Certificate::UnknownIssuer | Certificate::BadSignature) => {
-            "the server there belongs to another cluster: its certificate is not from the trusted authority"
+            "the server belongs to another cluster: its certificate is not from the trusted authority"
         }
         Tls::InvalidCertificate(Certificate::Expired | Certificate::ExpiredContext { .. }) => {
             "the server's certificate has expired; compare the clocks of both machines"
@@ -222,9 +222,9 @@ fn explain(error: io::Error) -> io::Error {
             Certificate::NotValidYet | Certificate::NotValidYetContext { .. },
         ) => "the server's certificate is not valid yet; compare the clocks of both machines",
         Tls::InvalidCertificate(_) => {
-            "the server there is no member of the coordinator: it has another certificate"
+            "the server is not a member of the coordinator: its certificate is for something else"
         }
-        Tls::InvalidMessage(_) => "the server there speaks no TLS: use http:// in its address",
+        Tls::InvalidMessage(_) => "the server does not use TLS: use http:// in its address",
         Tls::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
             "the coordinator refuses this certificate: it is from another cluster"
         }
@@ -233,13 +233,13 @@ fn explain(error: io::Error) -> io::Error {
         }
         _ => return error,
     };
-    io::Error::new(io::ErrorKind::PermissionDenied, why)
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
 /// Whether a call failed because one side refused the other's certificate. Retrying is pointless.
 #[must_use]
 pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
-    is_because_of(error, io::ErrorKind::PermissionDenied)
+    has_io_cause(error, io::ErrorKind::PermissionDenied)
 }
 
 /// Whether the transport failed, so that the call may or may not have taken effect, and can be retried. A connection that
@@ -254,10 +254,10 @@ pub fn is_broken(status: &Status) -> bool {
 /// Whether a call failed because the machine is up but nothing listens on the port.
 #[must_use]
 pub fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
-    is_because_of(error, io::ErrorKind::ConnectionRefused)
+    has_io_cause(error, io::ErrorKind::ConnectionRefused)
 }
 
-fn is_because_of(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
+fn has_io_cause(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
         let io = error.downcast_ref::<io::Error>();

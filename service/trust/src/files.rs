@@ -7,8 +7,8 @@ use std::path::Path;
 
 use thiserror::Error;
 
-/// Larger than any of our files.
-const LARGEST: u64 = 1 << 20;
+/// The maximum size of a file with a secret. Keys and tokens are much smaller.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Why a file cannot be used.
 #[derive(Debug, Error)]
@@ -16,42 +16,42 @@ pub enum Error {
     /// An I/O error.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Others can read it.
+    /// Other users can access the file.
     #[error(
         "{path} can be read by others (mode {mode:03o}), so its secret may be known: create a new one, or, if nobody \
          else has access to this machine, run chmod 600 {path}"
     )]
     Open {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Its permissions.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It belongs to another user.
+    /// The file belongs to another user.
     #[error(
         "{path} belongs to another user (uid {uid}), who knows what is in it: use a file that you own"
     )]
     Foreign {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Its owner.
+        /// The user ID of its owner.
         uid: u32,
     },
-    /// It is too large.
+    /// The file is too large.
     #[error("{path} is too large to be a key or a token")]
     Large {
-        /// The file.
+        /// The path of the file.
         path: String,
     },
-    /// It is not text.
+    /// The file is not valid UTF-8.
     #[error("{path} is not a text file")]
     Text {
-        /// The file.
+        /// The path of the file.
         path: String,
     },
 }
@@ -71,25 +71,25 @@ pub fn exists(path: &Path) -> bool {
 /// # Errors
 /// See [`enum@Error`].
 pub fn read_private(path: &Path) -> Result<String, Error> {
-    let named = || path.display().to_string();
+    let path_text = || path.display().to_string();
     // Symbolic links are allowed, as in mounted Secrets and a shell's <(...): the opened file is checked, not its path.
     let mut file = OpenOptions::new().read(true).open(path).map_err(failed(path))?;
     let metadata = file.metadata().map_err(failed(path))?;
-    let own = rustix::process::geteuid().as_raw();
-    if metadata.uid() != own && metadata.uid() != 0 {
-        return Err(Error::Foreign { path: named(), uid: metadata.uid() });
+    let own_uid = rustix::process::geteuid().as_raw();
+    if metadata.uid() != own_uid && metadata.uid() != 0 {
+        return Err(Error::Foreign { path: path_text(), uid: metadata.uid() });
     }
     // The permissions of a pipe, such as a shell's <(...), mean nothing.
     let mode = metadata.permissions().mode() & 0o777;
     if metadata.is_file() && mode & 0o077 != 0 {
-        return Err(Error::Open { path: named(), mode });
+        return Err(Error::Open { path: path_text(), mode });
     }
     let mut text = Vec::new();
-    (&mut file).take(LARGEST + 1).read_to_end(&mut text).map_err(failed(path))?;
-    if text.len() as u64 > LARGEST {
-        return Err(Error::Large { path: named() });
+    (&mut file).take(MAX_FILE_BYTES + 1).read_to_end(&mut text).map_err(failed(path))?;
+    if text.len() as u64 > MAX_FILE_BYTES {
+        return Err(Error::Large { path: path_text() });
     }
-    String::from_utf8(text).map_err(|_| Error::Text { path: named() })
+    String::from_utf8(text).map_err(|_| Error::Text { path: path_text() })
 }
 
 /// Replaces a file atomically, readable by its owner only. Creates its folder if necessary.
@@ -99,21 +99,23 @@ pub fn read_private(path: &Path) -> Result<String, Error> {
 pub fn write_private(path: &Path, content: &str) -> Result<(), Error> {
     let folder = path.parent().unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed(folder))?;
-    let new = path.with_extension("new");
+    let temporary = path.with_extension("new");
     // A file that an interrupted write has left may have other permissions.
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&new)(error)),
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(failed(&temporary)(error));
+        }
         _ => {}
     }
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(&new)
-        .map_err(failed(&new))?;
-    file.write_all(content.as_bytes()).map_err(failed(&new))?;
-    file.sync_all().map_err(failed(&new))?;
-    fs::rename(&new, path).map_err(failed(path))?;
+        .open(&temporary)
+        .map_err(failed(&temporary))?;
+    file.write_all(content.as_bytes()).map_err(failed(&temporary))?;
+    file.sync_all().map_err(failed(&temporary))?;
+    fs::rename(&temporary, path).map_err(failed(path))?;
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed(folder))
 }
 
@@ -137,7 +139,7 @@ mod tests {
         let link = folder.path().join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();
         assert!(matches!(read_private(&link), Err(Error::Open { .. })));
-        fs::write(&path, vec![b'x'; (LARGEST + 1) as usize]).unwrap();
+        fs::write(&path, vec![b'x'; (MAX_FILE_BYTES + 1) as usize]).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         assert!(matches!(read_private(&path), Err(Error::Large { .. })));
     }

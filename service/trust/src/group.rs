@@ -1,4 +1,5 @@
-//! TLS 1.3 between processes that share a key, and trust nobody else. They have no identity in the cluster.
+//! TLS 1.3 between processes that share a key and trust only its holders. They have no identity in
+//! the cluster.
 
 use std::error::Error;
 use std::io;
@@ -14,12 +15,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::tls::provider;
 
-const NAME: &str = "group.muster";
+const GROUP_SERVER_NAME: &str = "group.muster";
 
 /// A connection within a [`Group`].
 pub type GroupStream = TlsStream<TcpStream>;
 
-/// Those who have one key.
+/// The TLS configuration of the processes that share one key.
 #[derive(Clone)]
 pub struct Group {
     acceptor: TlsAcceptor,
@@ -27,19 +28,20 @@ pub struct Group {
 }
 
 impl Group {
-    /// A new key with its certificate, as PEM.
+    /// Generates a key and its self-signed certificate, as PEM.
     ///
     /// # Errors
-    /// When the system has no randomness.
+    /// Fails if the system provides no random numbers.
     pub fn new_key() -> io::Result<String> {
-        let made = rcgen::generate_simple_self_signed([NAME.into()]).map_err(io::Error::other)?;
-        Ok(made.signing_key.serialize_pem() + &made.cert.pem())
+        let generated = rcgen::generate_simple_self_signed([GROUP_SERVER_NAME.into()])
+            .map_err(io::Error::other)?;
+        Ok(generated.signing_key.serialize_pem() + &generated.cert.pem())
     }
 
-    /// The group of a key.
+    /// Creates the group for a key.
     ///
     /// # Errors
-    /// When it is not from [`Self::new_key`].
+    /// Fails if `pem` is not the output of [`Self::new_key`].
     pub fn of(pem: &str) -> io::Result<Self> {
         Self::configure(pem.as_bytes()).map_err(io::Error::other)
     }
@@ -61,10 +63,10 @@ impl Group {
         Ok(Self { acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })
     }
 
-    /// Takes a connection.
+    /// Performs the server's side of the handshake.
     ///
     /// # Errors
-    /// When it breaks, or the client does not have the key.
+    /// Fails if the connection breaks or the client does not have the key.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<GroupStream> {
         stream.set_nodelay(true)?;
         Ok(self.acceptor.accept(stream).await?.into())
@@ -73,11 +75,11 @@ impl Group {
     /// Connects to HOST:PORT.
     ///
     /// # Errors
-    /// When nobody is there who has the key.
+    /// Fails if the connection cannot be made or the server does not have the key.
     pub async fn connect(&self, address: &str) -> io::Result<GroupStream> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let name = NAME.try_into().map_err(io::Error::other)?;
+        let name = GROUP_SERVER_NAME.try_into().map_err(io::Error::other)?;
         Ok(self.connector.connect(name, stream).await?.into())
     }
 }
@@ -99,10 +101,10 @@ mod tests {
         let keyless = Group { connector: Arc::new(config).into(), ..ours.clone() };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        for (client, is_taken) in [(&ours, true), (&other, false), (&keyless, false)] {
+        for (client, is_accepted) in [(&ours, true), (&other, false), (&keyless, false)] {
             let accept = async { ours.accept(listener.accept().await?.0).await };
             let (accepted, _connected) = tokio::join!(accept, client.connect(&address));
-            assert_eq!(accepted.is_ok(), is_taken);
+            assert_eq!(accepted.is_ok(), is_accepted);
         }
     }
 }

@@ -26,16 +26,16 @@ use crate::subject::{Error as SubjectError, Subject};
 /// Why an identity cannot be used.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// The file.
+    /// The identity's file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The subject of its certificate.
+    /// The certificate's subject is invalid.
     #[error(transparent)]
     Subject(#[from] SubjectError),
-    /// The authority in it.
+    /// The authority's certificate is invalid.
     #[error("the authority's certificate: {0}")]
     Authority(#[from] CertificateError),
-    /// Certificate or key.
+    /// The named part, such as the certificate or the key, is invalid.
     #[error("the {0} cannot be used")]
     Part(&'static str),
 }
@@ -81,8 +81,8 @@ impl KeyAndRequest {
         ca: &CaCertificate,
         cluster: &str,
     ) -> Result<Identity, IdentityError> {
-        let own = pem("CERTIFICATE", certificate);
-        let identity = Identity::from_pem(&format!("{}{own}{}", self.key_pem, ca.pem()))?;
+        let leaf = pem("CERTIFICATE", certificate);
+        let identity = Identity::from_pem(&format!("{}{leaf}{}", self.key_pem, ca.pem()))?;
         if identity.cluster() != cluster {
             return Err(IdentityError::Part("certificate, which is for another cluster,"));
         }
@@ -111,11 +111,11 @@ fn encoded(block: &::pem::Pem) -> String {
 /// If the file is not PEM.
 pub fn key_and_certificates(text: &str) -> Result<(String, String), IdentityError> {
     let blocks = ::pem::parse_many(text).map_err(|_| IdentityError::Part("PEM"))?;
-    let of = |is_certificate: bool| {
+    let encode_blocks = |is_certificate: bool| {
         let blocks = blocks.iter().filter(|block| (block.tag() == "CERTIFICATE") == is_certificate);
         blocks.map(encoded).collect::<String>()
     };
-    Ok((of(false), of(true)))
+    Ok((encode_blocks(false), encode_blocks(true)))
 }
 
 #[derive(Debug)]
@@ -156,21 +156,21 @@ impl Identity {
             CertificateDer::pem_slice_iter(text.as_bytes())
                 .collect::<Result<_, _>>()
                 .map_err(|_| IdentityError::Part("certificate"))?;
-        let [own, authority] = <[_; 2]>::try_from(certificates)
+        let [leaf, authority] = <[_; 2]>::try_from(certificates)
             .map_err(|_| IdentityError::Part("chain of certificates"))?;
         let ca = CaCertificate::from_der(authority)?;
-        let cluster = Subject::cluster_of(&own)?;
-        let subject = Subject::of_certificate(&own, &cluster)?;
-        let (_, read) =
-            X509Certificate::from_der(&own).map_err(|_| IdentityError::Part("certificate"))?;
+        let cluster = Subject::cluster_of(&leaf)?;
+        let subject = Subject::of_certificate(&leaf, &cluster)?;
+        let (_, parsed) =
+            X509Certificate::from_der(&leaf).map_err(|_| IdentityError::Part("certificate"))?;
         let at = |seconds: i64| {
             SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
         };
-        let validity = read.validity();
+        let validity = parsed.validity();
         let valid_from = at(validity.not_before.timestamp());
         let expires = at(validity.not_after.timestamp());
         let key = any_supported_type(&key).map_err(|_| IdentityError::Part("key"))?;
-        let certified = CertifiedKey::new(vec![own.clone(), ca.der().clone()], key);
+        let certified = CertifiedKey::new(vec![leaf.clone(), ca.der().clone()], key);
         certified
             .keys_match()
             .map_err(|_| IdentityError::Part("key, which does not match the certificate,"))?;
@@ -202,13 +202,13 @@ impl Identity {
         self.0.current.read()
     }
 
-    /// Its subject.
+    /// Returns the certificate's subject.
     #[must_use]
     pub fn subject(&self) -> &Subject {
         &self.0.subject
     }
 
-    /// Its cluster.
+    /// Returns the UID of the identity's cluster.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.0.cluster

@@ -48,7 +48,7 @@ pub struct ListenerLimits {
 }
 
 impl ListenerLimits {
-    /// For gRPC.
+    /// Returns the limits for a gRPC server.
     #[must_use]
     pub fn grpc() -> Self {
         Self {
@@ -62,7 +62,7 @@ impl ListenerLimits {
         }
     }
 
-    /// For HTTP/2 and HTTP/1.1.
+    /// Returns the limits for a server of HTTP/2 and HTTP/1.1.
     #[must_use]
     pub fn http() -> Self {
         Self {
@@ -148,7 +148,7 @@ pub struct Incoming {
     counts: Arc<ConnectionCounts>,
 }
 
-/// Does the handshakes.
+/// The state that all handshakes of a listener share.
 struct Handshakes {
     tls: Option<Tls>,
     allows_plain: bool,
@@ -168,19 +168,20 @@ const TLS_HANDSHAKE: u8 = 22;
 const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 impl Listener {
-    /// Without TLS, for loopback.
+    /// Accepts connections without TLS, for loopback.
     #[must_use]
     pub fn plain(socket: TcpListener, limits: ListenerLimits) -> Self {
         Self { socket, identity: None, allows_plain: true, limits }
     }
 
-    /// With TLS.
+    /// Accepts only TLS connections.
     #[must_use]
     pub fn tls(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
         Self { socket, identity: Some(identity.clone()), allows_plain: false, limits }
     }
 
-    /// With and without TLS on one port, for loopback. Services must check [`Peer::is_tls`].
+    /// Accepts connections with and without TLS on one port, for loopback. Services must check
+    /// [`Peer::is_tls`].
     #[must_use]
     pub fn either(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
         Self { socket, identity: Some(identity.clone()), allows_plain: true, limits }
@@ -332,7 +333,7 @@ impl Handshakes {
                     }
                 };
                 let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let subject = match certificate.map(|one| Subject::dated(one, cluster)) {
+                let subject = match certificate.map(|der| Subject::with_issue_time(der, cluster)) {
                     None => None,
                     Some(Ok(subject)) => Some(subject),
                     Some(Err(error)) => {

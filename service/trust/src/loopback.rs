@@ -14,11 +14,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::authority::{Authority, BEFORE, Error, crypto};
+use crate::authority::{Authority, CLOCK_SKEW_ALLOWANCE, Error, crypto};
 use crate::tls;
 
-/// Longer than any job runs.
-const LIFE: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// The certificate's lifetime, which is longer than any job runs.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// Accepts TLS connections to `127.0.0.1`, with a certificate from an authority that is used for nothing else.
 #[derive(Clone)]
@@ -40,14 +40,14 @@ impl Loopback {
     /// If the system provides no random numbers.
     pub fn new(now: SystemTime) -> Result<Self, Error> {
         let authority = Authority::create("loopback", now)?;
-        let key = KeyPair::generate().map_err(crypto("a key cannot be made"))?;
+        let key = KeyPair::generate().map_err(crypto("cannot generate a key"))?;
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST))];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.is_ca = IsCa::ExplicitNoCa;
-        params.not_before = (now - BEFORE).into();
-        params.not_after = (now + LIFE).into();
+        params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
+        params.not_after = (now + CERTIFICATE_LIFETIME).into();
         params.use_authority_key_identifier_extension = true;
         let signed = authority.sign(params, &key)?;
         let certificate = CertificateDer::from(signed);

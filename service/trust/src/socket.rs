@@ -1,4 +1,4 @@
-//! Who is at the other end of a TCP connection within this machine, by the kernel's tables.
+//! Identifies the peer of a local TCP connection from the kernel's socket tables.
 
 use std::fs;
 use std::io;
@@ -7,33 +7,34 @@ use std::net::{IpAddr, SocketAddr};
 /// A socket of this machine.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Socket {
-    /// The user who made it.
+    /// The user who created the socket.
     pub uid: u32,
-    /// Its inode.
+    /// The socket's inode number.
     pub inode: u64,
 }
 
-/// The socket at the other end; `None` if it is closed.
+/// Returns the peer's socket, or `None` if it is closed.
 ///
 /// # Errors
-/// When `/proc` cannot be read.
-pub fn socket_of(theirs: SocketAddr, ours: SocketAddr) -> io::Result<Option<Socket>> {
-    let (theirs, ours) = (ending(theirs), ending(ours));
+/// Fails if `/proc` cannot be read.
+pub fn socket_of(remote: SocketAddr, local: SocketAddr) -> io::Result<Option<Socket>> {
+    let (remote, local) = (table_suffix(remote), table_suffix(local));
     // The kernel writes a table in pieces, and may skip a line when other sockets close in between.
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(3) {
         let text = match fs::read_to_string(table) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text?,
         };
-        if let Some(socket) = find(&text, &theirs, &ours) {
+        if let Some(socket) = find(&text, &remote, &local) {
             return Ok(Some(socket));
         }
     }
     Ok(None)
 }
 
-/// An address as the kernel's tables end with it: an IPv4 address also stands in the table for IPv6.
-fn ending(address: SocketAddr) -> String {
+/// Formats an address as a suffix of its entry in the kernel's tables. A suffix also matches an
+/// IPv4 address in the IPv6 table.
+fn table_suffix(address: SocketAddr) -> String {
     let words = |bytes: &[u8]| {
         let words = bytes
             .chunks(4)
@@ -47,13 +48,13 @@ fn ending(address: SocketAddr) -> String {
     format!("{ip}:{:04X}", address.port())
 }
 
-fn find(table: &str, theirs: &str, ours: &str) -> Option<Socket> {
+fn find(table: &str, remote: &str, local: &str) -> Option<Socket> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let is_it = fields.get(1)?.ends_with(theirs) && fields.get(2)?.ends_with(ours);
+        let is_match = fields.get(1)?.ends_with(remote) && fields.get(2)?.ends_with(local);
         let (uid, inode) = (fields.get(7)?.parse().ok()?, fields.get(9)?.parse().ok()?);
         // A socket that was closed has no inode, and is listed as root's.
-        (is_it && inode != 0).then_some(Socket { uid, inode })
+        (is_match && inode != 0).then_some(Socket { uid, inode })
     })
 }
 

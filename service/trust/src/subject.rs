@@ -10,14 +10,14 @@ use thiserror::Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::authority::BEFORE;
+use crate::authority::CLOCK_SKEW_ALLOWANCE;
 
 /// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// A member of the coordinator.
     Member {
-        /// Its id.
+        /// The member's ID.
         id: u64,
     },
     /// An agent.
@@ -29,7 +29,7 @@ pub enum Subject {
     },
     /// A person or a service.
     User {
-        /// The name.
+        /// The user's name.
         name: String,
     },
 }
@@ -37,33 +37,33 @@ pub enum Subject {
 /// Why a certificate has no valid subject.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
-    /// It cannot be read.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read")]
     Unreadable,
-    /// Not exactly one URI.
+    /// The certificate does not have exactly one URI.
     #[error("the certificate has {0} URIs instead of one with its subject")]
     Uris(usize),
-    /// An unknown URI.
+    /// The URI is not a valid subject.
     #[error(
         "the certificate is for {0:?}, which is not a member, agent or user of a Muster cluster"
     )]
     Uri(String),
-    /// Another cluster.
+    /// The certificate belongs to another cluster.
     #[error("the certificate is for cluster {theirs}, but this is cluster {ours}")]
     Cluster {
         /// The certificate's cluster.
         theirs: String,
-        /// This one.
+        /// The expected cluster.
         ours: String,
     },
 }
 
-/// The longest part: as long as a DNS name.
-const LONGEST: usize = 253;
+/// The maximum length of one part of the URI, the same as that of a DNS name.
+const MAX_PART_BYTES: usize = 253;
 
-fn is_part(text: &str) -> bool {
+fn is_valid_part(text: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-    !text.is_empty() && text.len() <= LONGEST && text.chars().all(allowed)
+    !text.is_empty() && text.len() <= MAX_PART_BYTES && text.chars().all(allowed)
 }
 
 impl Subject {
@@ -73,13 +73,13 @@ impl Subject {
         format!("muster://{cluster}/{self}")
     }
 
-    /// Whether a certificate can contain it.
+    /// Returns whether the subject is valid in a certificate.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         match self {
             Self::Member { id } => *id != 0,
-            Self::Agent { node, agent } => is_part(node) && is_part(agent),
-            Self::User { name } => is_part(name),
+            Self::Agent { node, agent } => is_valid_part(node) && is_valid_part(agent),
+            Self::User { name } => is_valid_part(name),
         }
     }
 
@@ -88,25 +88,25 @@ impl Subject {
     /// # Errors
     /// If it is not a subject, or one of another cluster.
     pub fn parse(uri: &str, cluster: &str) -> Result<Self, Error> {
-        let wrong = || Error::Uri(uri.chars().take(LONGEST).collect());
-        let rest = uri.strip_prefix("muster://").ok_or_else(wrong)?;
-        let (theirs, path) = rest.split_once('/').ok_or_else(wrong)?;
+        let invalid = || Error::Uri(uri.chars().take(MAX_PART_BYTES).collect());
+        let rest = uri.strip_prefix("muster://").ok_or_else(invalid)?;
+        let (theirs, path) = rest.split_once('/').ok_or_else(invalid)?;
         let parts: Vec<&str> = path.split('/').collect();
-        if !is_part(theirs) || !parts.iter().all(|part| is_part(part)) {
-            return Err(wrong());
+        if !is_valid_part(theirs) || !parts.iter().all(|part| is_valid_part(part)) {
+            return Err(invalid());
         }
         let subject = match parts[..] {
             ["member", id] => {
-                let number: u64 = id.parse().map_err(|_| wrong())?;
+                let number: u64 = id.parse().map_err(|_| invalid())?;
                 // A subject has one spelling: no +7 and no 007.
                 if number.to_string() != id || number == 0 {
-                    return Err(wrong());
+                    return Err(invalid());
                 }
                 Self::Member { id: number }
             }
             ["agent", node, agent] => Self::Agent { node: node.into(), agent: agent.into() },
             ["user", name] => Self::User { name: name.into() },
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         if theirs != cluster {
             return Err(Error::Cluster { theirs: theirs.into(), ours: cluster.into() });
@@ -130,11 +130,11 @@ impl Subject {
     /// # Errors
     /// If it has no subject in `cluster`.
     pub fn of_certificate(der: &[u8], cluster: &str) -> Result<Self, Error> {
-        Self::dated(der, cluster).map(|(subject, _)| subject)
+        Self::with_issue_time(der, cluster).map(|(subject, _)| subject)
     }
 
     /// As [`Subject::of_certificate`], with the time of issue in seconds of Unix time.
-    pub(crate) fn dated(der: &[u8], cluster: &str) -> Result<(Self, i64), Error> {
+    pub(crate) fn with_issue_time(der: &[u8], cluster: &str) -> Result<(Self, i64), Error> {
         let (uri, issued) = uri_of(der)?;
         Ok((Self::parse(&uri, cluster)?, issued))
     }
@@ -154,7 +154,7 @@ fn uri_of(der: &[u8]) -> Result<(String, i64), Error> {
         .collect();
     let [uri] = uris[..] else { return Err(Error::Uris(uris.len())) };
     let valid_from = certificate.validity().not_before.timestamp();
-    let issued = valid_from + i64::try_from(BEFORE.as_secs()).unwrap_or(0);
+    let issued = valid_from + i64::try_from(CLOCK_SKEW_ALLOWANCE.as_secs()).unwrap_or(0);
     Ok((uri.to_owned(), issued))
 }
 
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn invalid_subjects_are_refused() {
-        let wrong = [
+        let invalid = [
             "",
             "muster://",
             "muster://c",
@@ -207,7 +207,7 @@ mod tests {
             "muster:///member/7",
             "MUSTER://c/member/7",
         ];
-        for uri in wrong {
+        for uri in invalid {
             assert!(matches!(Subject::parse(uri, "c"), Err(Error::Uri(_))), "{uri}");
         }
         let other = Subject::parse("muster://d/member/7", "c");

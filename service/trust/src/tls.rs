@@ -12,31 +12,32 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use crate::certificate::{CaCertificate, Fingerprint};
 use crate::identity::Identity;
 
-/// HTTP/2.
+/// The ALPN name of HTTP/2.
 pub(crate) const H2: &[u8] = b"h2";
-/// HTTP/1.1.
+/// The ALPN name of HTTP/1.1.
 pub(crate) const HTTP1: &[u8] = b"http/1.1";
 
-const SAFE: &str = "ring supports TLS 1.3";
-const CA: &str = "the authority's certificate was checked when it was read";
+const TLS13_SUPPORTED: &str = "ring supports TLS 1.3";
+const CA_VALIDATED: &str = "the authority's certificate was checked when it was read";
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// For servers. Clients may have no certificate, but one from another authority is refused.
+/// Builds a server configuration. Clients may have no certificate, but one from another authority
+/// is refused.
 pub(crate) fn server(identity: &Identity, protocols: &[&[u8]]) -> Arc<ServerConfig> {
-    let roots = Arc::new(identity.ca().roots().expect(CA));
+    let roots = Arc::new(identity.ca().roots().expect(CA_VALIDATED));
     let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
         .allow_unauthenticated()
         .build()
         .expect("there is an authority");
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect(SAFE)
+        .expect(TLS13_SUPPORTED)
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::new(identity.clone()));
-    config.alpn_protocols = protocols.iter().map(|one| one.to_vec()).collect();
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     // A session ticket would still be valid after the certificate has expired or was revoked.
     config.send_tls13_tickets = 0;
     Arc::new(config)
@@ -44,22 +45,22 @@ pub(crate) fn server(identity: &Identity, protocols: &[&[u8]]) -> Arc<ServerConf
 
 /// Which servers a client trusts.
 #[derive(Debug, Clone)]
-pub(crate) enum Trusts {
+pub(crate) enum TrustAnchor {
     /// Those with a certificate from this authority.
     Ca(CaCertificate),
     /// Those that send the authority with this fingerprint.
     Pinned(Fingerprint),
 }
 
-/// For clients.
-pub(crate) fn client(trusts: Trusts, identity: Option<&Identity>) -> Arc<ClientConfig> {
-    let verifier: Arc<dyn ServerCertVerifier> = match trusts {
-        Trusts::Ca(ca) => verifier(&ca),
-        Trusts::Pinned(fingerprint) => Arc::new(Pinned { fingerprint, provider: provider() }),
+/// Builds a client configuration.
+pub(crate) fn client(anchor: TrustAnchor, identity: Option<&Identity>) -> Arc<ClientConfig> {
+    let verifier: Arc<dyn ServerCertVerifier> = match anchor {
+        TrustAnchor::Ca(ca) => verifier(&ca),
+        TrustAnchor::Pinned(fingerprint) => Arc::new(Pinned { fingerprint, provider: provider() }),
     };
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect(SAFE)
+        .expect(TLS13_SUPPORTED)
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match identity {
@@ -72,7 +73,7 @@ pub(crate) fn client(trusts: Trusts, identity: Option<&Identity>) -> Arc<ClientC
 }
 
 fn verifier(ca: &CaCertificate) -> Arc<WebPkiServerVerifier> {
-    let roots = Arc::new(ca.roots().expect(CA));
+    let roots = Arc::new(ca.roots().expect(CA_VALIDATED));
     WebPkiServerVerifier::builder_with_provider(roots, provider())
         .build()
         .expect("there is an authority")
@@ -95,7 +96,7 @@ impl ServerCertVerifier for Pinned {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let pinned = intermediates.iter().find(|one| Fingerprint::of(one) == self.fingerprint);
+        let pinned = intermediates.iter().find(|der| Fingerprint::of(der) == self.fingerprint);
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let Some(pinned) = pinned else { return Err(unknown) };
         let ca = CaCertificate::from_der(pinned.clone().into_owned()).map_err(|_| unknown)?;
@@ -117,8 +118,8 @@ impl ServerCertVerifier for Pinned {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, dss, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -15,11 +15,11 @@ use zeroize::Zeroizing;
 use crate::certificate::Fingerprint;
 
 /// The alphabet of secrets: lower-case letters and digits, without those that look alike. Each is worth five bits.
-const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-/// Letters in a secret.
-const SECRET: usize = 32;
-/// Letters in the id of a join token.
-const ID: usize = 8;
+const TOKEN_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+/// The number of letters in a secret.
+const SECRET_LETTERS: usize = 32;
+/// The number of letters in the ID of a join token.
+const ID_LETTERS: usize = 8;
 
 /// Why a token is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -50,7 +50,7 @@ pub struct TokenHash(pub [u8; 32]);
 pub struct Seed(Zeroizing<[u8; 32]>);
 
 impl Seed {
-    /// A new one.
+    /// Generates a random seed.
     ///
     /// # Panics
     /// If the system provides no random numbers.
@@ -61,7 +61,7 @@ impl Seed {
         Self(bytes)
     }
 
-    /// From bytes, if there are 32.
+    /// Creates a seed from exactly 32 bytes.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(|bytes| Self(Zeroizing::new(bytes)))
@@ -80,7 +80,7 @@ impl Seed {
         hash.update(part.as_bytes());
         let bytes = hash.finish();
         let letters = bytes.as_ref().iter().take(count);
-        letters.map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()
+        letters.map(|byte| char::from(TOKEN_ALPHABET[usize::from(byte % 32)])).collect()
     }
 }
 
@@ -92,12 +92,13 @@ impl fmt::Debug for Seed {
 
 impl Secret {
     fn new(seed: &Seed) -> Self {
-        Self(Zeroizing::new(seed.letters("secret", SECRET)))
+        Self(Zeroizing::new(seed.letters("secret", SECRET_LETTERS)))
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let is_sound = text.len() == SECRET && text.bytes().all(|one| LETTERS.contains(&one));
-        is_sound.then(|| Self(Zeroizing::new(text.to_owned())))
+        let is_valid =
+            text.len() == SECRET_LETTERS && text.bytes().all(|byte| TOKEN_ALPHABET.contains(&byte));
+        is_valid.then(|| Self(Zeroizing::new(text.to_owned())))
     }
 
     /// The secret itself.
@@ -126,9 +127,9 @@ impl fmt::Debug for Secret {
 /// A token with which a machine joins the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Its id.
+    /// The token's ID, which is not secret.
     pub id: String,
-    /// Its secret.
+    /// The token's secret.
     pub secret: Secret,
     /// The cluster's authority.
     pub ca: Fingerprint,
@@ -139,16 +140,16 @@ pub struct JoinToken {
 pub struct UserToken {
     /// The user's name.
     pub name: String,
-    /// Its secret.
+    /// The token's secret.
     pub secret: Secret,
     /// The cluster's authority.
     pub ca: Fingerprint,
 }
 
 /// The prefix of join tokens.
-const JOIN: &str = "mst1";
+const JOIN_PREFIX: &str = "mst1";
 /// The prefix of user tokens.
-const USER: &str = "msu1";
+const USER_PREFIX: &str = "msu1";
 
 /// Splits a token into its id or name, secret and fingerprint.
 fn parts<'a>(
@@ -167,25 +168,25 @@ fn parts<'a>(
 }
 
 impl JoinToken {
-    /// Derives it from a seed.
+    /// Derives a token from a seed.
     #[must_use]
     pub fn new(seed: &Seed, ca: Fingerprint) -> Self {
-        Self { id: seed.letters("id", ID), secret: Secret::new(seed), ca }
+        Self { id: seed.letters("id", ID_LETTERS), secret: Secret::new(seed), ca }
     }
 
-    /// Whether a text has the prefix of one.
+    /// Returns whether `text` has the prefix of a join token.
     #[must_use]
     pub fn is_one(text: &str) -> bool {
         text.trim_start().starts_with("mst1.")
     }
 
-    /// Reads one.
+    /// Parses a join token.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns which part is invalid.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let (id, secret, ca) = parts(text, "join token", JOIN)?;
-        if id.len() != ID || !id.bytes().all(|one| LETTERS.contains(&one)) {
+        let (id, secret, ca) = parts(text, "join token", JOIN_PREFIX)?;
+        if id.len() != ID_LETTERS || !id.bytes().all(|byte| TOKEN_ALPHABET.contains(&byte)) {
             return Err(Error::Part("id"));
         }
         Ok(Self { id: id.into(), secret, ca })
@@ -200,7 +201,7 @@ impl JoinToken {
     /// The hash of a token with this id and secret.
     #[must_use]
     pub fn hash_of(id: &str, secret: &Secret) -> TokenHash {
-        secret.hash(JOIN, id)
+        secret.hash(JOIN_PREFIX, id)
     }
 
     /// The whole token, as it is handed out.
@@ -209,13 +210,13 @@ impl JoinToken {
         format!("mst1.{}.{}.{}", self.id, self.secret.expose(), self.ca)
     }
 
-    /// What clients send to the coordinator: all but the fingerprint.
+    /// Returns the form that clients send to the coordinator: the token without the fingerprint.
     #[must_use]
     pub fn shown(&self) -> String {
         format!("mst1.{}.{}", self.id, self.secret.expose())
     }
 
-    /// Reads what clients send: the id, and the hash of the token.
+    /// Parses the form that clients send, and returns the ID and the token's hash.
     #[must_use]
     pub fn of_shown(text: &str) -> Option<(String, TokenHash)> {
         let (id, secret) = text.strip_prefix("mst1.")?.split_once('.')?;
@@ -225,24 +226,24 @@ impl JoinToken {
 }
 
 impl UserToken {
-    /// Derives it from a seed. The name must not contain dots.
+    /// Derives a token from a seed. The name must not contain dots.
     #[must_use]
     pub fn new(name: &str, seed: &Seed, ca: Fingerprint) -> Self {
         Self { name: name.into(), secret: Secret::new(seed), ca }
     }
 
-    /// Whether a text has the prefix of one.
+    /// Returns whether `text` has the prefix of a user token.
     #[must_use]
     pub fn is_one(text: &str) -> bool {
         text.trim_start().starts_with("msu1.")
     }
 
-    /// Reads one.
+    /// Parses a user token.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns which part is invalid.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let (name, secret, ca) = parts(text, "user token", USER)?;
+        let (name, secret, ca) = parts(text, "user token", USER_PREFIX)?;
         if name.is_empty() {
             return Err(Error::Part("name"));
         }
@@ -252,7 +253,7 @@ impl UserToken {
     /// The hash that the coordinator stores.
     #[must_use]
     pub fn hash(&self) -> TokenHash {
-        self.secret.hash(USER, &self.name)
+        self.secret.hash(USER_PREFIX, &self.name)
     }
 
     /// The whole token, as it is handed out.
@@ -261,18 +262,18 @@ impl UserToken {
         format!("msu1.{}.{}.{}", self.name, self.secret.expose(), self.ca)
     }
 
-    /// What clients send to the coordinator: all but the fingerprint.
+    /// Returns the form that clients send to the coordinator: the token without the fingerprint.
     #[must_use]
     pub fn shown(&self) -> String {
         format!("msu1.{}.{}", self.name, self.secret.expose())
     }
 
-    /// Reads what clients send: the name, and the hash of the token.
+    /// Parses the form that clients send, and returns the name and the token's hash.
     #[must_use]
     pub fn of_shown(text: &str) -> Option<(String, TokenHash)> {
         let (name, secret) = text.strip_prefix("msu1.")?.split_once('.')?;
         let secret = Secret::parse(secret)?;
-        Some((name.to_owned(), secret.hash(USER, name)))
+        Some((name.to_owned(), secret.hash(USER_PREFIX, name)))
     }
 }
 

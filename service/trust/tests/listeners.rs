@@ -24,9 +24,9 @@ fn identity(authority: &Authority, subject: &Subject) -> Identity {
 }
 
 fn identity_at(authority: &Authority, subject: &Subject, from: SystemTime) -> Identity {
-    let asked = KeyAndRequest::new().unwrap();
-    let signed = authority.issue(asked.request(), subject, from, HOUR).unwrap();
-    asked.certified(&signed, authority.certificate(), authority.cluster()).unwrap()
+    let key = KeyAndRequest::new().unwrap();
+    let signed = authority.issue(key.request(), subject, from, HOUR).unwrap();
+    key.certified(&signed, authority.certificate(), authority.cluster()).unwrap()
 }
 
 fn member() -> Subject {
@@ -38,25 +38,25 @@ fn agent() -> Subject {
 }
 
 /// An open listener.
-struct Open {
+struct OpenListener {
     incoming: Incoming,
     _driven: JoinSet<std::convert::Infallible>,
 }
 
-impl std::ops::Deref for Open {
+impl std::ops::Deref for OpenListener {
     type Target = Incoming;
     fn deref(&self) -> &Incoming {
         &self.incoming
     }
 }
 
-impl std::ops::DerefMut for Open {
+impl std::ops::DerefMut for OpenListener {
     fn deref_mut(&mut self) -> &mut Incoming {
         &mut self.incoming
     }
 }
 
-async fn open(identity: Option<&Identity>, limits: ListenerLimits) -> (SocketAddr, Open) {
+async fn open(identity: Option<&Identity>, limits: ListenerLimits) -> (SocketAddr, OpenListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let listener = match identity {
@@ -66,7 +66,7 @@ async fn open(identity: Option<&Identity>, limits: ListenerLimits) -> (SocketAdd
     let (incoming, driven) = listener.open();
     let mut set = JoinSet::new();
     set.spawn(driven);
-    (address, Open { incoming, _driven: set })
+    (address, OpenListener { incoming, _driven: set })
 }
 
 /// Connects as gRPC does; an error says why it was refused.
@@ -81,7 +81,7 @@ async fn refusal(dialler: &Dialler, address: SocketAddr) -> String {
 
 /// Connects. A connection that is not refused in time counts as accepted.
 async fn dial_for(
-    patience: Duration,
+    timeout: Duration,
     dialler: &Dialler,
     address: SocketAddr,
 ) -> Result<Channel, String> {
@@ -93,7 +93,7 @@ async fn dial_for(
             context,
         )
     });
-    let said = |error: tonic::transport::Error| {
+    let root_cause = |error: tonic::transport::Error| {
         let mut deepest: &dyn std::error::Error = &error;
         while let Some(source) = deepest.source() {
             deepest = source;
@@ -105,12 +105,12 @@ async fn dial_for(
         Ok(()) => {
             let request = http::Request::new(tonic::body::Body::empty());
             let call = tower_service::Service::call(&mut channel, request);
-            match tokio::time::timeout(patience, call).await {
-                Ok(Err(error)) => Err(said(error)),
+            match tokio::time::timeout(timeout, call).await {
+                Ok(Err(error)) => Err(root_cause(error)),
                 _ => Ok(channel),
             }
         }
-        Err(error) => Err(said(error)),
+        Err(error) => Err(root_cause(error)),
     }
 }
 
@@ -154,22 +154,23 @@ async fn other_clusters_and_impostors_are_refused_by_both_sides() {
     assert!(pinned.contains("another cluster"), "{pinned}");
     // An agent's certificate does not make it a coordinator.
     let (impostor, _open) = open(Some(&identity(&ours, &agent())), ListenerLimits::grpc()).await;
-    let why = refusal(&Dialler::trusting(ours.certificate()), impostor).await;
-    assert!(why.contains("no member"), "{why}");
+    let reason = refusal(&Dialler::trusting(ours.certificate()), impostor).await;
+    assert!(reason.contains("not a member"), "{reason}");
     // An expired certificate, on either side.
     let past = SystemTime::now() - HOUR * 3;
     let (expired, _also) =
         open(Some(&identity_at(&ours, &member(), past)), ListenerLimits::grpc()).await;
-    let why = refusal(&Dialler::trusting(ours.certificate()), expired).await;
-    assert!(why.contains("expired"), "{why}");
+    let reason = refusal(&Dialler::trusting(ours.certificate()), expired).await;
+    assert!(reason.contains("expired"), "{reason}");
     let late = Dialler::with_identity(&identity_at(&ours, &agent(), past));
-    let why = refusal(&late, address).await;
-    assert!(why.contains("expired"), "{why}");
+    let reason = refusal(&late, address).await;
+    assert!(reason.contains("expired"), "{reason}");
     // No TLS at all, from either side.
-    let (plain, Open { incoming: unserved, _driven }) = open(None, ListenerLimits::grpc()).await;
+    let (plain, OpenListener { incoming: unserved, _driven }) =
+        open(None, ListenerLimits::grpc()).await;
     drop(unserved);
-    let why = refusal(&Dialler::trusting(ours.certificate()), plain).await;
-    assert!(why.contains("no TLS"), "{why}");
+    let reason = refusal(&Dialler::trusting(ours.certificate()), plain).await;
+    assert!(reason.contains("does not use TLS"), "{reason}");
     let counts = incoming.counts();
     assert!(counts.failed() >= 2, "{counts:?}");
 }
@@ -180,8 +181,8 @@ async fn a_certificate_for_another_cluster_is_refused_even_with_the_same_authori
     let text = (ours.certificate().pem(), ours.key_pem().to_owned());
     let theirs = Authority::from_pem("d", &text.0, &text.1).unwrap();
     let (address, incoming) = open(Some(&identity(&ours, &member())), ListenerLimits::grpc()).await;
-    let stranger = Dialler::with_identity(&identity(&theirs, &agent()));
-    refusal(&stranger, address).await;
+    let other_client = Dialler::with_identity(&identity(&theirs, &agent()));
+    refusal(&other_client, address).await;
     assert_eq!(incoming.counts().failed(), 1);
 }
 
@@ -226,20 +227,20 @@ async fn silent_connections_delay_nobody_and_are_closed() {
     }
     let _agent =
         dial(&Dialler::with_identity(&identity(&authority, &agent())), address).await.unwrap();
-    let proven = incoming.next().await.unwrap();
+    let authenticated = incoming.next().await.unwrap();
     // The limit allows one anonymous client; clients with a certificate are still accepted.
     let trusting = Dialler::trusting(authority.certificate());
     let _stranger = dial(&trusting, address).await.unwrap();
-    let stranger = incoming.next().await.unwrap();
+    let other_client = incoming.next().await.unwrap();
     refusal(&trusting, address).await;
     assert_eq!(incoming.counts().over_limit(), 1);
     let _second =
         dial(&Dialler::with_identity(&identity(&authority, &agent())), address).await.unwrap();
-    drop((proven, stranger));
+    drop((authenticated, other_client));
     // Silent connections are closed.
     let mut byte = [0];
-    for mut one in silent {
-        assert_eq!(one.read(&mut byte).await.unwrap_or(0), 0);
+    for mut stream in silent {
+        assert_eq!(stream.read(&mut byte).await.unwrap_or(0), 0);
     }
     assert_eq!(incoming.counts().timed_out(), 1_000);
 }
