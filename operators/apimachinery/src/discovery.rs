@@ -1,17 +1,18 @@
-//! Discovery: which resources there are, as one aggregated document and as many small ones. Clients want both.
+//! API discovery, both as one aggregated document and as one document per group and version.
+//! Clients use both.
 
 use serde_json::{Value, json};
 
 use crate::resource::{ResourceInfo, Verb};
 
-/// The content type of an aggregated answer; clients look at its parameters.
+/// The content type of an aggregated response. Clients check its parameters.
 pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 fn names(verbs: &[Verb]) -> Vec<&'static str> {
     verbs.iter().map(|verb| verb.name()).collect()
 }
 
-/// Group-versions in the order of the resources, with the resources of each.
+/// Groups the resources by version, in order of first appearance.
 fn versions<'a>(resources: &[&'a ResourceInfo]) -> Vec<(&'a str, Vec<&'a ResourceInfo>)> {
     let mut found: Vec<(&str, Vec<&ResourceInfo>)> = Vec::new();
     for resource in resources {
@@ -34,7 +35,7 @@ fn groups(resources: &[ResourceInfo]) -> Vec<(&str, Vec<&ResourceInfo>)> {
     found
 }
 
-/// The aggregated document: of the core group, or of all others.
+/// Returns the aggregated document for the core group, or for all other groups.
 #[must_use]
 pub fn aggregated(resources: &[ResourceInfo], core: bool) -> Value {
     let groups = groups(resources).into_iter().filter(|(group, _)| group.is_empty() == core);
@@ -60,13 +61,13 @@ pub fn aggregated(resources: &[ResourceInfo], core: bool) -> Value {
 }
 
 fn aggregated_resource(resource: &ResourceInfo) -> Value {
-    let subresources = resource.subresources.iter().map(|part| {
+    let subresources = resource.subresources.iter().map(|subresource| {
         let own = (resource.group, resource.version, resource.kind);
-        let (group, version, kind) = part.kind.unwrap_or(own);
+        let (group, version, kind) = subresource.kind.unwrap_or(own);
         json!({
-            "subresource": part.name,
+            "subresource": subresource.name,
             "responseKind": {"group": group, "version": version, "kind": kind},
-            "verbs": names(part.verbs),
+            "verbs": names(subresource.verbs),
         })
     });
     let mut value = json!({
@@ -85,7 +86,7 @@ fn aggregated_resource(resource: &ResourceInfo) -> Value {
     value
 }
 
-/// The answer to `GET /api`.
+/// Returns the response to `GET /api`.
 #[must_use]
 pub fn api_versions() -> Value {
     json!({
@@ -103,7 +104,7 @@ fn group_value(group: &str, resources: &[&ResourceInfo]) -> Value {
     json!({"name": group, "preferredVersion": versions.first(), "versions": versions})
 }
 
-/// The answer to `GET /apis`.
+/// Returns the response to `GET /apis`.
 #[must_use]
 pub fn group_list(resources: &[ResourceInfo]) -> Value {
     let groups = groups(resources).into_iter().filter(|(group, _)| !group.is_empty());
@@ -111,7 +112,7 @@ pub fn group_list(resources: &[ResourceInfo]) -> Value {
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.collect::<Vec<_>>()})
 }
 
-/// The answer to `GET /apis/GROUP`; `None` when there is no such group.
+/// Returns the response to `GET /apis/GROUP`, or `None` if there is no such group.
 #[must_use]
 pub fn group(resources: &[ResourceInfo], name: &str) -> Option<Value> {
     let (_, resources) = groups(resources).into_iter().find(|(group, _)| *group == name)?;
@@ -121,11 +122,13 @@ pub fn group(resources: &[ResourceInfo], name: &str) -> Option<Value> {
     Some(value)
 }
 
-/// The answer to `GET /api/VERSION` or `GET /apis/GROUP/VERSION`; `None` when there is no such version.
+/// Returns the response to `GET /api/VERSION` or `GET /apis/GROUP/VERSION`, or `None` if there is
+/// no such version.
 #[must_use]
 pub fn resource_list(resources: &[ResourceInfo], group: &str, version: &str) -> Option<Value> {
-    let of_it = |one: &&ResourceInfo| one.group == group && one.version == version;
-    let found: Vec<&ResourceInfo> = resources.iter().filter(of_it).collect();
+    let is_in_version =
+        |resource: &&ResourceInfo| resource.group == group && resource.version == version;
+    let found: Vec<&ResourceInfo> = resources.iter().filter(is_in_version).collect();
     let api_version = found.first()?.api_version();
     let mut listed = Vec::new();
     for resource in found {
@@ -138,15 +141,15 @@ pub fn resource_list(resources: &[ResourceInfo], group: &str, version: &str) -> 
             "shortNames": resource.short_names,
             "categories": resource.categories,
         }));
-        for part in resource.subresources {
+        for subresource in resource.subresources {
             let mut value = json!({
-                "name": format!("{}/{}", resource.plural, part.name),
+                "name": format!("{}/{}", resource.plural, subresource.name),
                 "singularName": "",
                 "namespaced": resource.namespaced,
-                "kind": part.kind.map_or(resource.kind, |(_, _, kind)| kind),
-                "verbs": names(part.verbs),
+                "kind": subresource.kind.map_or(resource.kind, |(_, _, kind)| kind),
+                "verbs": names(subresource.verbs),
             });
-            if let Some((group, version, _)) = part.kind {
+            if let Some((group, version, _)) = subresource.kind {
                 value["group"] = group.into();
                 value["version"] = version.into();
             }
@@ -196,27 +199,27 @@ mod tests {
 
     #[test]
     fn the_core_group_and_the_others_are_told_apart() {
-        let all = resources();
+        let resources = resources();
         assert_eq!(
-            aggregated(&all, true)["items"][0]["versions"][0]["resources"][0]["resource"],
+            aggregated(&resources, true)["items"][0]["versions"][0]["resources"][0]["resource"],
             "pods"
         );
-        let groups = aggregated(&all, false);
+        let groups = aggregated(&resources, false);
         assert_eq!(groups["items"].as_array().map(Vec::len), Some(1));
         let versions = &groups["items"][0]["versions"];
         assert_eq!(versions[1]["version"], "v2beta1");
         let scale = &versions[0]["resources"][0]["subresources"][0];
         assert_eq!(scale["responseKind"]["kind"], "Scale");
-        assert_eq!(group_list(&all)["groups"][0]["preferredVersion"]["version"], "v1");
+        assert_eq!(group_list(&resources)["groups"][0]["preferredVersion"]["version"], "v1");
     }
 
     #[test]
     fn a_version_lists_its_resources_and_their_parts() {
-        let all = resources();
-        let list = resource_list(&all, "kubeflow.org", "v1").unwrap();
+        let resources = resources();
+        let list = resource_list(&resources, "kubeflow.org", "v1").unwrap();
         assert_eq!(list["resources"][1]["name"], "pytorchjobs/scale");
         assert_eq!(list["resources"][1]["group"], "autoscaling");
-        assert!(resource_list(&all, "kubeflow.org", "v9").is_none());
-        assert!(group(&all, "nope").is_none());
+        assert!(resource_list(&resources, "kubeflow.org", "v9").is_none());
+        assert!(group(&resources, "nope").is_none());
     }
 }

@@ -1,7 +1,8 @@
-//! Sets of fields, as `metadata.managedFields` names them (`FieldsV1`; `sigs.k8s.io/structured-merge-diff/fieldpath`).
+//! Field sets, as in `metadata.managedFields` (`FieldsV1`;
+//! `sigs.k8s.io/structured-merge-diff/fieldpath`).
 //!
-//! A set is a tree. `f:NAME` is a field, `k:{"name":"a"}` an item of a list whose items are told apart by such a key, and `v:"x"` an
-//! item of a list that is a set. Lists of other sorts are one value.
+//! A set is a tree of path elements. `f:NAME` is a field, `k:{"name":"a"}` is an item of a list
+//! with a merge key, and `v:"x"` is an item of a list that is a set. All other lists are atomic.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +10,15 @@ use serde_json::{Map, Value, json};
 
 use crate::strategic::{is_set, merge_key};
 
-/// A place in an object, and what of it is in the set.
+/// A node of a field set: one path in an object, and the members below it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Fields {
-    /// Whether the place itself is in the set.
-    own: bool,
-    parts: BTreeMap<String, Fields>,
+pub(crate) struct FieldSet {
+    /// Whether this path itself is a member of the set.
+    is_member: bool,
+    children: BTreeMap<String, FieldSet>,
 }
 
-/// What tells an item of a list from the others, as `FieldsV1` writes it; `None` where the list is one value.
+/// Returns the `FieldsV1` path element of a list item, or `None` if the list is atomic.
 fn item_key(list: &str, item: &Value) -> Option<String> {
     if is_set(list) {
         return Some(format!("v:{item}"));
@@ -37,160 +38,168 @@ fn item_key(list: &str, item: &Value) -> Option<String> {
     })
 }
 
-/// The items of a list that are told apart, by their keys. The lists of Kubeflow's kinds are marked as those of the built-in
-/// kinds are.
+/// Returns the items of a non-atomic list with their path elements. Lists in Kubeflow's kinds use
+/// the same merge keys as those in built-in kinds.
 pub(crate) fn keyed<'v>(list: &str, items: &'v [Value]) -> Option<Vec<(String, &'v Value)>> {
     let key = |item: &'v Value| Some((item_key(list, item)?, item));
-    let all: Option<Vec<_>> = items.iter().map(key).collect();
-    all.filter(|all| !all.is_empty())
+    let keyed_items: Option<Vec<_>> = items.iter().map(key).collect();
+    keyed_items.filter(|items| !items.is_empty())
 }
 
-/// The name of the field or list that a part is in, for what is below it.
-fn below<'p>(part: &'p str, name: &'p str) -> &'p str {
-    part.strip_prefix("f:").unwrap_or(name)
+/// Returns the field name that applies below a path element: its own for a field, or the list's for
+/// a list item.
+fn child_field_name<'p>(element: &'p str, name: &'p str) -> &'p str {
+    element.strip_prefix("f:").unwrap_or(name)
 }
 
-/// What a value has at a part.
-fn child<'v>(value: &'v Value, part: &str, name: &str) -> Option<&'v Value> {
-    match part.strip_prefix("f:") {
+/// Returns the child of `value` at a path element.
+fn child<'v>(value: &'v Value, element: &str, name: &str) -> Option<&'v Value> {
+    match element.strip_prefix("f:") {
         Some(field) => value.get(field),
-        None => value.as_array()?.iter().find(|item| item_key(name, item).as_deref() == Some(part)),
+        None => {
+            value.as_array()?.iter().find(|item| item_key(name, item).as_deref() == Some(element))
+        }
     }
 }
 
-impl Fields {
-    /// Every value that an object sets.
-    pub(crate) fn of(value: &Value, place: &str) -> Self {
-        let mut parts = BTreeMap::new();
+impl FieldSet {
+    /// Returns the set of all fields that `value` sets.
+    pub(crate) fn of(value: &Value, field_name: &str) -> Self {
+        let mut children = BTreeMap::new();
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    let part = format!("f:{name}");
-                    let inner = Self::of(value, below(&part, place));
-                    parts.insert(part, inner);
+                    let element = format!("f:{name}");
+                    let inner = Self::of(value, child_field_name(&element, field_name));
+                    children.insert(element, inner);
                 }
             }
             Value::Array(items) => {
-                for (key, item) in keyed(place, items).into_iter().flatten() {
-                    let inner = Self::of(item, place);
-                    parts.insert(key, Self { own: true, ..inner });
+                for (key, item) in keyed(field_name, items).into_iter().flatten() {
+                    let inner = Self::of(item, field_name);
+                    children.insert(key, Self { is_member: true, ..inner });
                 }
             }
             _ => {}
         }
-        Self { own: parts.is_empty(), parts }
+        Self { is_member: children.is_empty(), children }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        !self.own && self.parts.is_empty()
+        !self.is_member && self.children.is_empty()
     }
 
-    /// From `fieldsV1`.
+    /// Parses `fieldsV1`.
     pub(crate) fn read(value: &Value) -> Self {
         let fields = value.as_object();
         let is_leaf = fields.is_none_or(Map::is_empty);
-        let mut read = Self { own: is_leaf, parts: BTreeMap::new() };
-        for (part, inner) in fields.into_iter().flatten() {
-            if part == "." {
-                read.own = true;
+        let mut read = Self { is_member: is_leaf, children: BTreeMap::new() };
+        for (element, inner) in fields.into_iter().flatten() {
+            if element == "." {
+                read.is_member = true;
             } else {
-                read.parts.insert(part.clone(), Self::read(inner));
+                read.children.insert(element.clone(), Self::read(inner));
             }
         }
         read
     }
 
-    /// As `fieldsV1`.
+    /// Serializes the set as `fieldsV1`.
     pub(crate) fn write(&self) -> Value {
         let mut fields = Map::new();
-        if self.own && !self.parts.is_empty() {
+        if self.is_member && !self.children.is_empty() {
             fields.insert(".".into(), json!({}));
         }
-        fields.extend(self.parts.iter().map(|(part, inner)| (part.clone(), inner.write())));
+        fields
+            .extend(self.children.iter().map(|(element, inner)| (element.clone(), inner.write())));
         fields.into()
     }
 
-    fn combine(&self, other: &Self, own: fn(&Self, &Self) -> bool, keeps_rest: bool) -> Self {
-        let nothing = Self::default();
-        let mut parts = BTreeMap::new();
-        for (part, inner) in &self.parts {
-            let other = other.parts.get(part);
+    fn combine(&self, other: &Self, keep: fn(&Self, &Self) -> bool, keeps_rest: bool) -> Self {
+        let empty = Self::default();
+        let mut children = BTreeMap::new();
+        for (element, inner) in &self.children {
+            let other = other.children.get(element);
             if other.is_none() && !keeps_rest {
                 continue;
             }
-            let combined = inner.combine(other.unwrap_or(&nothing), own, keeps_rest);
+            let combined = inner.combine(other.unwrap_or(&empty), keep, keeps_rest);
             if !combined.is_empty() {
-                parts.insert(part.clone(), combined);
+                children.insert(element.clone(), combined);
             }
         }
-        Self { own: own(self, other), parts }
+        Self { is_member: keep(self, other), children }
     }
 
-    /// What is in both.
-    pub(crate) fn and(&self, other: &Self) -> Self {
-        self.combine(other, |own, other| own.own && other.own, false)
+    /// Returns the members that are in both sets.
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
+        self.combine(other, |this, other| this.is_member && other.is_member, false)
     }
 
-    /// What is here and not there.
-    pub(crate) fn minus(&self, other: &Self) -> Self {
-        self.combine(other, |own, other| own.own && !other.own, true)
+    /// Returns the members that are not in `other`.
+    pub(crate) fn difference(&self, other: &Self) -> Self {
+        self.combine(other, |this, other| this.is_member && !other.is_member, true)
     }
 
-    /// What is here, and of which nothing is there: neither the place nor anything below it.
-    pub(crate) fn free_of(&self, other: &Self) -> Self {
-        self.combine(other, |own, other| own.own && other.is_empty(), true)
+    /// Returns the members for which `other` has neither the same path nor any path below it.
+    pub(crate) fn without_overlap(&self, other: &Self) -> Self {
+        self.combine(other, |this, other| this.is_member && other.is_empty(), true)
     }
 
-    /// What is in either.
-    pub(crate) fn or(&self, other: &Self) -> Self {
+    /// Returns the members that are in either set.
+    pub(crate) fn union(&self, other: &Self) -> Self {
         let mut both = self.clone();
-        both.own |= other.own;
-        for (part, inner) in &other.parts {
-            let merged = both.parts.get(part).map_or_else(|| inner.clone(), |own| own.or(inner));
-            both.parts.insert(part.clone(), merged);
+        both.is_member |= other.is_member;
+        for (element, inner) in &other.children {
+            let merged = both
+                .children
+                .get(element)
+                .map_or_else(|| inner.clone(), |child| child.union(inner));
+            both.children.insert(element.clone(), merged);
         }
         both
     }
 
-    /// Those whose values are not the same in two objects.
-    pub(crate) fn differing(&self, a: Option<&Value>, b: Option<&Value>, place: &str) -> Self {
-        let mut parts = BTreeMap::new();
-        for (part, inner) in &self.parts {
-            let in_a = a.and_then(|value| child(value, part, place));
-            let in_b = b.and_then(|value| child(value, part, place));
-            let differing = inner.differing(in_a, in_b, below(part, place));
+    /// Returns the members whose values differ between two objects.
+    pub(crate) fn differing(&self, a: Option<&Value>, b: Option<&Value>, field_name: &str) -> Self {
+        let mut children = BTreeMap::new();
+        for (element, inner) in &self.children {
+            let in_a = a.and_then(|value| child(value, element, field_name));
+            let in_b = b.and_then(|value| child(value, element, field_name));
+            let differing = inner.differing(in_a, in_b, child_field_name(element, field_name));
             if !differing.is_empty() {
-                parts.insert(part.clone(), differing);
+                children.insert(element.clone(), differing);
             }
         }
-        let own = self.own
+        let is_member = self.is_member
             && match (a, b) {
-                // An empty object says that there is one, and nothing of what is in it.
+                // An empty object only asserts that the object exists, not what it contains.
                 (Some(Value::Object(a)), Some(Value::Object(b))) => {
-                    self.parts.is_empty() && !a.is_empty() && !b.is_empty() && a != b
+                    self.children.is_empty() && !a.is_empty() && !b.is_empty() && a != b
                 }
-                (Some(a), Some(b)) => self.parts.is_empty() && a != b,
+                (Some(a), Some(b)) => self.children.is_empty() && a != b,
                 (None, None) => false,
                 _ => true,
             };
-        Self { own, parts }
+        Self { is_member, children }
     }
 
-    /// Takes what is in the set out of a value, with the objects that it leaves empty. Says whether anything is left.
-    pub(crate) fn take_out(&self, value: &mut Value, place: &str) -> bool {
-        if self.own {
+    /// Removes the set's members from a value, along with the containers that this leaves empty.
+    /// Returns whether anything remains.
+    pub(crate) fn remove_from(&self, value: &mut Value, field_name: &str) -> bool {
+        if self.is_member {
             return false;
         }
-        if self.parts.is_empty() {
+        if self.children.is_empty() {
             return true;
         }
         match value {
             Value::Object(fields) => {
-                for (part, inner) in &self.parts {
-                    let Some(name) = part.strip_prefix("f:") else { continue };
-                    let stays = fields
-                        .get_mut(name)
-                        .is_none_or(|value| inner.take_out(value, below(part, place)));
+                for (element, inner) in &self.children {
+                    let Some(name) = element.strip_prefix("f:") else { continue };
+                    let stays = fields.get_mut(name).is_none_or(|value| {
+                        inner.remove_from(value, child_field_name(element, field_name))
+                    });
                     if !stays {
                         fields.shift_remove(name);
                     }
@@ -199,9 +208,9 @@ impl Fields {
             }
             Value::Array(items) => {
                 items.retain_mut(|item| {
-                    let key = item_key(place, item);
-                    let inner = key.and_then(|key| self.parts.get(&key));
-                    inner.is_none_or(|inner| inner.take_out(item, place))
+                    let key = item_key(field_name, item);
+                    let inner = key.and_then(|key| self.children.get(&key));
+                    inner.is_none_or(|inner| inner.remove_from(item, field_name))
                 });
                 !items.is_empty()
             }
@@ -209,13 +218,13 @@ impl Fields {
         }
     }
 
-    /// Where the members are, as `.spec.containers[name="a"].image`.
+    /// Appends the path of each member, in the form `.spec.containers[name="a"].image`.
     pub(crate) fn paths(&self, prefix: &str, to: &mut Vec<String>) {
-        if self.own {
+        if self.is_member {
             to.push(prefix.to_owned());
         }
-        for (part, inner) in &self.parts {
-            let step = match part.split_at_checked(2) {
+        for (element, inner) in &self.children {
+            let step = match element.split_at_checked(2) {
                 Some(("f:", name)) => format!(".{name}"),
                 Some(("k:", key)) => {
                     let key: Map<String, Value> = serde_json::from_str(key).unwrap_or_default();

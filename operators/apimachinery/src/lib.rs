@@ -1,16 +1,17 @@
-//! L1: what a Kubernetes-style API does whatever its kinds are.
+//! L1: the parts of a Kubernetes-style API that do not depend on its kinds.
 //!
-//! Requests come in as JSON values, and answers go out as such: this crate knows neither HTTP nor what Muster stores.
-//! The names are those of `k8s.io/apimachinery`.
+//! Requests and responses are JSON values; this crate knows neither HTTP nor what Muster stores.
+//! The names follow `k8s.io/apimachinery`.
 //!
-//! - [`ApiStatus`]: refusals as the `Status` objects that clients branch on.
-//! - [`ResourceInfo`]: what a resource is called and can do; discovery and OpenAPI are made of these.
-//! - [`LabelSelector`], [`FieldSelector`]: what a list or a watch is about.
-//! - [`Query`]: the options in a URL.
-//! - [`Column`], [`render_table`]: objects as rows, for `kubectl get`.
-//! - [`merge_patch`], [`json_patch()`], [`strategic_patch`]: how objects are changed.
-//! - [`apply_configuration`], [`record_update`]: who has set which field.
-//! - [`decode_protobuf`]: bodies of clients that do not send JSON.
+//! - [`ApiStatus`]: errors as the `Status` objects that clients branch on.
+//! - [`ResourceInfo`]: a resource's names and verbs, from which discovery and OpenAPI are
+//!   generated.
+//! - [`LabelSelector`], [`FieldSelector`]: filters for lists and watches.
+//! - [`Query`]: the query parameters of a URL.
+//! - [`Column`], [`render_table`]: objects as table rows, for `kubectl get`.
+//! - [`merge_patch`], [`json_patch()`], [`strategic_patch`]: the patch formats.
+//! - [`apply_configuration`], [`record_update`]: server-side apply and field ownership.
+//! - [`decode_protobuf`]: request bodies of clients that do not send JSON.
 
 mod discovery;
 mod fields;

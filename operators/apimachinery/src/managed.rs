@@ -1,16 +1,17 @@
-//! Who has set which field: `metadata.managedFields`, and configurations that the server applies
+//! Field ownership (`metadata.managedFields`) and server-side apply
 //! (`k8s.io/apimachinery/pkg/util/managedfields`).
 //!
-//! Whoever applies a configuration owns the fields in it. A field that another manager owns with another value is a conflict;
-//! a field that is not in the next configuration of the same manager, and that nobody else owns, goes. Whoever
-//! changes an object in another way owns what he has changed.
+//! A manager that applies a configuration owns the fields in it. Setting a field that another
+//! manager owns to a different value is a conflict. A field that the manager's next configuration
+//! omits is removed, unless another manager owns it. A manager that updates an object in any other
+//! way owns the fields that it changed.
 
 use serde_json::{Map, Value, json};
 
-use crate::fields::{Fields, keyed};
+use crate::fields::{FieldSet, keyed};
 
-/// Metadata that nobody owns: it names the object, or the server writes it.
-const NOBODYS: [&str; 11] = [
+/// Metadata fields without an owner, because they identify the object or the server sets them.
+const UNOWNED_METADATA: [&str; 11] = [
     "name",
     "namespace",
     "generateName",
@@ -23,10 +24,10 @@ const NOBODYS: [&str; 11] = [
     "deletionTimestamp",
     "deletionGracePeriodSeconds",
 ];
-/// What `kubectl apply` keeps in the object when it merges by itself.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The annotation in which client-side `kubectl apply` stores its configuration.
+const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Who changes an object, and when.
+/// The manager that changes an object, and the time of the change.
 #[derive(Debug, Clone, Copy)]
 pub struct Manager<'m> {
     /// The name, such as `kubectl-edit`.
@@ -42,19 +43,19 @@ pub struct Manager<'m> {
 pub struct FieldConflict {
     /// The other manager, as clients show it: `"kubectl-edit" using v1`.
     pub manager: String,
-    /// The field.
+    /// The path of the field.
     pub field: String,
 }
 
 #[derive(Debug, Clone)]
 struct Entry {
-    /// Everything but the fields.
-    about: Map<String, Value>,
-    fields: Fields,
+    /// Everything in the entry except its fields.
+    header: Map<String, Value>,
+    fields: FieldSet,
 }
 
 impl Entry {
-    fn new(manager: &Manager<'_>, operation: &str, fields: Fields) -> Self {
+    fn new(manager: &Manager<'_>, operation: &str, fields: FieldSet) -> Self {
         let texts = [
             ("manager", manager.name),
             ("operation", operation),
@@ -62,21 +63,21 @@ impl Entry {
             ("time", manager.time),
             ("fieldsType", "FieldsV1"),
         ];
-        let about = texts.into_iter().map(|(name, text)| (name.to_owned(), text.into())).collect();
-        Self { about, fields }
+        let header = texts.into_iter().map(|(name, text)| (name.to_owned(), text.into())).collect();
+        Self { header, fields }
     }
 
     fn text(&self, field: &str) -> &str {
-        self.about.get(field).and_then(Value::as_str).unwrap_or_default()
+        self.header.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
-    fn is_of(&self, manager: &Manager<'_>, operation: &str) -> bool {
+    fn belongs_to(&self, manager: &Manager<'_>, operation: &str) -> bool {
         self.text("manager") == manager.name
             && self.text("operation") == operation
             && self.text("subresource").is_empty()
     }
 
-    fn shown(&self) -> String {
+    fn display_manager(&self) -> String {
         match self.text("operation") {
             "Apply" => format!("{:?}", self.text("manager")),
             _ => format!("{:?} using {}", self.text("manager"), self.text("apiVersion")),
@@ -86,57 +87,58 @@ impl Entry {
 
 fn entries(object: &Value) -> Vec<Entry> {
     let listed = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-    let read = listed.filter_map(|one| {
-        let mut about = one.as_object()?.clone();
-        let fields = Fields::read(&about.shift_remove("fieldsV1")?);
-        Some(Entry { about, fields })
+    let read = listed.filter_map(|entry| {
+        let mut header = entry.as_object()?.clone();
+        let fields = FieldSet::read(&header.shift_remove("fieldsV1")?);
+        Some(Entry { header, fields })
     });
     read.collect()
 }
 
-/// The fields of an object that somebody can own.
-fn owned(object: &Value) -> Fields {
+/// Returns the fields of an object that can have an owner.
+fn ownable_fields(object: &Value) -> FieldSet {
     let mut object = object.clone();
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|name, _| !["apiVersion", "kind", "status"].contains(&&**name));
         if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
-            metadata.retain(|name, _| !NOBODYS.contains(&&**name));
+            metadata.retain(|name, _| !UNOWNED_METADATA.contains(&&**name));
             if metadata.is_empty() {
                 fields.shift_remove("metadata");
             }
         }
         if fields.is_empty() {
-            return Fields::default();
+            return FieldSet::default();
         }
     }
-    Fields::of(&object, "")
+    FieldSet::of(&object, "")
 }
 
-/// Writes who owns what: a manager these fields by an operation, the others theirs. An entry that is as before keeps its time.
+/// Writes `managedFields`, with `fields` as the manager's entry for the operation. An unchanged
+/// entry keeps its time.
 fn record(
     object: &mut Value,
-    mut all: Vec<Entry>,
+    mut managed: Vec<Entry>,
     manager: &Manager<'_>,
     operation: &str,
-    fields: Fields,
+    fields: FieldSet,
 ) {
-    let own = all.iter_mut().find(|entry| entry.is_of(manager, operation));
+    let own = managed.iter_mut().find(|entry| entry.belongs_to(manager, operation));
     match own {
         Some(entry) if entry.fields == fields => {}
         Some(entry) => {
             entry.fields = fields;
-            entry.about.insert("time".into(), manager.time.into());
-            entry.about.insert("apiVersion".into(), manager.api_version.into());
+            entry.header.insert("time".into(), manager.time.into());
+            entry.header.insert("apiVersion".into(), manager.api_version.into());
         }
-        None => all.push(Entry::new(manager, operation, fields)),
+        None => managed.push(Entry::new(manager, operation, fields)),
     }
-    let written = all.into_iter().filter(|entry| !entry.fields.is_empty()).map(|entry| {
-        let mut about = entry.about;
-        about.insert("fieldsV1".into(), entry.fields.write());
-        Value::Object(about)
+    let written = managed.into_iter().filter(|entry| !entry.fields.is_empty()).map(|entry| {
+        let mut header = entry.header;
+        header.insert("fieldsV1".into(), entry.fields.write());
+        Value::Object(header)
     });
     let written: Vec<Value> = written.collect();
-    // A configuration may have none: the path names the object, too.
+    // A configuration may have no metadata, because the URL also names the object.
     if object.is_object() && object["metadata"].is_null() {
         object["metadata"] = json!({});
     }
@@ -149,19 +151,19 @@ fn record(
     }
 }
 
-/// Takes out fields that say nothing.
-fn without_nulls(value: &mut Value) {
+/// Removes null fields recursively.
+fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(without_nulls);
+            fields.values_mut().for_each(remove_nulls);
         }
-        Value::Array(items) => items.iter_mut().for_each(without_nulls),
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         _ => {}
     }
 }
 
-fn merge(target: &mut Value, config: &Value, place: &str) {
+fn merge(target: &mut Value, config: &Value, field_name: &str) {
     match (target, config) {
         (Value::Object(into), Value::Object(fields)) => {
             for (name, value) in fields {
@@ -173,41 +175,45 @@ fn merge(target: &mut Value, config: &Value, place: &str) {
                 }
             }
         }
-        (Value::Array(old), Value::Array(new)) => match (keyed(place, old), keyed(place, new)) {
-            (Some(before), Some(wanted)) => {
-                let known: Vec<String> = before.into_iter().map(|(key, _)| key).collect();
-                for (key, item) in wanted {
-                    match known.iter().position(|one| *one == key) {
-                        Some(at) => merge(&mut old[at], item, place),
-                        None => old.push(item.clone()),
+        (Value::Array(old), Value::Array(new)) => {
+            match (keyed(field_name, old), keyed(field_name, new)) {
+                (Some(before), Some(configured)) => {
+                    let existing_keys: Vec<String> =
+                        before.into_iter().map(|(key, _)| key).collect();
+                    for (key, item) in configured {
+                        match existing_keys.iter().position(|existing| *existing == key) {
+                            Some(at) => merge(&mut old[at], item, field_name),
+                            None => old.push(item.clone()),
+                        }
                     }
                 }
+                _ => new.clone_into(old),
             }
-            _ => new.clone_into(old),
-        },
+        }
         (target, config) => config.clone_into(target),
     }
 }
 
-/// Notes that a manager has applied all of an object.
+/// Records that a manager has applied the whole object.
 pub fn record_applied(object: &mut Value, manager: &Manager<'_>) {
-    let fields = owned(object);
+    let fields = ownable_fields(object);
     record(object, Vec::new(), manager, "Apply", fields);
 }
 
-/// Whether a manager has applied all of an object, and nobody else has set anything.
+/// Returns whether a manager has applied the whole object and no other manager owns a field.
 #[must_use]
 pub fn is_applied_by(object: &Value, manager: &Manager<'_>) -> bool {
     match &entries(object)[..] {
-        [one] => one.is_of(manager, "Apply") && one.fields == owned(object),
+        [entry] => entry.belongs_to(manager, "Apply") && entry.fields == ownable_fields(object),
         _ => false,
     }
 }
 
-/// Applies a manager's configuration to an object, or to `{}` where there is none yet.
+/// Applies a manager's configuration to an object. `live` is `{}` if the object does not exist yet.
 ///
 /// # Errors
-/// Fields that others have set to other values, unless `force` says that they lose them.
+/// Returns the fields that other managers have set to different values. With `force`, this manager
+/// takes them over instead.
 pub fn apply_configuration(
     live: &Value,
     config: &Value,
@@ -215,82 +221,85 @@ pub fn apply_configuration(
     force: bool,
 ) -> Result<Value, Vec<FieldConflict>> {
     let mut config = config.clone();
-    without_nulls(&mut config);
-    let set = owned(&config);
-    let mut all = entries(live);
+    remove_nulls(&mut config);
+    let set = ownable_fields(&config);
+    let mut managed = entries(live);
     let differing = set.differing(Some(live), Some(&config), "");
-    let others = |entry: &&mut Entry| !entry.is_of(manager, "Apply");
+    let others = |entry: &&mut Entry| !entry.belongs_to(manager, "Apply");
     let mut conflicts = Vec::new();
-    let taken = taken_over(live, manager);
-    for entry in all.iter_mut().filter(others) {
-        let both = entry.fields.and(&differing);
+    let taken = client_side_applied_fields(live, manager);
+    for entry in managed.iter_mut().filter(others) {
+        let both = entry.fields.intersection(&differing);
         let mut paths = Vec::new();
-        both.minus(&taken).paths("", &mut paths);
-        let manager = entry.shown();
+        both.difference(&taken).paths("", &mut paths);
+        let manager = entry.display_manager();
         conflicts.extend(
             paths.into_iter().map(|field| FieldConflict { manager: manager.clone(), field }),
         );
-        entry.fields = entry.fields.minus(&both);
+        entry.fields = entry.fields.difference(&both);
     }
     if !force && !conflicts.is_empty() {
         return Err(conflicts);
     }
     let mut object = live.clone();
-    if let Some(before) = all.iter().find(|entry| entry.is_of(manager, "Apply")) {
-        let mut gone = before.fields.free_of(&set);
-        for entry in all.iter().filter(|entry| !entry.is_of(manager, "Apply")) {
-            gone = gone.free_of(&entry.fields);
+    if let Some(before) = managed.iter().find(|entry| entry.belongs_to(manager, "Apply")) {
+        let mut removed = before.fields.without_overlap(&set);
+        for entry in managed.iter().filter(|entry| !entry.belongs_to(manager, "Apply")) {
+            removed = removed.without_overlap(&entry.fields);
         }
-        gone.take_out(&mut object, "");
+        removed.remove_from(&mut object, "");
     }
     merge(&mut object, &config, "");
-    record(&mut object, all, manager, "Apply", set);
+    record(&mut object, managed, manager, "Apply", set);
     Ok(object)
 }
 
-/// What `kubectl apply` may take over without force when it leaves merging to the server from now on: the fields that it
-/// has set itself, by the configuration that it kept in the object.
-fn taken_over(live: &Value, manager: &Manager<'_>) -> Fields {
-    let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
+/// Returns the fields that `kubectl apply` may take over without force when it switches to
+/// server-side apply: those that still match its last-applied annotation.
+fn client_side_applied_fields(live: &Value, manager: &Manager<'_>) -> FieldSet {
+    let last = live["metadata"]["annotations"][LAST_APPLIED_ANNOTATION].as_str();
     let last = last.filter(|_| manager.name == "kubectl");
     let Some(last) = last.and_then(|text| serde_json::from_str::<Value>(text).ok()) else {
-        return Fields::default();
+        return FieldSet::default();
     };
-    let set = owned(&last);
+    let set = ownable_fields(&last);
     let changed = set.differing(Some(live), Some(&last), "");
-    set.minus(&changed)
+    set.difference(&changed)
 }
 
-/// Notes in a new or changed object what its author has set. `live` is the object before, or `{}`.
+/// Records which fields a manager set in a created or updated object. `live` is the previous
+/// object, or `{}`.
 pub fn record_update(live: &Value, new: &mut Value, manager: &Manager<'_>) {
-    // Whoever sends none leaves it as it is; an empty list begins anew.
-    let all = match &new["metadata"]["managedFields"] {
+    // If the request omits `managedFields`, the existing entries are kept. An empty list resets
+    // them.
+    let managed = match &new["metadata"]["managedFields"] {
         Value::Null => entries(live),
         _ => entries(new),
     };
-    let (before, after) = (owned(live), owned(new));
+    let (before, after) = (ownable_fields(live), ownable_fields(new));
     let changed = after.differing(Some(live), Some(new), "");
-    let touched = changed.or(&before.minus(&after));
-    let mut own = Fields::default();
-    let all: Vec<Entry> = all
+    let touched = changed.union(&before.difference(&after));
+    let mut own = FieldSet::default();
+    let managed: Vec<Entry> = managed
         .into_iter()
         .map(|entry| {
-            let fields = entry.fields.minus(&touched);
-            if entry.is_of(manager, "Update") {
+            let fields = entry.fields.difference(&touched);
+            if entry.belongs_to(manager, "Update") {
                 own = fields.clone();
             }
-            // The manager's own stays as it is, so that it keeps its time when nothing changes.
-            if entry.is_of(manager, "Update") { entry } else { Entry { fields, ..entry } }
+            // Leave the manager's own entry unchanged, so that it keeps its time if nothing
+            // changes.
+            if entry.belongs_to(manager, "Update") { entry } else { Entry { fields, ..entry } }
         })
         .collect();
-    record(new, all, manager, "Update", own.or(&changed));
+    record(new, managed, manager, "Update", own.union(&changed));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn by(name: &str) -> Manager<'_> {
+    fn manager(name: &str) -> Manager<'_> {
         Manager { name, api_version: "v1", time: "2026-01-01T00:00:00Z" }
     }
 
@@ -302,92 +311,100 @@ mod tests {
     #[test]
     fn fields_that_a_later_configuration_leaves_out_go_unless_somebody_else_has_them() {
         let first = pod("a", json!({"x": "1", "y": "2"}));
-        let live = apply_configuration(&json!({}), &first, &by("one"), false).unwrap();
+        let live = apply_configuration(&json!({}), &first, &manager("one"), false).unwrap();
         let shared = json!({"metadata": {"labels": {"y": "2"}}});
-        let live = apply_configuration(&live, &shared, &by("two"), false).unwrap();
+        let live = apply_configuration(&live, &shared, &manager("two"), false).unwrap();
         assert_eq!(live["metadata"]["managedFields"].as_array().map(Vec::len), Some(2));
         let mut next = pod("a", json!({}));
         next["spec"]["containers"][0]["env"] = json!([{"name": "K", "value": "v"}]);
-        let live = apply_configuration(&live, &next, &by("one"), false).unwrap();
+        let live = apply_configuration(&live, &next, &manager("one"), false).unwrap();
         assert_eq!(live["metadata"]["labels"], json!({"y": "2"}));
         assert_eq!(live["spec"]["containers"][0]["env"][0]["value"], "v");
-        let live = apply_configuration(&live, &pod("a", json!({})), &by("one"), false).unwrap();
+        let live =
+            apply_configuration(&live, &pod("a", json!({})), &manager("one"), false).unwrap();
         let expected = json!([{"name": "main", "image": "a"}]);
         assert_eq!(live["spec"]["containers"], expected, "the list goes with its last item");
-        let same = apply_configuration(&live, &pod("a", json!({})), &by("one"), false).unwrap();
+        let same =
+            apply_configuration(&live, &pod("a", json!({})), &manager("one"), false).unwrap();
         assert_eq!(same, live);
     }
 
     #[test]
     fn a_configuration_without_metadata_has_an_owner_all_the_same() {
         let config = |value: &str| json!({"data": {"a": value}});
-        let live = apply_configuration(&json!({}), &config("1"), &by("one"), false).unwrap();
+        let live = apply_configuration(&json!({}), &config("1"), &manager("one"), false).unwrap();
         assert_eq!(live["metadata"]["managedFields"][0]["manager"], "one");
-        assert_eq!(apply_configuration(&live, &config("1"), &by("one"), false).unwrap(), live);
-        assert!(apply_configuration(&live, &config("2"), &by("two"), false).is_err());
+        assert_eq!(apply_configuration(&live, &config("1"), &manager("one"), false).unwrap(), live);
+        assert!(apply_configuration(&live, &config("2"), &manager("two"), false).is_err());
     }
 
     #[test]
     fn another_value_is_a_conflict_and_force_takes_the_field() {
         let mut live = pod("a", json!({"x": "1"}));
-        record_update(&json!({}), &mut live, &by("editor"));
-        let refused = apply_configuration(&live, &pod("b", json!({"x": "1"})), &by("one"), false)
-            .unwrap_err();
+        record_update(&json!({}), &mut live, &manager("editor"));
+        let refused =
+            apply_configuration(&live, &pod("b", json!({"x": "1"})), &manager("one"), false)
+                .unwrap_err();
         let expected = FieldConflict {
             manager: "\"editor\" using v1".into(),
             field: ".spec.containers[name=\"main\"].image".into(),
         };
         assert_eq!(refused, [expected]);
-        let taken = apply_configuration(&live, &pod("b", json!({})), &by("one"), true).unwrap();
+        let taken =
+            apply_configuration(&live, &pod("b", json!({})), &manager("one"), true).unwrap();
         assert_eq!(taken["spec"]["containers"][0]["image"], "b");
         assert_eq!(taken["metadata"]["labels"]["x"], "1", "what is not in it stays");
-        let next = apply_configuration(&taken, &pod("c", json!({})), &by("one"), false).unwrap();
+        let next =
+            apply_configuration(&taken, &pod("c", json!({})), &manager("one"), false).unwrap();
         assert_eq!(next["spec"]["containers"][0]["image"], "c");
     }
 
     #[test]
     fn who_changes_a_field_has_it_from_then_on() {
-        let live = apply_configuration(&json!({}), &pod("a", json!({"x": "1"})), &by("one"), false);
+        let live =
+            apply_configuration(&json!({}), &pod("a", json!({"x": "1"})), &manager("one"), false);
         let live = live.unwrap();
         let mut new = live.clone();
         new["metadata"]["labels"]["x"] = "2".into();
-        record_update(&live, &mut new, &by("kubectl-label"));
-        let refused = apply_configuration(&new, &pod("a", json!({"x": "3"})), &by("one"), false);
+        record_update(&live, &mut new, &manager("kubectl-label"));
+        let refused =
+            apply_configuration(&new, &pod("a", json!({"x": "3"})), &manager("one"), false);
         assert_eq!(refused.unwrap_err()[0].manager, "\"kubectl-label\" using v1");
         let mut same = new.clone();
-        record_update(&new, &mut same, &Manager { time: "later", ..by("kubectl-label") });
+        record_update(&new, &mut same, &Manager { time: "later", ..manager("kubectl-label") });
         assert_eq!(same, new);
         let mut removed = new.clone();
         removed["metadata"]["labels"] = json!({});
-        record_update(&new, &mut removed, &by("kubectl-label"));
-        let back = apply_configuration(&removed, &pod("a", json!({"x": "3"})), &by("one"), false);
+        record_update(&new, &mut removed, &manager("kubectl-label"));
+        let back =
+            apply_configuration(&removed, &pod("a", json!({"x": "3"})), &manager("one"), false);
         assert_eq!(back.unwrap()["metadata"]["labels"]["x"], "3");
     }
 
     #[test]
     fn an_object_that_one_has_applied_whole_is_known_as_such() {
         let mut live = pod("a", json!({"x": "1"}));
-        record_applied(&mut live, &by("one"));
-        assert!(is_applied_by(&live, &by("one")) && !is_applied_by(&live, &by("two")));
+        record_applied(&mut live, &manager("one"));
+        assert!(is_applied_by(&live, &manager("one")) && !is_applied_by(&live, &manager("two")));
         let next = pod("b", json!({}));
-        let mut next = apply_configuration(&live, &next, &by("one"), false).unwrap();
-        assert!(is_applied_by(&next, &by("one")) && next["metadata"]["labels"]["x"].is_null());
+        let mut next = apply_configuration(&live, &next, &manager("one"), false).unwrap();
+        assert!(is_applied_by(&next, &manager("one")) && next["metadata"]["labels"]["x"].is_null());
         let live = next.clone();
         next["metadata"]["labels"] = json!({"x": "2"});
-        record_update(&live, &mut next, &by("kubectl-label"));
-        assert!(!is_applied_by(&next, &by("one")));
+        record_update(&live, &mut next, &manager("kubectl-label"));
+        assert!(!is_applied_by(&next, &manager("one")));
     }
 
     #[test]
     fn kubectl_takes_over_what_it_applied_before() {
         let config = pod("a", json!({"x": "1"}));
         let mut live = config.clone();
-        live["metadata"]["annotations"][LAST_APPLIED] = config.to_string().into();
-        record_update(&json!({}), &mut live, &by("kubectl-client-side-apply"));
+        live["metadata"]["annotations"][LAST_APPLIED_ANNOTATION] = config.to_string().into();
+        record_update(&json!({}), &mut live, &manager("kubectl-client-side-apply"));
         let next = pod("b", json!({"x": "1"}));
-        let applied = apply_configuration(&live, &next, &by("kubectl"), false).unwrap();
+        let applied = apply_configuration(&live, &next, &manager("kubectl"), false).unwrap();
         assert_eq!(applied["spec"]["containers"][0]["image"], "b");
-        assert!(apply_configuration(&live, &next, &by("other"), false).is_err());
+        assert!(apply_configuration(&live, &next, &manager("other"), false).is_err());
     }
 
     #[test]
@@ -397,9 +414,9 @@ mod tests {
             json!({"kind": "ClusterTrainingRuntime", "spec": {"template": {"spec": {"replicatedJobs": [job]}}}})
         };
         let first = runtime(json!({"name": "node", "image": "a"}));
-        let live = apply_configuration(&json!({}), &first, &by("one"), false).unwrap();
+        let live = apply_configuration(&json!({}), &first, &manager("one"), false).unwrap();
         let second = runtime(json!({"name": "node", "env": [{"name": "X", "value": "1"}]}));
-        let live = apply_configuration(&live, &second, &by("two"), false).unwrap();
+        let live = apply_configuration(&live, &second, &manager("two"), false).unwrap();
         let job = &live["spec"]["template"]["spec"]["replicatedJobs"][0];
         let container = &job["template"]["spec"]["containers"][0];
         assert_eq!(

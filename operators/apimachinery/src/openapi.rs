@@ -1,13 +1,16 @@
-//! OpenAPI documents, as far as clients need them: `kubectl` refuses to create anything from a file when it gets none.
+//! The minimal OpenAPI documents that clients need. Without them, `kubectl` refuses to create
+//! objects from a file.
 //!
-//! Version 3 says of each kind that its PATCH knows `fieldValidation`, so that clients leave validation to the server.
-//! Version 2 is a document without definitions, which they accept for everything that they do not find in version 3.
+//! Version 3 declares that each kind's PATCH supports `fieldValidation`, so that clients leave
+//! validation to the server. Version 2 has no definitions; clients accept it for everything that
+//! they do not find in version 3.
 
 use serde_json::{Map, Value, json};
 
 use crate::resource::{ResourceInfo, Verb};
 
-/// The content type of the document of version 2. Clients ask for it with an `@` where this has a dot.
+/// The content type of the version 2 document. Clients request it with an `@` in place of one of
+/// the dots.
 pub const OPENAPI_V2: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// The document of version 2 in protobuf: `swagger: "2.0"`, `info: {title: "muster", version: "v1"}`
@@ -22,7 +25,7 @@ pub fn openapi_v2() -> Vec<u8> {
     [field(1, b"2.0"), field(2, &info)].concat()
 }
 
-/// Where the document of a group and version is.
+/// Returns the path of the document for a resource's group and version.
 fn path_of(resource: &ResourceInfo) -> String {
     if resource.group.is_empty() {
         format!("api/{}", resource.version)
@@ -31,27 +34,29 @@ fn path_of(resource: &ResourceInfo) -> String {
     }
 }
 
-/// How the names of a version's schemas begin.
+/// Returns the prefix of the schema names of a group and version.
 #[must_use]
 pub fn schema_prefix(group: &str, version: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };
     format!("dev.muster.{}.{version}", group.replace(['.', '-'], "_"))
 }
 
-/// The answer to `GET /openapi/v3`. `edition` is another one whenever the documents are: clients keep them as long as it is the same.
+/// Returns the response to `GET /openapi/v3`. `hash` must change whenever the documents do, because
+/// clients cache them by it.
 #[must_use]
-pub fn openapi_v3_root(resources: &[ResourceInfo], edition: &str) -> Value {
+pub fn openapi_v3_root(resources: &[ResourceInfo], hash: &str) -> Value {
     let mut paths = Map::new();
     for resource in resources {
         let path = path_of(resource);
-        let url = json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={edition}")});
+        let url = json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")});
         paths.entry(path).or_insert(url);
     }
     json!({"paths": paths})
 }
 
-/// The document of a group and version; `None` when there is none. `types` says what a kind's fields are: its own type, and
-/// those that it refers to, by their names behind [`schema_prefix`].
+/// Returns the document of a group and version, or `None` if there is none. `types` returns the
+/// schemas of a kind and of the types that it refers to, keyed by their names without the
+/// [`schema_prefix`].
 #[must_use]
 pub fn openapi_v3(
     resources: &[ResourceInfo],
@@ -61,7 +66,8 @@ pub fn openapi_v3(
 ) -> Option<Value> {
     let prefix = schema_prefix(group, version);
     let (mut paths, mut schemas) = (Map::new(), Map::new());
-    let found = resources.iter().filter(|one| one.group == group && one.version == version);
+    let found =
+        resources.iter().filter(|resource| resource.group == group && resource.version == version);
     for resource in found {
         let kind = json!({"group": group, "version": version, "kind": resource.kind});
         let scope = if resource.namespaced { "/namespaces/{namespace}" } else { "" };
@@ -71,9 +77,9 @@ pub fn openapi_v3(
         operations.insert("get".into(), json!({
             "responses": ok, "x-kubernetes-action": "get", "x-kubernetes-group-version-kind": kind,
         }));
-        let is_written =
+        let is_writable =
             resource.verbs.contains(&Verb::Create) || resource.verbs.contains(&Verb::Patch);
-        if is_written {
+        if is_writable {
             let text = json!({"type": "string", "uniqueItems": true});
             let parameter = |name: &str| json!({"name": name, "in": "query", "schema": text});
             let body = json!({"schema": {"type": "object"}});
@@ -95,11 +101,11 @@ pub fn openapi_v3(
         for (name, schema) in types(resource, &prefix) {
             schemas.entry(format!("{prefix}.{name}")).or_insert(schema);
         }
-        let own = schemas.entry(format!("{prefix}.{}", resource.kind));
-        let own = own.or_insert_with(
+        let kind_schema = schemas.entry(format!("{prefix}.{}", resource.kind));
+        let kind_schema = kind_schema.or_insert_with(
             || json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
         );
-        own["x-kubernetes-group-version-kind"] = json!([kind]);
+        kind_schema["x-kubernetes-group-version-kind"] = json!([kind]);
     }
     (!paths.is_empty()).then(|| {
         json!({

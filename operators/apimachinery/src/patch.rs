@@ -6,7 +6,7 @@ use thiserror::Error;
 /// A patch that cannot be applied.
 #[derive(Debug, Error)]
 pub enum PatchError {
-    /// It is not a patch of its kind.
+    /// The patch is malformed.
     #[error("{0}")]
     Form(String),
     /// One of its operations fails.
@@ -33,10 +33,10 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
     }
 }
 
-/// Applies a JSON patch (RFC 6902): all of it, or nothing.
+/// Applies a JSON patch (RFC 6902) atomically.
 ///
 /// # Errors
-/// What cannot be applied, and where.
+/// Fails if the patch is malformed or an operation cannot be applied.
 pub fn json_patch(target: &Value, patch: &Value) -> Result<Value, PatchError> {
     let patch: json_patch::Patch = serde_json::from_value(patch.clone())
         .map_err(|error| PatchError::Form(format!("this is not a JSON patch: {error}")))?;

@@ -1,10 +1,14 @@
-//! Bodies in protobuf. Clients in Go send built-in kinds so, and do not try JSON when that is refused.
+//! Decodes protobuf request bodies. Go clients send built-in kinds this way and do not fall back to
+//! JSON.
 //!
-//! A body is `k8s\0` and a `runtime.Unknown` (`k8s.io/apimachinery/pkg/runtime/generated.proto`) around the kind's
-//! message. It becomes the JSON that the same client would have sent. `messages.txt` has the messages, one after the
-//! other; these are facts of the public `generated.proto` files of `k8s.io/api`. Each field is `number:name:type`, and
-//! behind the type stands `[]` for a list, `{}` for a map with texts as keys, `+` for a message whose fields stand beside the others in JSON,
-//! and `?` for a value that JSON leaves out when it is zero. A field that is not in the table, and says something, is refused: it would be lost.
+//! A body is `k8s\0` followed by a `runtime.Unknown`
+//! (`k8s.io/apimachinery/pkg/runtime/generated.proto`) that wraps the kind's message. It is
+//! converted to the JSON that the same client would have sent.
+//!
+//! `messages.txt` lists the messages, based on the public `generated.proto` files of `k8s.io/api`.
+//! Each field is `number:name:type`. The type has the suffix `[]` for a list, `{}` for a map with
+//! string keys, `+` for a message that is inlined in JSON, and `?` for a value that JSON omits when
+//! it is zero. A non-empty field that is not in the table is rejected, because it would be lost.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,53 +21,53 @@ use thiserror::Error;
 use crate::time::written;
 
 const MAGIC: &[u8] = b"k8s\0";
-/// Messages in messages.
-const DEEPEST: u8 = 32;
+/// The maximum nesting depth of messages.
+const MAX_DEPTH: u8 = 32;
 
 /// A body that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ProtobufError {
-    /// It does not begin as such bodies do.
+    /// The body does not begin with the magic prefix.
     #[error("it does not begin with k8s\\0")]
     Magic,
-    /// It breaks off or contradicts itself.
-    #[error("it is no protobuf message")]
+    /// The body is truncated or inconsistent.
+    #[error("it is not a protobuf message")]
     Malformed,
-    /// It has a field that is not known here.
+    /// The body has an unknown field.
     #[error("field {0} of a message in it is not known in protobuf; send JSON")]
     Field(u64),
-    /// It is of a kind whose message is not known here.
+    /// The body has an unknown kind.
     #[error("kind {0:?} is not known in protobuf; send JSON")]
     Kind(String),
 }
 
-/// What a value is.
+/// The type of a field's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
     Text,
     Bytes,
     Bool,
     Int,
-    /// A message that is only a list of texts.
+    /// A message that only wraps a list of strings.
     Texts,
     Time,
     MicroTime,
     Quantity,
     IntOrString,
-    /// JSON as it stands.
+    /// Embedded JSON.
     Raw,
     Message(&'static str),
 }
 
-/// How many values a field has, and where they stand.
+/// The cardinality of a field and its representation in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
-    One,
-    /// Left out when it is zero.
-    NotZero,
+    Single,
+    /// A single value that is omitted when it is zero.
+    OmitZero,
     List,
     Map,
-    Beside,
+    Inline,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -80,7 +84,7 @@ static MESSAGES: LazyLock<BTreeMap<&str, Message>> = LazyLock::new(|| {
     let mut current = "";
     for line in include_str!("protobuf/messages.txt").lines() {
         let mut words = line.split_whitespace();
-        // An indented line goes on with the message before.
+        // An indented line continues the previous message.
         if !line.starts_with(' ') {
             current = words.next().unwrap_or_default();
         }
@@ -92,9 +96,9 @@ static MESSAGES: LazyLock<BTreeMap<&str, Message>> = LazyLock::new(|| {
 fn field(text: &'static str) -> Option<(u64, Field)> {
     let mut parts = text.split(':');
     let (number, name, kind) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);
-    let forms = [("[]", Form::List), ("{}", Form::Map), ("+", Form::Beside), ("?", Form::NotZero)];
+    let forms = [("[]", Form::List), ("{}", Form::Map), ("+", Form::Inline), ("?", Form::OmitZero)];
     let found = forms.iter().find_map(|(mark, form)| Some((kind.strip_suffix(mark)?, *form)));
-    let (kind, form) = found.unwrap_or((kind, Form::One));
+    let (kind, form) = found.unwrap_or((kind, Form::Single));
     let kind = match kind {
         "text" => Type::Text,
         "bytes" => Type::Bytes,
@@ -111,13 +115,14 @@ fn field(text: &'static str) -> Option<(u64, Field)> {
     Some((number, Field { name, kind, form }))
 }
 
-/// The types of a built-in kind by name, the kind's own first, as schemas of OpenAPI version 3. References are
-/// `#/components/schemas/PREFIX.NAME`. Empty for a kind that is not known.
+/// Returns the OpenAPI version 3 schemas of a built-in kind and the types that it refers to, by
+/// name and with the kind first. References are `#/components/schemas/PREFIX.NAME`. The result is
+/// empty for an unknown kind.
 #[must_use]
 pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
     let mut found = Map::new();
-    let mut left = vec![MESSAGES.get_key_value(kind)];
-    while let Some(next) = left.pop() {
+    let mut pending = vec![MESSAGES.get_key_value(kind)];
+    while let Some(next) = pending.pop() {
         let Some((name, message)) = next.filter(|(name, _)| !found.contains_key(**name)) else {
             continue;
         };
@@ -125,12 +130,12 @@ pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
         let mut fields: Vec<&Field> = message.values().collect();
         while let Some(field) = fields.pop() {
             let schema = match field.kind {
-                Type::Message(inner) if field.form == Form::Beside => {
+                Type::Message(inner) if field.form == Form::Inline => {
                     fields.extend(MESSAGES.get(inner).into_iter().flat_map(BTreeMap::values));
                     continue;
                 }
                 Type::Message(inner) => {
-                    left.push(MESSAGES.get_key_value(inner));
+                    pending.push(MESSAGES.get_key_value(inner));
                     json!({"$ref": format!("#/components/schemas/{prefix}.{inner}")})
                 }
                 Type::Bool => json!({"type": "boolean"}),
@@ -168,8 +173,8 @@ pub fn decode_protobuf(body: &[u8]) -> Result<Value, ProtobufError> {
     let (mut kind, mut version, mut raw) = (String::new(), String::new(), &[][..]);
     for item in Items(body) {
         match item? {
-            (1, Item::Bytes(about)) => {
-                for item in Items(about) {
+            (1, Item::Bytes(type_meta)) => {
+                for item in Items(type_meta) {
                     match item? {
                         (1, Item::Bytes(text)) => version = utf8(text)?,
                         (2, Item::Bytes(text)) => kind = utf8(text)?,
@@ -181,31 +186,31 @@ pub fn decode_protobuf(body: &[u8]) -> Result<Value, ProtobufError> {
             _ => {}
         }
     }
-    // What is sent has metadata, or is options; the rest are parts.
-    let is_whole = |message: &&Message| {
+    // A top-level message has metadata or is `DeleteOptions`. The others occur only as fields.
+    let is_top_level = |message: &&Message| {
         kind == "DeleteOptions" || message.get(&1).is_some_and(|field| field.name == "metadata")
     };
-    let Some(message) = MESSAGES.get(&*kind).filter(is_whole) else {
+    let Some(message) = MESSAGES.get(&*kind).filter(is_top_level) else {
         return Err(ProtobufError::Kind(kind));
     };
     let mut value = Map::new();
     value.insert("apiVersion".into(), version.into());
     value.insert("kind".into(), kind.into());
-    read(message, raw, &mut value, DEEPEST)?;
+    decode_message(message, raw, &mut value, MAX_DEPTH)?;
     Ok(value.into())
 }
 
-fn read(
+fn decode_message(
     message: &Message,
     bytes: &[u8],
     into: &mut Map<String, Value>,
-    deepest: u8,
+    remaining_depth: u8,
 ) -> Result<(), ProtobufError> {
-    let deepest = deepest.checked_sub(1).ok_or(ProtobufError::Malformed)?;
+    let remaining_depth = remaining_depth.checked_sub(1).ok_or(ProtobufError::Malformed)?;
     for item in Items(bytes) {
         let (number, item) = item?;
         let Some(Field { name, kind, form }) = message.get(&number).copied() else {
-            // Go writes members that are empty.
+            // Go also encodes empty fields.
             if matches!(item, Item::Number(0) | Item::Bytes([])) {
                 continue;
             }
@@ -213,17 +218,17 @@ fn read(
         };
         match (form, item) {
             (Form::Map, Item::Bytes(entry)) => {
-                let (mut key, mut held) = (String::new(), Item::Bytes(&[]));
+                let (mut key, mut value) = (String::new(), Item::Bytes(&[]));
                 for item in Items(entry) {
                     match item? {
                         (1, Item::Bytes(bytes)) => key = utf8(bytes)?,
-                        (2, item) => held = item,
+                        (2, item) => value = item,
                         _ => return Err(ProtobufError::Malformed),
                     }
                 }
-                let held = one(kind, held, deepest)?;
+                let value = decode_value(kind, value, remaining_depth)?;
                 let map = into.entry(name).or_insert_with(|| Value::Object(Map::new()));
-                map[key] = held;
+                map[key] = value;
             }
             (Form::List, Item::Bytes(mut packed)) if kind == Type::Int => {
                 while !packed.is_empty() {
@@ -233,16 +238,16 @@ fn read(
                     push(into, name, number.cast_signed().into());
                 }
             }
-            (Form::List, item) => push(into, name, one(kind, item, deepest)?),
-            (Form::Beside, Item::Bytes(bytes)) => {
+            (Form::List, item) => push(into, name, decode_value(kind, item, remaining_depth)?),
+            (Form::Inline, Item::Bytes(bytes)) => {
                 let Type::Message(inner) = kind else { return Err(ProtobufError::Malformed) };
                 let inner = MESSAGES.get(inner).ok_or(ProtobufError::Malformed)?;
-                read(inner, bytes, into, deepest)?;
+                decode_message(inner, bytes, into, remaining_depth)?;
             }
-            (Form::NotZero, Item::Number(0)) => {}
-            (Form::One | Form::NotZero, item) => {
-                let value = one(kind, item, deepest)?;
-                // Go writes members that are empty; in JSON they are left out.
+            (Form::OmitZero, Item::Number(0)) => {}
+            (Form::Single | Form::OmitZero, item) => {
+                let value = decode_value(kind, item, remaining_depth)?;
+                // Go also encodes empty fields, which JSON omits.
                 if !value.is_null() && value != "" {
                     into.insert(name.into(), value);
                 }
@@ -260,7 +265,7 @@ fn push(into: &mut Map<String, Value>, name: &str, value: Value) {
     }
 }
 
-fn one(kind: Type, item: Item<'_>, deepest: u8) -> Result<Value, ProtobufError> {
+fn decode_value(kind: Type, item: Item<'_>, remaining_depth: u8) -> Result<Value, ProtobufError> {
     let bytes = match (kind, item) {
         (Type::Bool, Item::Number(number)) => return Ok((number != 0).into()),
         // Negative numbers are ten bytes long: the two's complement.
@@ -288,7 +293,7 @@ fn one(kind: Type, item: Item<'_>, deepest: u8) -> Result<Value, ProtobufError> 
                     _ => return Err(ProtobufError::Malformed),
                 }
             }
-            // No time at all is an empty message. Times before 1970 are nobody's.
+            // An unset time is an empty message. Times before 1970 are not supported.
             let micros = (kind == Type::MicroTime).then_some(nanos / 1000);
             match seconds {
                 None => Value::Null,
@@ -322,7 +327,7 @@ fn one(kind: Type, item: Item<'_>, deepest: u8) -> Result<Value, ProtobufError> 
         Type::Message(inner) => {
             let inner = MESSAGES.get(inner).ok_or(ProtobufError::Malformed)?;
             let mut value = Map::new();
-            read(inner, bytes, &mut value, deepest)?;
+            decode_message(inner, bytes, &mut value, remaining_depth)?;
             value.into()
         }
     })
@@ -332,7 +337,7 @@ fn utf8(bytes: &[u8]) -> Result<String, ProtobufError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| ProtobufError::Malformed)
 }
 
-/// A field's value as it stands on the wire.
+/// A field's value in the wire format.
 enum Item<'b> {
     Number(u64),
     Bytes(&'b [u8]),
@@ -345,10 +350,10 @@ struct Items<'b>(&'b [u8]);
 impl<'b> Items<'b> {
     fn number(&mut self) -> Option<u64> {
         let mut value = 0u64;
-        for place in 0..10 {
+        for position in 0..10 {
             let (byte, rest) = self.0.split_first()?;
             self.0 = rest;
-            value |= u64::from(byte & 0x7f).checked_shl(place * 7)?;
+            value |= u64::from(byte & 0x7f).checked_shl(position * 7)?;
             if byte & 0x80 == 0 {
                 return Some(value);
             }
@@ -410,8 +415,8 @@ mod tests {
     }
 
     fn body(kind: &str, raw: &[u8]) -> Vec<u8> {
-        let about = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
-        [MAGIC, &field(1, &about), &field(2, raw), &field(3, b""), &field(4, b"")].concat()
+        let type_meta = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
+        [MAGIC, &field(1, &type_meta), &field(2, raw), &field(3, b""), &field(4, b"")].concat()
     }
 
     #[test]

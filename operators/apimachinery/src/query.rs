@@ -1,25 +1,28 @@
-//! The options in a URL (`ListOptions`, `PatchOptions` and their like in `k8s.io/apimachinery/pkg/apis/meta/v1`).
+//! The query parameters of a URL (`ListOptions`, `PatchOptions` and similar types in
+//! `k8s.io/apimachinery/pkg/apis/meta/v1`).
 
 use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-/// An option that has to be a number and is none.
+/// A query parameter that must be an integer but is not.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("the query parameter {name} must be an integer, and {value:?} is none")]
+#[error("the query parameter {name} must be an integer, not {value:?}")]
 pub struct NotANumber {
-    /// Its name.
+    /// The name of the parameter.
     pub name: String,
-    /// What it is.
+    /// The invalid value.
     pub value: String,
 }
 
-/// The options of a request. Where a name comes several times, the first counts, except for [`Query::all`].
+/// The query parameters of a request. If a name occurs several times, the first value is used,
+/// except by [`Query::all`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Query(BTreeMap<String, Vec<String>>);
 
 impl Query {
-    /// Reads what stands after the `?`. Empty pairs are skipped: some clients send `?&limit=500`.
+    /// Parses the text after the `?`. Empty pairs are skipped, because some clients send
+    /// `?&limit=500`.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -29,29 +32,30 @@ impl Query {
         Self(found)
     }
 
-    /// An option that is given and not empty.
+    /// Returns a parameter's value, if it is present and not empty.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         let value = self.0.get(name)?.first()?;
         (!value.is_empty()).then_some(value)
     }
 
-    /// Every value of an option.
+    /// Returns every value of a parameter.
     pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.get(name).into_iter().flatten().map(String::as_str)
     }
 
-    /// Whether an option is set. As in Kubernetes, `0` and `false` mean no, and everything else yes, also nothing.
+    /// Returns a boolean parameter. As in Kubernetes, `0` and `false` are false, and any other
+    /// value, even an empty one, is true.
     #[must_use]
     pub fn flag(&self, name: &str) -> bool {
         let value = self.0.get(name).and_then(|values| values.first());
         value.is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
-    /// A number that is given.
+    /// Returns an integer parameter, if it is present.
     ///
     /// # Errors
-    /// When it is no number.
+    /// Fails if the value is not an integer.
     pub fn number(&self, name: &str) -> Result<Option<u64>, NotANumber> {
         let read = |value: &str| {
             value.parse().map_err(|_| NotANumber { name: name.into(), value: value.into() })

@@ -1,6 +1,6 @@
-//! What a resource is called and can do.
+//! The names and verbs of a resource.
 
-/// What can be done with a resource, as discovery and access rules name it.
+/// An operation on a resource, as named in discovery and access rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verb {
     /// POST of a collection.
@@ -17,7 +17,7 @@ pub enum Verb {
     Patch,
     /// PUT of an object.
     Update,
-    /// GET of a collection, and then of what changes.
+    /// GET of a collection, followed by a stream of its changes.
     Watch,
 }
 
@@ -26,39 +26,40 @@ pub enum Verb {
 pub struct Subresource {
     /// `status`, `scale`, `log` and so on.
     pub name: &'static str,
-    /// Group, version and kind of what is sent and answered, where those are not the resource's own.
+    /// The group, version and kind of requests and responses, if they differ from the resource's
+    /// own.
     pub kind: Option<(&'static str, &'static str, &'static str)>,
-    /// What can be done with it.
+    /// The supported verbs.
     pub verbs: &'static [Verb],
 }
 
-/// A resource.
+/// The description of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceInfo {
-    /// The API group; empty: the core group.
+    /// The API group, or empty for the core group.
     pub group: &'static str,
-    /// The version in it.
+    /// The version within the group.
     pub version: &'static str,
     /// The name in paths.
     pub plural: &'static str,
-    /// The name of one, in lower case.
+    /// The singular name, in lower case.
     pub singular: &'static str,
-    /// The kind.
+    /// The kind, such as `Pod`.
     pub kind: &'static str,
-    /// What people type instead.
+    /// Abbreviations for the command line.
     pub short_names: &'static [&'static str],
-    /// Groups of resources that it belongs to: `all` is what `kubectl get all` shows.
+    /// The categories that the resource belongs to. `kubectl get all` shows the category `all`.
     pub categories: &'static [&'static str],
     /// Whether objects live in namespaces.
     pub namespaced: bool,
-    /// What can be done with it.
+    /// The supported verbs.
     pub verbs: &'static [Verb],
-    /// Its parts.
+    /// The resource's subresources.
     pub subresources: &'static [Subresource],
 }
 
 impl Verb {
-    /// All, in the order of their names.
+    /// All verbs, in alphabetical order.
     pub const ALL: &'static [Self] = &[
         Self::Create,
         Self::Delete,
@@ -69,7 +70,7 @@ impl Verb {
         Self::Update,
         Self::Watch,
     ];
-    /// Those that change nothing.
+    /// The read-only verbs.
     pub const READ: &'static [Self] = &[Self::Get, Self::List, Self::Watch];
 
     /// Its name, as in discovery and in access rules.
@@ -100,7 +101,7 @@ impl Subresource {
 }
 
 impl ResourceInfo {
-    /// What most resources have in common whose objects live in namespaces: everything can be done with them.
+    /// Defaults for a namespaced resource that supports all verbs.
     pub const NAMESPACED: Self = Self {
         group: "",
         version: "v1",
@@ -113,11 +114,11 @@ impl ResourceInfo {
         verbs: Verb::ALL,
         subresources: &[],
     };
-    /// As [`Self::NAMESPACED`], for what belongs to the whole cluster.
+    /// Defaults for a cluster-scoped resource that supports all verbs.
     pub const CLUSTER: Self = Self { namespaced: false, ..Self::NAMESPACED };
 
-    /// Whether it is one of Kubernetes itself: clients have its type compiled in, and send strategic merge patches and
-    /// protobuf.
+    /// Returns whether the resource is built into Kubernetes. Clients have such types compiled in,
+    /// and send strategic merge patches and protobuf for them.
     #[must_use]
     pub fn is_builtin(&self) -> bool {
         !self.group.contains('.') || self.group.ends_with(".k8s.io")
@@ -149,7 +150,7 @@ impl ResourceInfo {
         }
     }
 
-    /// The kind in messages about what is invalid: `PyTorchJob.kubeflow.org`.
+    /// Returns the kind as it appears in validation errors: `PyTorchJob.kubeflow.org`.
     #[must_use]
     pub fn qualified_kind(&self) -> String {
         if self.group.is_empty() {
@@ -159,15 +160,15 @@ impl ResourceInfo {
         }
     }
 
-    /// The kind of a list of them.
+    /// Returns the kind of the resource's lists.
     #[must_use]
     pub fn list_kind(&self) -> String {
         format!("{}List", self.kind)
     }
 
-    /// A part of it.
+    /// Looks up a subresource by name.
     #[must_use]
     pub fn subresource(&self, name: &str) -> Option<&'static Subresource> {
-        self.subresources.iter().find(|part| part.name == name)
+        self.subresources.iter().find(|subresource| subresource.name == name)
     }
 }

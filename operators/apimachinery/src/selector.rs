@@ -1,4 +1,4 @@
-//! What a list or a watch is about.
+//! Selectors that filter lists and watches.
 //!
 //! Label selectors are equality and set based, as Kubernetes writes them (`k8s.io/apimachinery/pkg/labels`):
 //! `a=b,c!=d,e in (f,g),h notin (i),j,!k`. Field selectors know `=`, `==` and `!=` (`k8s.io/apimachinery/pkg/fields`).
@@ -41,10 +41,10 @@ enum Requirement {
 }
 
 impl LabelSelector {
-    /// Reads a selector; the empty text selects everything.
+    /// Parses a selector. An empty string selects everything.
     ///
     /// # Errors
-    /// A sentence about what is wrong with it.
+    /// Fails if the syntax is invalid.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let mut requirements = Vec::new();
         for part in split(text)? {
@@ -70,20 +70,20 @@ impl LabelSelector {
             Requirement::Absent(key) => value(key).is_none(),
             Requirement::Compared { key, is_greater, bound } => value(key)
                 .and_then(|text| text.parse::<i64>().ok())
-                .is_some_and(|is| if *is_greater { is > *bound } else { is < *bound }),
+                .is_some_and(|number| if *is_greater { number > *bound } else { number < *bound }),
         })
     }
 }
 
-fn wrong(message: String) -> SelectorError {
+fn syntax_error(message: String) -> SelectorError {
     SelectorError(message)
 }
 
 impl FieldSelector {
-    /// Reads a selector; the empty text selects everything.
+    /// Parses a selector. An empty string selects everything.
     ///
     /// # Errors
-    /// A sentence about what is wrong with it.
+    /// Fails if the syntax is invalid.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let read = |part: &str| {
@@ -95,7 +95,7 @@ impl FieldSelector {
                 (path, value, true)
             } else {
                 let message = format!("field selector {part:?}: use FIELD=VALUE or FIELD!=VALUE");
-                return Err(wrong(message));
+                return Err(syntax_error(message));
             };
             Ok(FieldRequirement { path: path.trim().into(), value: value.trim().into(), equal })
         };
@@ -111,11 +111,12 @@ impl FieldSelector {
     /// The value that a field must have, if there is one.
     #[must_use]
     pub fn get(&self, path: &str) -> Option<&str> {
-        let found = self.0.iter().find(|one| one.equal && one.path == path);
-        found.map(|one| one.value.as_str()).filter(|value| !value.is_empty())
+        let found = self.0.iter().find(|requirement| requirement.equal && requirement.path == path);
+        found.map(|requirement| requirement.value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// Whether an object's fields satisfy every requirement. A field that is missing is empty, or false.
+    /// Returns whether an object's fields satisfy every requirement. A missing field counts as
+    /// empty, or as false.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
         self.0.iter().all(|requirement| {
@@ -125,7 +126,7 @@ impl FieldSelector {
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None if is_flag => "false".into(),
                 Some(Value::Null) | None => String::new(),
-                // Of events: `source=NAME`.
+                // For events, `source=NAME` matches the source's component.
                 Some(Value::Object(source)) if source.contains_key("component") => {
                     source["component"].as_str().unwrap_or_default().to_owned()
                 }
@@ -136,7 +137,7 @@ impl FieldSelector {
     }
 }
 
-/// Splits at commas that stand outside of parentheses.
+/// Splits at commas outside of parentheses.
 fn split(text: &str) -> Result<Vec<&str>, SelectorError> {
     let mut parts = Vec::new();
     let (mut depth, mut start) = (0, 0);
@@ -151,11 +152,11 @@ fn split(text: &str) -> Result<Vec<&str>, SelectorError> {
             _ => {}
         }
         if !(0..=1).contains(&depth) {
-            return Err(wrong(format!("selector {text:?}: parentheses do not match")));
+            return Err(syntax_error(format!("selector {text:?}: parentheses do not match")));
         }
     }
     if depth != 0 {
-        return Err(wrong(format!("selector {text:?}: a parenthesis is not closed")));
+        return Err(syntax_error(format!("selector {text:?}: a parenthesis is not closed")));
     }
     if !text.trim().is_empty() {
         parts.push(&text[start..]);
@@ -171,7 +172,7 @@ fn requirement(text: &str) -> Result<Requirement, SelectorError> {
         if plain {
             Ok(key.to_owned())
         } else {
-            Err(wrong(format!("selector: {key:?} is no label name")))
+            Err(syntax_error(format!("selector: {key:?} is not a label name")))
         }
     };
     if let Some((left, _)) = text.split_once('(') {
@@ -180,13 +181,15 @@ fn requirement(text: &str) -> Result<Requirement, SelectorError> {
         return match left.trim_end().rsplit_once(' ') {
             Some((key, "in")) => Ok(Requirement::In(key_of(key)?, values(set)?)),
             Some((key, "notin")) => Ok(Requirement::NotIn(key_of(key)?, values(set)?)),
-            _ => Err(wrong(format!("selector: {text:?}: use KEY in (A,B) or KEY notin (A,B)"))),
+            _ => Err(syntax_error(format!(
+                "selector: {text:?}: use KEY in (A,B) or KEY notin (A,B)"
+            ))),
         };
     }
     for (sign, is_greater) in [('>', true), ('<', false)] {
         if let Some((key, bound)) = text.split_once(sign) {
             let bound = bound.trim().parse().map_err(|_| {
-                wrong(format!("selector: {text:?}: what follows {sign} must be an integer"))
+                syntax_error(format!("selector: {text:?}: what follows {sign} must be an integer"))
             })?;
             return Ok(Requirement::Compared { key: key_of(key)?, is_greater, bound });
         }
@@ -205,7 +208,8 @@ fn requirement(text: &str) -> Result<Requirement, SelectorError> {
 
 fn values(set: &str) -> Result<Vec<String>, SelectorError> {
     let inner = set.trim().strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
-    let inner = inner.ok_or_else(|| wrong(format!("selector: {set:?} must be in parentheses")))?;
+    let inner =
+        inner.ok_or_else(|| syntax_error(format!("selector: {set:?} must be in parentheses")))?;
     Ok(inner.split(',').map(|value| value.trim().to_owned()).collect())
 }
 

@@ -1,81 +1,81 @@
-//! Refusals as `Status` objects (`k8s.io/apimachinery/pkg/api/errors`). Client libraries branch on the reason and the
-//! code, and people read the message, so that the wording is the upstream one where clients compare it.
+//! API errors as `Status` objects (`k8s.io/apimachinery/pkg/api/errors`). Client libraries branch
+//! on the reason and the code. Messages keep the upstream wording where clients compare it.
 
 use serde_json::{Map, Value, json};
 
 use crate::resource::ResourceInfo;
 
-/// Why, as clients know it.
+/// The machine-readable reason for an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusReason {
-    /// 400.
+    /// HTTP 400: the request is malformed.
     BadRequest,
-    /// 401.
+    /// HTTP 401: the client is not authenticated.
     Unauthorized,
-    /// 403.
+    /// HTTP 403: the client lacks permission.
     Forbidden,
-    /// 404.
+    /// HTTP 404: the object or resource does not exist.
     NotFound,
-    /// 405.
+    /// HTTP 405: the resource does not support the verb.
     MethodNotAllowed,
-    /// 406.
+    /// HTTP 406: none of the accepted content types is available.
     NotAcceptable,
-    /// 409, on creation.
+    /// HTTP 409: an object with this name already exists.
     AlreadyExists,
-    /// 409, on update.
+    /// HTTP 409: an update conflicts with the object's current state.
     Conflict,
-    /// 410.
+    /// HTTP 410: the requested resource version is too old.
     Expired,
-    /// 413.
+    /// HTTP 413: the body is too large.
     RequestEntityTooLarge,
-    /// 415.
+    /// HTTP 415: the body's content type is not supported.
     UnsupportedMediaType,
-    /// 422.
+    /// HTTP 422: the object failed validation.
     Invalid,
-    /// 429.
+    /// HTTP 429: the client must slow down.
     TooManyRequests,
-    /// 500.
+    /// HTTP 500: the server failed unexpectedly.
     InternalError,
-    /// 503.
+    /// HTTP 503: the server cannot handle the request now.
     ServiceUnavailable,
-    /// 504.
+    /// HTTP 504: the request did not complete in time.
     Timeout,
 }
 
-/// One thing that is wrong.
+/// One cause of an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
-    /// What kind of wrong, such as `FieldValueInvalid`.
+    /// The type of the cause, such as `FieldValueInvalid`.
     pub reason: String,
-    /// A sentence.
+    /// A human-readable description.
     pub message: String,
-    /// Where: a field path.
+    /// The path of the field.
     pub field: String,
 }
 
-/// A refusal.
+/// An API error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiStatus {
-    /// Why.
+    /// The machine-readable reason.
     pub reason: StatusReason,
-    /// A sentence.
+    /// A human-readable description.
     pub message: String,
-    /// What it is about.
+    /// The object and the causes that the error refers to.
     pub details: Box<Details>,
-    /// After how many seconds the client shall try again by itself.
+    /// The number of seconds after which the client should retry.
     pub retry_after: Option<u32>,
 }
 
-/// What a refusal is about.
+/// The object and the causes that an error refers to.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Details {
     /// The object's name, where there is one.
     pub name: String,
     /// The API group.
     pub group: String,
-    /// The resource; the kind in one about what is invalid.
+    /// The resource, or the kind in a validation error.
     pub kind: String,
-    /// What is wrong, in its parts.
+    /// The individual causes.
     pub causes: Vec<Cause>,
 }
 
@@ -127,13 +127,13 @@ impl StatusReason {
 }
 
 impl ApiStatus {
-    /// A refusal with nothing but a sentence.
+    /// Creates an error without details.
     #[must_use]
     pub fn new(reason: StatusReason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), details: Box::default(), retry_after: None }
     }
 
-    /// Says which object it is about.
+    /// Sets the object that the error refers to.
     #[must_use]
     pub fn about(mut self, resource: &ResourceInfo, name: &str) -> Self {
         resource.group.clone_into(&mut self.details.group);
@@ -142,54 +142,55 @@ impl ApiStatus {
         self
     }
 
-    /// The request makes no sense.
+    /// Creates an error for a malformed request.
     #[must_use]
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusReason::BadRequest, message)
     }
 
-    /// There is no such object.
+    /// Creates an error for a missing object.
     #[must_use]
     pub fn not_found(resource: &ResourceInfo, name: &str) -> Self {
         let message = format!("{} {name:?} not found", resource.qualified());
         Self::new(StatusReason::NotFound, message).about(resource, name)
     }
 
-    /// There is no such path. The wording is what `kubectl` shows for a type that the server does not have.
+    /// Creates an error for an unknown path, in the wording that `kubectl` shows for an unknown
+    /// type.
     #[must_use]
     pub fn no_such_resource() -> Self {
         Self::new(StatusReason::NotFound, "the server could not find the requested resource")
     }
 
-    /// There is one already.
+    /// Creates an error for an object that already exists.
     #[must_use]
     pub fn already_exists(resource: &ResourceInfo, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", resource.qualified());
         Self::new(StatusReason::AlreadyExists, message).about(resource, name)
     }
 
-    /// It was changed since.
+    /// Creates a conflict error with a reason.
     #[must_use]
-    pub fn conflict(resource: &ResourceInfo, name: &str, why: &str) -> Self {
+    pub fn conflict(resource: &ResourceInfo, name: &str, reason: &str) -> Self {
         let message =
-            format!("Operation cannot be fulfilled on {} {name:?}: {why}", resource.qualified());
+            format!("Operation cannot be fulfilled on {} {name:?}: {reason}", resource.qualified());
         Self::new(StatusReason::Conflict, message).about(resource, name)
     }
 
-    /// It was changed since it was read.
+    /// Creates a conflict error for an object that changed since it was read.
     #[must_use]
     pub fn modified(resource: &ResourceInfo, name: &str) -> Self {
-        let why = "the object has been modified; please apply your changes to the latest version and try again";
-        Self::conflict(resource, name, why)
+        let reason = "the object has been modified; please apply your changes to the latest version and try again";
+        Self::conflict(resource, name, reason)
     }
 
-    /// The object is not valid; `causes` say all of why.
+    /// Creates a validation error with all of its causes.
     #[must_use]
     pub fn invalid(resource: &ResourceInfo, name: &str, causes: Vec<Cause>) -> Self {
         let listed: Vec<String> =
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
         let listed = match &listed[..] {
-            [one] => one.clone(),
+            [single] => single.clone(),
             many => format!("[{}]", many.join(", ")),
         };
         let message = format!("{} {name:?} is invalid: {listed}", resource.qualified_kind());
@@ -199,14 +200,14 @@ impl ApiStatus {
         status
     }
 
-    /// What was there is not kept any more.
+    /// Creates an error for a resource version that is no longer retained.
     #[must_use]
     pub fn expired(wanted: u64, oldest: u64) -> Self {
         let message = format!("too old resource version: {wanted} ({oldest})");
         Self::new(StatusReason::Expired, message)
     }
 
-    /// Try again by yourself.
+    /// Creates an error that asks the client to retry after `retry_after` seconds.
     #[must_use]
     pub fn unavailable(message: impl Into<String>, retry_after: u32) -> Self {
         let mut status = Self::new(StatusReason::ServiceUnavailable, message);
@@ -220,7 +221,7 @@ impl ApiStatus {
         self.reason.code()
     }
 
-    /// The object.
+    /// Returns the `Status` object.
     #[must_use]
     pub fn to_value(&self) -> Value {
         let mut details = Map::new();
@@ -249,7 +250,7 @@ impl ApiStatus {
             "message": self.message,
             "reason": self.reason.name(),
         });
-        // kubectl looks into those of something that is not found without a look whether they are there.
+        // kubectl reads the details of a NotFound error without checking that they exist.
         if !details.is_empty() || self.reason == StatusReason::NotFound {
             status["details"] = details.into();
         }
@@ -299,14 +300,14 @@ mod tests {
             message: "Invalid value: -1".into(),
             field: field.into(),
         };
-        let one = ApiStatus::invalid(&JOBS, "b", vec![cause("spec.a")]);
+        let single = ApiStatus::invalid(&JOBS, "b", vec![cause("spec.a")]);
         assert_eq!(
-            one.message,
+            single.message,
             "PyTorchJob.kubeflow.org \"b\" is invalid: spec.a: Invalid value: -1"
         );
-        let two = ApiStatus::invalid(&JOBS, "b", vec![cause("spec.a"), cause("spec.b")]);
-        assert!(two.message.ends_with("[spec.a: Invalid value: -1, spec.b: Invalid value: -1]"));
-        assert_eq!(two.to_value()["details"]["causes"].as_array().map(Vec::len), Some(2));
-        assert_eq!(two.to_value()["details"]["kind"], "PyTorchJob");
+        let double = ApiStatus::invalid(&JOBS, "b", vec![cause("spec.a"), cause("spec.b")]);
+        assert!(double.message.ends_with("[spec.a: Invalid value: -1, spec.b: Invalid value: -1]"));
+        assert_eq!(double.to_value()["details"]["causes"].as_array().map(Vec::len), Some(2));
+        assert_eq!(double.to_value()["details"]["kind"], "PyTorchJob");
     }
 }

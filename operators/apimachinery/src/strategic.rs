@@ -1,12 +1,13 @@
-//! Strategic merge patches: merge patches in which lists of things with names are merged by these
-//! (`k8s.io/apimachinery/pkg/util/strategicpatch`). Clients send them for kinds that they have compiled in.
+//! Strategic merge patches: merge patches in which list items are merged by a key
+//! (`k8s.io/apimachinery/pkg/util/strategicpatch`). Clients send them for the kinds that they have
+//! compiled in.
 
 use serde_json::{Map, Value};
 
 use crate::patch::PatchError;
 
-/// The field that tells the items of a list apart, by the list's name; the facts are the `patchMergeKey` marks of
-/// `k8s.io/api/core/v1` and `meta/v1`. Lists that are not here are replaced as a whole.
+/// Returns the merge key of a list, following the `patchMergeKey` tags of `k8s.io/api/core/v1` and
+/// `meta/v1`. Other lists are replaced as a whole.
 pub(crate) fn merge_key(list: &str) -> Option<&'static str> {
     Some(match list {
         "containers"
@@ -30,7 +31,7 @@ pub(crate) fn merge_key(list: &str) -> Option<&'static str> {
     })
 }
 
-/// Lists of texts that are merged as sets.
+/// Returns whether a list of strings is merged as a set.
 pub(crate) fn is_set(list: &str) -> bool {
     matches!(list, "finalizers" | "podCIDRs")
 }
@@ -38,7 +39,8 @@ pub(crate) fn is_set(list: &str) -> bool {
 /// Applies a strategic merge patch.
 ///
 /// # Errors
-/// When it is no object, or an item of a merged list lacks its key.
+/// Fails if the patch is not an object, has an unknown directive, or a list item lacks its merge
+/// key.
 pub fn strategic_patch(target: &Value, patch: &Value) -> Result<Value, PatchError> {
     let Value::Object(fields) = patch else {
         return Err(PatchError::Form("a strategic merge patch is a JSON object".into()));
@@ -63,7 +65,7 @@ fn merge(target: &mut Value, patch: &Map<String, Value>) -> Result<(), PatchErro
         None | Some("merge") => {}
         Some(other) => {
             return Err(PatchError::Form(format!(
-                "$patch: {other:?} is none of merge, replace, delete"
+                "$patch: {other:?} must be merge, replace or delete"
             )));
         }
     }
@@ -72,35 +74,37 @@ fn merge(target: &mut Value, patch: &Map<String, Value>) -> Result<(), PatchErro
     }
     let Value::Object(into) = target else { return Ok(()) };
     if let Some(Value::Array(kept)) = patch.get("$retainKeys") {
-        into.retain(|name, _| kept.iter().any(|one| one == name.as_str()));
+        into.retain(|name, _| kept.iter().any(|entry| entry == name.as_str()));
     }
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix("$deleteFromPrimitiveList/") {
-            if let (Some(Value::Array(items)), Value::Array(gone)) = (into.get_mut(list), value) {
-                items.retain(|item| !gone.contains(item));
+            if let (Some(Value::Array(items)), Value::Array(removed)) = (into.get_mut(list), value)
+            {
+                items.retain(|item| !removed.contains(item));
             }
         } else if !name.starts_with('$') {
-            field(into, name, value)?;
+            merge_field(into, name, value)?;
         }
     }
-    // Last, so that what is new has its place too.
+    // Reorder last, so that new items are ordered too.
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix("$setElementOrder/")
             && let (Some(Value::Array(items)), Value::Array(order)) = (into.get_mut(list), value)
         {
             let key = merge_key(list);
-            let of = |item: &Value| match key {
+            let sort_key = |item: &Value| match key {
                 Some(key) => item[key].clone(),
                 None => item.clone(),
             };
-            let place = |item: &Value| order.iter().position(|one| of(one) == of(item));
-            items.sort_by_key(|item| place(item).unwrap_or(usize::MAX));
+            let position =
+                |item: &Value| order.iter().position(|entry| sort_key(entry) == sort_key(item));
+            items.sort_by_key(|item| position(item).unwrap_or(usize::MAX));
         }
     }
     Ok(())
 }
 
-fn field(into: &mut Map<String, Value>, name: &str, value: &Value) -> Result<(), PatchError> {
+fn merge_field(into: &mut Map<String, Value>, name: &str, value: &Value) -> Result<(), PatchError> {
     match (value, merge_key(name)) {
         (Value::Null, _) => {
             into.shift_remove(name);
@@ -146,17 +150,15 @@ fn merge_list(
     for item in patch {
         let Value::Object(fields) = item else { continue };
         let Some(id) = fields.get(key) else {
-            return Err(PatchError::Form(format!(
-                "{name}: an item lacks {key}, which tells items apart"
-            )));
+            return Err(PatchError::Form(format!("{name}: an item lacks its merge key {key}")));
         };
-        let place = old.iter().position(|one| one.get(key) == Some(id));
-        match (place, fields.get("$patch").and_then(Value::as_str)) {
-            (Some(place), Some("delete")) => {
-                old.remove(place);
+        let position = old.iter().position(|entry| entry.get(key) == Some(id));
+        match (position, fields.get("$patch").and_then(Value::as_str)) {
+            (Some(position), Some("delete")) => {
+                old.remove(position);
             }
             (None, Some("delete")) => {}
-            (Some(place), _) => merge(&mut old[place], fields)?,
+            (Some(position), _) => merge(&mut old[position], fields)?,
             (None, _) => {
                 let mut new = Value::Object(Map::new());
                 merge(&mut new, fields)?;
@@ -206,10 +208,10 @@ mod tests {
         });
         let expected = json!({"a": {"z": 3}, "b": {"y": 5}, "finalizers": ["g"]});
         assert_eq!(strategic_patch(&target, &patch).unwrap(), expected);
-        for wrong in
+        for invalid in
             [json!([]), json!({"a": {"$patch": "x"}}), json!({"containers": [{"image": "x"}]})]
         {
-            assert!(strategic_patch(&target, &wrong).is_err(), "{wrong}");
+            assert!(strategic_patch(&target, &invalid).is_err(), "{invalid}");
         }
     }
 }

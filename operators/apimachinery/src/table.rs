@@ -22,18 +22,18 @@ enum Cell {
     At(&'static str),
     /// How long ago the time at a JSON pointer was.
     Since(&'static str),
-    /// Anything else, from the object and the current time in Unix seconds.
-    Of(fn(&Value, u64) -> Value),
+    /// A value computed from the object and the current time in Unix seconds.
+    Computed(fn(&Value, u64) -> Value),
 }
 
-/// How much of each object a row carries beside its cells.
+/// How much of each object a row includes in addition to its cells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Include {
-    /// Nothing.
+    /// No part of the object.
     None,
-    /// The metadata: names, labels.
+    /// Only the metadata, such as name and labels.
     Metadata,
-    /// All of it.
+    /// The whole object.
     Object,
 }
 
@@ -59,19 +59,19 @@ impl Column {
         Self::new(name, "string", Cell::Since(pointer))
     }
 
-    /// A text that is made from the object and the current time in Unix seconds.
+    /// A string computed from the object and the current time in Unix seconds.
     #[must_use]
     pub const fn text(name: &'static str, cell: fn(&Value, u64) -> Value) -> Self {
-        Self::new(name, "string", Cell::Of(cell))
+        Self::new(name, "string", Cell::Computed(cell))
     }
 
-    /// A whole number that is made from the object.
+    /// An integer computed from the object and the current time in Unix seconds.
     #[must_use]
     pub const fn integer(name: &'static str, cell: fn(&Value, u64) -> Value) -> Self {
-        Self::new(name, "integer", Cell::Of(cell))
+        Self::new(name, "integer", Cell::Computed(cell))
     }
 
-    /// The same column, for `-o wide` alone.
+    /// Shows the column only with `-o wide`.
     #[must_use]
     pub const fn wide(self) -> Self {
         Self { is_wide: true, ..self }
@@ -81,7 +81,7 @@ impl Column {
     #[must_use]
     pub fn cell(&self, object: &Value, now: u64) -> Value {
         match self.cell {
-            Cell::Of(cell) => cell(object, now),
+            Cell::Computed(cell) => cell(object, now),
             Cell::At(pointer) => {
                 let found = object.pointer(pointer).filter(|value| !value.is_null());
                 found.cloned().unwrap_or_else(|| "".into())
@@ -94,7 +94,8 @@ impl Column {
     }
 }
 
-/// The `Table` of objects of one resource at a time in Unix seconds. The list's metadata is the caller's.
+/// Renders objects of one resource as a `Table`, at a time in Unix seconds. The caller fills in the
+/// list's metadata.
 #[must_use]
 pub fn render_table(columns: &[Column], objects: &[&Value], now: u64, include: Include) -> Value {
     let rows = objects.iter().map(|object| {
