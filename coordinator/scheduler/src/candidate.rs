@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use muster_model::{GangView, NodeId, NodeView, Resources, RoleView, View};
 
-/// A node and what is free on it.
+/// A node with its free resources.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate<'a> {
     pub(crate) node: &'a NodeView,
@@ -17,8 +17,8 @@ pub(crate) type Score = (Reverse<bool>, u64, u64, u32, NodeId);
 
 /// All schedulable nodes with their free resources.
 pub(crate) fn schedulable(view: &View) -> Vec<Candidate<'_>> {
-    let open = view.nodes.iter().filter(|node| node.closed().is_none());
-    open.map(|node| Candidate { node, free: node.free.clone(), replicas: node.replicas }).collect()
+    let nodes = view.nodes.iter().filter(|node| node.closed().is_none());
+    nodes.map(|node| Candidate { node, free: node.free.clone(), replicas: node.replicas }).collect()
 }
 
 /// All nodes as if nothing ran on them.
@@ -59,9 +59,10 @@ impl Candidate<'_> {
         per_resource.min().map_or(u32::MAX, |count| u32::try_from(count).unwrap_or(u32::MAX))
     }
 
-    /// How well `count` replicas of a role suit this node. `is_used`: the gang already has replicas here, which is best.
-    /// Next come nodes without devices that the role does not need, so that GPUs are not blocked by gangs that do not use
-    /// them; then those with the least resources left over; then those with the fewest replicas.
+    /// Scores this node for `count` replicas of a role. A node where the gang already has replicas
+    /// (`is_used`) is best. Next come nodes without devices that the role does not need, so that
+    /// GPUs are not blocked by gangs that do not use them; then those with the least resources left
+    /// over; then those with the fewest replicas.
     pub(crate) fn score(&self, role: &RoleView, count: u32, is_used: bool) -> Score {
         let mut left_permille = 0;
         let mut idle_devices = 0;
@@ -70,9 +71,9 @@ impl Candidate<'_> {
             if requested == 0 {
                 idle_devices += if name.is_extended() { free } else { 0 };
             } else {
-                let left = free.saturating_sub(requested.saturating_mul(u64::from(count)));
+                let remaining = free.saturating_sub(requested.saturating_mul(u64::from(count)));
                 let capacity = self.node.capacity.get(name).max(1);
-                left_permille += u64::try_from(u128::from(left) * 1000 / u128::from(capacity))
+                left_permille += u64::try_from(u128::from(remaining) * 1000 / u128::from(capacity))
                     .unwrap_or(u64::MAX);
             }
         }

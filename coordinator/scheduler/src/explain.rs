@@ -15,18 +15,20 @@ pub(crate) struct PartialFit<'a> {
     /// The index of the role that does not fit as a whole.
     pub(crate) role: usize,
     /// The schedulable nodes, after placing those that fit.
-    pub(crate) left: Vec<Candidate<'a>>,
+    pub(crate) remaining: Vec<Candidate<'a>>,
 }
 
-/// Why a gang cannot be placed.
-pub(crate) fn explain(view: &View, gang: &GangView, now: &PartialFit<'_>) -> Wait {
-    if now.left.is_empty() {
-        let any_role = RoleView { rules: NodeRules::default(), ..gang.roles[now.role].clone() };
+/// Explains why a gang cannot be placed.
+pub(crate) fn explain(view: &View, gang: &GangView, partial: &PartialFit<'_>) -> Wait {
+    if partial.remaining.is_empty() {
+        let any_role = RoleView { rules: NodeRules::default(), ..gang.roles[partial.role].clone() };
         let excluded = excluded(view, &any_role);
         return Wait::NoUsableNode { known: view.nodes.len(), excluded };
     }
     let roles = || gang.roles.iter().filter(|role| role.replicas > 0);
-    if let Some(role) = roles().find(|role| !now.left.iter().any(|node| node.matches(role))) {
+    if let Some(role) =
+        roles().find(|role| !partial.remaining.iter().any(|node| node.matches(role)))
+    {
         let excluded = excluded(view, role);
         return Wait::NoMatchingNode { role: role.name.to_string(), excluded };
     }
@@ -48,17 +50,17 @@ pub(crate) fn explain(view: &View, gang: &GangView, now: &PartialFit<'_>) -> Wai
         let excluded = excluded(view, &gang.roles[role]);
         return Wait::NodesUnavailable { replicas, would_fit: placed, excluded };
     }
-    let role = &gang.roles[now.role];
+    let role = &gang.roles[partial.role];
     Wait::NotEnoughFree {
         replicas,
-        would_fit: now.placed,
+        would_fit: partial.placed,
         role: role.name.to_string(),
-        shortage: shortage(role, &now.left),
+        shortage: shortage(role, &partial.remaining),
         excluded: excluded(view, role),
     }
 }
 
-/// The nodes that a role cannot use, whatever is free there, counted by reason.
+/// Counts the nodes that a role cannot use regardless of their free resources, by reason.
 fn excluded(view: &View, role: &RoleView) -> Vec<Excluded> {
     let mut counts: BTreeMap<Obstacle, u32> = BTreeMap::new();
     for node in &view.nodes {
@@ -69,17 +71,17 @@ fn excluded(view: &View, role: &RoleView) -> Vec<Excluded> {
     counts.into_iter().map(|(why, nodes)| Excluded { nodes, why }).collect()
 }
 
-/// Which resource is missing for a replica of a role: one that no node has enough of, or else the one that is missing on
-/// the best node.
+/// Returns the resource that a replica of a role lacks: one that no node has enough of, or else the
+/// one that is missing on the best node.
 fn shortage(role: &RoleView, candidates: &[Candidate<'_>]) -> Shortage {
     let matching = || candidates.iter().filter(|candidate| candidate.matches(role));
     let largest = |name: &ResourceName| matching().max_by_key(|candidate| candidate.free.get(name));
-    let nowhere = role.request.iter().find(|(name, amount)| {
+    let scarce = role.request.iter().find(|(name, amount)| {
         largest(name).is_none_or(|candidate| candidate.free.get(name) < *amount)
     });
-    let (resource, candidate) = match nowhere {
+    let (resource, candidate) = match scarce {
         Some((name, _)) => (name.clone(), largest(name)),
-        None => on_the_best_node(role, candidates),
+        None => shortage_on_best_node(role, candidates),
     };
     let offered = candidate.map_or(0, |candidate| candidate.free.get(&resource));
     Shortage {
@@ -91,7 +93,7 @@ fn shortage(role: &RoleView, candidates: &[Candidate<'_>]) -> Shortage {
     }
 }
 
-fn on_the_best_node<'a, 'v>(
+fn shortage_on_best_node<'a, 'v>(
     role: &RoleView,
     candidates: &'a [Candidate<'v>],
 ) -> (ResourceName, Option<&'a Candidate<'v>>) {

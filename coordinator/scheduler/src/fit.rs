@@ -1,9 +1,9 @@
 //! Places one gang: all of its replicas, or none.
 //!
-//! Ranks communicate fastest on one node, so a gang gets as few nodes as possible: for what is left of a role, the
-//! smallest node that fits all of it, or else the node that fits the most. Larger requests go first, as in best-fit
-//! decreasing bin packing. Ranks are then numbered node by node. A role that asks for it is spread over as many nodes as
-//! there are instead.
+//! Ranks communicate fastest on one node, so a gang gets as few nodes as possible. The remaining
+//! replicas of a role go to the smallest node that fits them all, or else to the node that fits the
+//! most. Larger requests go first, as in best-fit decreasing bin packing. Ranks are then numbered
+//! node by node. A role that requests spreading gets as many nodes as possible instead.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,19 +18,19 @@ pub(crate) enum Fit<'a> {
     Whole(Vec<NodeId>),
     /// Only some replicas fit.
     Partial {
-        /// How many.
+        /// The number of replicas that fit.
         placed: u32,
         /// The index of the role that does not fit as a whole.
         role: usize,
         /// The nodes, after placing those that fit.
-        left: Vec<Candidate<'a>>,
+        remaining: Vec<Candidate<'a>>,
     },
 }
 
 /// Tries to place a gang. Reserves resources on the candidates only if all of it fits.
 pub(crate) fn fit<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>) -> Fit<'a> {
     let is_spread = gang.roles.iter().any(|role| role.spread && role.replicas > 1);
-    if !is_spread && let Some(nodes) = on_one_node(gang, candidates) {
+    if !is_spread && let Some(nodes) = fit_on_one_node(gang, candidates) {
         return Fit::Whole(nodes);
     }
     let mut trial = candidates.clone();
@@ -45,44 +45,45 @@ pub(crate) fn fit<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>) -> F
         };
         placed += nodes[index].len() as u32;
         if nodes[index].len() < role.replicas as usize {
-            return Fit::Partial { placed, role: index, left: trial };
+            return Fit::Partial { placed, role: index, remaining: trial };
         }
     }
     *candidates = trial;
     Fit::Whole(nodes.concat())
 }
 
-/// As [`fit`], with as many of the gang's optional replicas as there is room for. If they are spread, each needs a node.
+/// Like [`fit`], but adds as many of the gang's optional replicas as fit. If they are spread, each
+/// needs its own node.
 pub(crate) fn fit_most<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>) -> Fit<'a> {
-    let Some(last) = gang.roles.last().filter(|_| gang.optional > 0) else {
+    let (Some(last), 1..) = (gang.roles.last(), gang.optional) else {
         return fit(gang, candidates);
     };
-    let with = |more: u32| {
+    let with_extra = |extra: u32| {
         let mut larger = gang.clone();
-        larger.roles[gang.roles.len() - 1].replicas += more;
+        larger.roles[gang.roles.len() - 1].replicas += extra;
         larger
     };
-    let (mut fits, mut most) = (0, gang.optional);
+    let (mut low, mut high) = (0, gang.optional);
     if last.spread {
-        let nodes = candidates.iter().filter(|one| one.count(last) > 0).count() as u32;
-        most = most.min(nodes.saturating_sub(last.replicas));
+        let nodes = candidates.iter().filter(|candidate| candidate.count(last) > 0).count() as u32;
+        high = high.min(nodes.saturating_sub(last.replicas));
     }
-    while fits < most {
-        let more = (fits + most).div_ceil(2);
-        match fit(&with(more), &mut candidates.clone()) {
-            Fit::Whole(_) => fits = more,
-            Fit::Partial { .. } => most = more - 1,
+    while low < high {
+        let extra = (low + high).div_ceil(2);
+        match fit(&with_extra(extra), &mut candidates.clone()) {
+            Fit::Whole(_) => low = extra,
+            Fit::Partial { .. } => high = extra - 1,
         }
     }
-    fit(&with(fits), candidates)
+    fit(&with_extra(low), candidates)
 }
 
-fn on_one_node(gang: &GangView, candidates: &mut [Candidate<'_>]) -> Option<Vec<NodeId>> {
+fn fit_on_one_node(gang: &GangView, candidates: &mut [Candidate<'_>]) -> Option<Vec<NodeId>> {
     let mut sum = Resources::new();
     for role in &gang.roles {
         for (name, amount) in role.request.iter() {
-            let all = amount.saturating_mul(u64::from(role.replicas));
-            sum.set(name.clone(), sum.get(name).saturating_add(all));
+            let total = amount.saturating_mul(u64::from(role.replicas));
+            sum.set(name.clone(), sum.get(name).saturating_add(total));
         }
     }
     let size: u32 = gang.roles.iter().map(|role| role.replicas).sum();
@@ -122,16 +123,17 @@ fn spread_role(role: &RoleView, candidates: &mut [Candidate<'_>]) -> Vec<NodeId>
     let mut nodes = Vec::new();
     loop {
         // Each round gives one replica to every node that has room.
-        let left = role.replicas as usize - nodes.len();
-        let mut fit: Vec<_> = candidates.iter_mut().filter(|one| one.count(role) > 0).collect();
+        let remaining = role.replicas as usize - nodes.len();
+        let mut fit: Vec<_> =
+            candidates.iter_mut().filter(|candidate| candidate.count(role) > 0).collect();
         if fit.iter().any(|candidate| !candidate.is_last_resort(role)) {
             fit.retain(|candidate| !candidate.is_last_resort(role));
         }
-        if left == 0 || fit.is_empty() {
+        if remaining == 0 || fit.is_empty() {
             break;
         }
         fit.sort_by_key(|candidate| candidate.score(role, 1, false));
-        for candidate in fit.into_iter().take(left) {
+        for candidate in fit.into_iter().take(remaining) {
             candidate.reserve(&role.request, 1);
             nodes.push(candidate.node.id);
         }
@@ -140,25 +142,28 @@ fn spread_role(role: &RoleView, candidates: &mut [Candidate<'_>]) -> Vec<NodeId>
     nodes
 }
 
-/// The nodes of as many replicas of a role as fit, in rank order.
+/// Places as many replicas of a role as fit, and returns their nodes in rank order.
 fn place_role(
     role: &RoleView,
     candidates: &mut [Candidate<'_>],
     used: &mut BTreeSet<NodeId>,
 ) -> Vec<NodeId> {
     let mut nodes = Vec::new();
-    let mut left = role.replicas;
-    while left > 0 {
+    let mut remaining = role.replicas;
+    while remaining > 0 {
         // Last resorts are used only if nothing else fits.
         let fits = |candidate: &Candidate<'_>| candidate.count(role) > 0;
         let is_preferred = |candidate: &Candidate<'_>| !candidate.is_last_resort(role);
-        let any_preferred = candidates.iter().any(|one| is_preferred(one) && fits(one));
+        let any_preferred =
+            candidates.iter().any(|candidate| is_preferred(candidate) && fits(candidate));
         let is_usable = |candidate: &&mut Candidate<'_>| is_preferred(candidate) || !any_preferred;
         let fits_rest = candidates
             .iter_mut()
             .filter(is_usable)
-            .filter(|candidate| candidate.count(role) >= left)
-            .min_by_key(|candidate| candidate.score(role, left, used.contains(&candidate.node.id)));
+            .filter(|candidate| candidate.count(role) >= remaining)
+            .min_by_key(|candidate| {
+                candidate.score(role, remaining, used.contains(&candidate.node.id))
+            });
         let best = match fits_rest {
             Some(candidate) => Some(candidate),
             None => candidates
@@ -168,11 +173,11 @@ fn place_role(
                 .max_by_key(|candidate| (candidate.count(role), Reverse(candidate.node.id))),
         };
         let Some(candidate) = best else { break };
-        let count = candidate.count(role).min(left);
+        let count = candidate.count(role).min(remaining);
         candidate.reserve(&role.request, count);
         used.insert(candidate.node.id);
         nodes.extend(std::iter::repeat_n(candidate.node.id, count as usize));
-        left -= count;
+        remaining -= count;
     }
     nodes
 }

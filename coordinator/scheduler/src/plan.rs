@@ -18,17 +18,18 @@ pub struct Plan {
     pub waits: BTreeMap<JobId, Wait>,
 }
 
-/// Places as many waiting gangs as fit, the oldest first. Younger gangs may overtake one that does not fit, until it has
-/// waited for [`Policy::patience`]; from then on only on nodes that are of no use to it.
+/// Places as many waiting gangs as fit, oldest first. Younger gangs may overtake one that does not
+/// fit until it has waited for [`Policy::starvation_timeout`]. After that they only get nodes that it could
+/// not use.
 #[must_use]
 pub fn plan(view: &View, policy: &Policy, now: Timestamp) -> Plan {
     let mut nodes = schedulable(view);
     let mut plan = Plan::default();
     let mut gangs: Vec<&GangView> = view.waiting.iter().collect();
     gangs.sort_by_key(|gang| (gang.since, gang.job));
-    let mut held_for: Option<JobId> = None;
+    let mut reserved_for: Option<JobId> = None;
     for gang in gangs {
-        // A placement would not help it, and it does not hold back others.
+        // This gang is waiting for something other than nodes, so it does not hold back others.
         if !gang.lacks.is_empty() {
             plan.waits.insert(gang.job, Wait::Lacks { lacks: gang.lacks.clone() });
             continue;
@@ -37,21 +38,21 @@ pub fn plan(view: &View, policy: &Policy, now: Timestamp) -> Plan {
             Fit::Whole(nodes) => {
                 plan.placements.push(Placement { job: gang.job, attempt: gang.attempt, nodes });
             }
-            Fit::Partial { placed, role, left } => {
-                if let Some(job) = held_for {
+            Fit::Partial { placed, role, remaining } => {
+                if let Some(job) = reserved_for {
                     plan.waits.insert(gang.job, Wait::BehindOlder { job });
-                    if now.since(gang.since) >= policy.patience
+                    if now.since(gang.since) >= policy.starvation_timeout
                         && nodes.iter().any(|node| node.could_hold(gang))
-                        && is_possible(gang, view)
+                        && fits_empty_cluster(gang, view)
                     {
                         nodes.retain(|node| !node.could_hold(gang));
                     }
                     continue;
                 }
-                let wait = explain(view, gang, &PartialFit { placed, role, left });
-                let impatient = now.since(gang.since) >= policy.patience;
-                if impatient && matches!(wait, Wait::NotEnoughFree { .. }) {
-                    held_for = Some(gang.job);
+                let wait = explain(view, gang, &PartialFit { placed, role, remaining });
+                let is_starving = now.since(gang.since) >= policy.starvation_timeout;
+                if is_starving && matches!(wait, Wait::NotEnoughFree { .. }) {
+                    reserved_for = Some(gang.job);
                     nodes.retain(|node| !node.could_hold(gang));
                 }
                 plan.waits.insert(gang.job, wait);
@@ -61,7 +62,7 @@ pub fn plan(view: &View, policy: &Policy, now: Timestamp) -> Plan {
     plan
 }
 
-fn is_possible(gang: &GangView, view: &View) -> bool {
+fn fits_empty_cluster(gang: &GangView, view: &View) -> bool {
     matches!(fit(gang, &mut all_empty(view)), Fit::Whole(_))
 }
 

@@ -7,11 +7,11 @@ use muster_model::Millis;
 pub struct Policy {
     /// After a gang has waited this long, no younger gang is placed before it, even if it would fit. Otherwise many
     /// small gangs could starve a large one.
-    pub patience: Millis,
+    pub starvation_timeout: Millis,
 }
 
 impl Default for Policy {
     fn default() -> Self {
-        Self { patience: Millis::from_secs(300) }
+        Self { starvation_timeout: Millis::from_secs(300) }
     }
 }

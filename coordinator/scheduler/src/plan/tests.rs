@@ -141,18 +141,18 @@ fn the_explanation_names_the_largest_free_block() {
 
 #[test]
 fn what_can_never_fit_says_so() {
-    let one = |nodes: Vec<NodeView>, role: RoleView| {
+    let wait_reason = |nodes: Vec<NodeView>, role: RoleView| {
         planned(nodes, vec![gang(1, vec![role])]).waits[&JobId(1)].name()
     };
-    assert_eq!(one(vec![], role("W", 1, cpu(1))), "NoUsableNode");
+    assert_eq!(wait_reason(vec![], role("W", 1, cpu(1))), "NoUsableNode");
     let mut unreachable = empty(0, cpu(4));
     unreachable.usable = false;
-    assert_eq!(one(vec![unreachable], role("W", 1, cpu(1))), "NoUsableNode");
-    assert_eq!(one(vec![empty(0, cpu(4))], role("W", 1, cpu(5))), "NeverFits");
-    assert_eq!(one(vec![empty(0, cpu(4))], role("W", 5, cpu(1))), "ClusterTooSmall");
-    assert_eq!(one(vec![node(0, cpu(4), cpu(1))], role("W", 2, cpu(1))), "NotEnoughFree");
+    assert_eq!(wait_reason(vec![unreachable], role("W", 1, cpu(1))), "NoUsableNode");
+    assert_eq!(wait_reason(vec![empty(0, cpu(4))], role("W", 1, cpu(5))), "NeverFits");
+    assert_eq!(wait_reason(vec![empty(0, cpu(4))], role("W", 5, cpu(1))), "ClusterTooSmall");
+    assert_eq!(wait_reason(vec![node(0, cpu(4), cpu(1))], role("W", 2, cpu(1))), "NotEnoughFree");
     let selective = RoleView { rules: zone("a"), ..role("W", 1, cpu(1)) };
-    assert_eq!(one(vec![empty(0, cpu(4))], selective), "NoMatchingNode");
+    assert_eq!(wait_reason(vec![empty(0, cpu(4))], selective), "NoMatchingNode");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Which nodes are used at all.
+//! Tests which nodes are eligible.
 
 use muster_model::{Excluded, Obstacle, Taint, TaintEffect, Tolerated, Toleration};
 
@@ -46,7 +46,7 @@ fn discouraged_nodes_are_used_only_when_nothing_else_fits_and_then_as_little_as_
     let discouraged = || tainted(empty(0, cpu(4)), TaintEffect::PreferNoSchedule);
     let nodes = || vec![discouraged(), empty(1, cpu(2)), empty(2, cpu(2))];
     let of = |replicas| vec![gang(1, vec![role("W", replicas, cpu(1))])];
-    // One node would hold it whole, but two others do without it.
+    // The tainted node could hold the whole gang, but the two other nodes suffice.
     assert_eq!(places(&planned(nodes(), of(4))), [[1, 1, 2, 2]]);
     assert_eq!(places(&planned(nodes(), of(5))), [[1, 1, 2, 2, 0]]);
     let willing = gang(1, vec![tolerant(role("W", 4, cpu(1)))]);
