@@ -15,30 +15,30 @@ use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig}
 use tokio::fs::{self, File};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 
-/// So many files travel at a time.
-const AT_A_TIME: usize = 8;
-/// The size of the parts of an upload, unless there would be more than [`MOST_PARTS`].
-const PART: usize = 8 << 20;
-const MOST_PARTS: usize = 9_000;
-/// How long a server may be silent, or fail again and again.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The number of files that are transferred concurrently.
+const CONCURRENT_TRANSFERS: usize = 8;
+/// The part size of an upload, unless that would need more than [`MAX_PARTS`] parts.
+const PART_BYTES: usize = 8 << 20;
+const MAX_PARTS: usize = 9_000;
+/// How long a server may be unresponsive or keep failing before a request is given up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why something could not be copied.
+/// An error from accessing a bucket.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The URI cannot be read.
-    #[error("it is no URI such as s3://bucket/key")]
+    /// The URI is malformed.
+    #[error("it is not a URI such as s3://bucket/key")]
     Uri,
-    /// The scheme has no usual address.
-    #[error("AWS_ENDPOINT_URL does not say where the server is")]
+    /// The scheme has no default endpoint, and none is configured.
+    #[error("set AWS_ENDPOINT_URL to the address of the server")]
     NoEndpoint,
     /// Neither an object nor a folder has the key.
     #[error("it is not there")]
     Missing,
-    /// The server has refused, or cannot be reached.
-    #[error("{}", cause(.0))]
+    /// The server rejected the request or cannot be reached.
+    #[error("{}", root_cause(.0))]
     Storage(#[from] object_store::Error),
-    /// A file's name is none that an object can have.
+    /// A file's name is not a valid object key.
     #[error(transparent)]
     Name(#[from] object_store::path::Error),
     /// A file cannot be read or written.
@@ -46,9 +46,9 @@ pub enum Error {
     File(#[from] io::Error),
 }
 
-/// The innermost cause: the outer ones repeat the address.
-fn cause(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string().trim_end_matches([':', ' ']).into(), cause)
+/// Returns the innermost cause, because the outer errors repeat the address.
+fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string().trim_end_matches([':', ' ']).into(), root_cause)
 }
 
 /// A file or folder in a bucket.
@@ -59,23 +59,24 @@ pub struct Location {
 }
 
 impl Location {
-    /// `setting` has the variables of AWS' tools. Without a key, requests are anonymous: the machine's own role is not every
-    /// user's.
+    /// Parses a URI. `setting` looks up the environment variables of the AWS tools. Without an
+    /// access key, requests are anonymous, because users must not inherit the machine's own role.
     ///
     /// # Errors
-    /// What is wrong with the URI or the settings.
+    /// Fails if the URI or the settings are invalid.
     pub fn new(uri: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
         let setting =
-            |name: &str| Some(setting(name)?.trim().to_owned()).filter(|it| !it.is_empty());
+            |name: &str| Some(setting(name)?.trim().to_owned()).filter(|value| !value.is_empty());
         let (scheme, rest) = uri.split_once("://").ok_or(Error::Uri)?;
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-        // It fails where there is one already.
+        // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(PATIENCE);
+        let options =
+            ClientOptions::new().with_timeout_disabled().with_read_timeout(REQUEST_TIMEOUT);
         let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
         let mut store = AmazonS3Builder::new()
             .with_client_options(options.with_allow_http(true))
-            .with_retry(RetryConfig { retry_timeout: PATIENCE, ..RetryConfig::default() })
+            .with_retry(RetryConfig { retry_timeout: REQUEST_TIMEOUT, ..RetryConfig::default() })
             .with_region(region.unwrap_or_else(|| "us-east-1".into()))
             .with_bucket_name(bucket);
         let endpoint = setting("AWS_ENDPOINT_URL");
@@ -83,7 +84,7 @@ impl Location {
         match (scheme, endpoint) {
             ("gs", endpoint) => {
                 let google = "https://storage.googleapis.com";
-                // The keys of another server are none of Google's business.
+                // Do not send the credentials for another server to Google.
                 keys = keys.filter(|_| endpoint.as_deref() == Some(google));
                 store = store.with_endpoint(google);
             }
@@ -92,7 +93,8 @@ impl Location {
             (_, None) => return Err(Error::NoEndpoint),
         }
         store = store.with_skip_signature(keys.is_none());
-        // Empty keys, too, keep the library from looking for others.
+        // Set the keys even if they are empty, so that the library does not look for other
+        // credentials.
         let (id, secret) = keys.unwrap_or_default();
         store = store.with_access_key_id(id).with_secret_access_key(secret);
         if let Some(token) = setting("AWS_SESSION_TOKEN") {
@@ -101,16 +103,16 @@ impl Location {
         Ok(Self { store: Arc::new(store.build()?), key: Key::parse(key)? })
     }
 
-    /// Whether it is there.
+    /// Returns whether an object or a folder exists at this location.
     ///
     /// # Errors
-    /// When the server does not say.
+    /// Fails if the request fails.
     pub async fn exists(&self) -> Result<bool, Error> {
         Ok(self.size().await?.is_some()
             || self.store.list(Some(&self.key)).try_next().await?.is_some())
     }
 
-    /// The size of the object that has just this key.
+    /// Returns the size of the object with exactly this key.
     async fn size(&self) -> Result<Option<u64>, Error> {
         if self.key.as_ref().is_empty() {
             return Ok(None);
@@ -122,25 +124,29 @@ impl Location {
         }
     }
 
-    /// Copies it to a path.
+    /// Downloads the object or folder to a path.
     ///
     /// # Errors
-    /// When it is not there, or not all of it has come.
+    /// Fails if it does not exist or the download is incomplete.
     pub async fn download(&self, to: &Path) -> Result<(), Error> {
         // Some servers and tools have an empty object for each folder.
         let size = self.size().await?;
-        let mut below: Vec<Key> = Vec::new();
+        let mut children: Vec<Key> = Vec::new();
         if size.is_none_or(|size| size == 0) {
-            below =
-                self.store.list(Some(&self.key)).map_ok(|one| one.location).try_collect().await?;
-            below.retain(|key| *key != self.key);
+            children = self
+                .store
+                .list(Some(&self.key))
+                .map_ok(|object| object.location)
+                .try_collect()
+                .await?;
+            children.retain(|key| *key != self.key);
         }
-        if below.is_empty() {
+        if children.is_empty() {
             size.ok_or(Error::Missing)?;
             return self.fetch(&self.key, to).await;
         }
         let mut files = Vec::new();
-        for key in &below {
+        for key in &children {
             // A key has no part such as `..`.
             let parts = key.prefix_match(&self.key).into_iter().flatten();
             let path = parts.fold(to.to_owned(), |path, part| path.join(part.as_ref()));
@@ -150,53 +156,53 @@ impl Location {
         let files = stream::iter(files.iter().filter(|(_, path)| !path.is_dir()));
         files
             .map(|(key, path)| self.fetch(key, path))
-            .buffer_unordered(AT_A_TIME)
+            .buffer_unordered(CONCURRENT_TRANSFERS)
             .try_collect()
             .await
     }
 
     async fn fetch(&self, key: &Key, to: &Path) -> Result<(), Error> {
-        let mut pieces = self.store.get(key).await?.into_stream();
+        let mut chunks = self.store.get(key).await?.into_stream();
         fs::create_dir_all(to.parent().unwrap_or(to)).await?;
         let mut file = File::create(to).await?;
-        while let Some(piece) = pieces.try_next().await? {
-            file.write_all(&piece).await?;
+        while let Some(chunk) = chunks.try_next().await? {
+            file.write_all(&chunk).await?;
         }
         Ok(file.flush().await?)
     }
 
-    /// Copies a file, or the files below a folder, there.
+    /// Uploads a file, or the files below a folder, to this location.
     ///
     /// # Errors
-    /// When not all of it has arrived.
+    /// Fails if the upload is incomplete.
     pub async fn upload(&self, from: &Path) -> Result<(), Error> {
         let files = files(from)?;
         let uploads = stream::iter(&files).map(|path| async move {
-            let below = path.strip_prefix(from).unwrap_or(path);
-            let key = Key::parse(format!("{}/{}", self.key, below.display()))?;
+            let relative = path.strip_prefix(from).unwrap_or(path);
+            let key = Key::parse(format!("{}/{}", self.key, relative.display()))?;
             let file = File::open(path).await?;
-            let part = PART.max(file.metadata().await?.len() as usize / MOST_PARTS);
+            let part = PART_BYTES.max(file.metadata().await?.len() as usize / MAX_PARTS);
             let writer = BufWriter::with_capacity(Arc::clone(&self.store), key, part);
             let mut writer = writer.with_max_concurrency(2);
             tokio::io::copy_buf(&mut BufReader::with_capacity(1 << 20, file), &mut writer).await?;
             Ok(writer.shutdown().await?)
         });
-        uploads.buffer_unordered(AT_A_TIME).try_collect().await
+        uploads.buffer_unordered(CONCURRENT_TRANSFERS).try_collect().await
     }
 }
 
-/// A file itself, or the files below a folder. Links are followed.
+/// Returns the file itself, or the files below a folder. Follows symbolic links.
 ///
 /// # Errors
-/// When one of them cannot be looked at.
+/// Fails if a file or folder cannot be read.
 pub fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut open, mut found) = (vec![path.to_owned()], Vec::new());
-    while let Some(path) = open.pop() {
-        let named = |error: io::Error| io::Error::other(format!("{}: {error}", path.display()));
-        let kind = path.metadata().map_err(named)?;
+    let (mut pending, mut found) = (vec![path.to_owned()], Vec::new());
+    while let Some(path) = pending.pop() {
+        let with_path = |error: io::Error| io::Error::other(format!("{}: {error}", path.display()));
+        let kind = path.metadata().map_err(with_path)?;
         if kind.is_dir() {
-            for entry in path.read_dir().map_err(named)? {
-                open.push(entry?.path());
+            for entry in path.read_dir().map_err(with_path)? {
+                pending.push(entry?.path());
             }
         } else if kind.is_file() {
             found.push(path);
