@@ -7,16 +7,16 @@ use clap::Parser;
 use tch::{Cuda, Device, Kind, Tensor};
 use xxhash_rust::xxh3::Xxh3;
 
-const LAYERS: usize = 4;
+const LAYER_COUNT: usize = 4;
 
 /// Repeats one training step on every GPU, and compares its gradients bit for bit. Prints a line of JSON for each device;
 /// the exit code is 1 if gradients differ.
 #[derive(Debug, Parser)]
 struct Args {
-    /// How long to repeat it.
+    /// How long to run the test.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The side of the matrices.
+    /// The number of rows and columns of the matrices.
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(i64).range(1..=16_384))]
     size: i64,
     /// The digest of a good node with the same hardware, libraries and size. [default: that of the first device]
@@ -35,14 +35,14 @@ struct Step {
 
 impl Step {
     fn new(device: Device, size: i64) -> Self {
-        // Drawn on the processor, so that all devices begin with the same bits.
+        // Generate the values on the CPU, so that all devices start with the same bits.
         tch::manual_seed(0);
         let matrix = || Tensor::randn([size, size], (Kind::Float, Device::Cpu));
         let weight = |_| (matrix() / (size as f64).sqrt()).to(device).set_requires_grad(true);
-        Self { batch: matrix().to(device), weights: (0..LAYERS).map(weight).collect() }
+        Self { batch: matrix().to(device), weights: (0..LAYER_COUNT).map(weight).collect() }
     }
 
-    /// Takes the step, and hashes its gradients.
+    /// Runs the step and hashes its gradients.
     fn digest(&self) -> u64 {
         let layer = |input: Tensor, weight| input.matmul(weight).tanh();
         let output = self.weights.iter().fold(self.batch.shallow_clone(), layer);
@@ -56,10 +56,11 @@ impl Step {
         hash.digest()
     }
 
-    /// Repeats it until the time is over or a digest differs. Answers whether all were as expected.
-    fn repeat(&self, expected: u64, lasts: Duration) -> bool {
-        let (began, mut steps, mut digest) = (Instant::now(), 1, self.digest());
-        while digest == expected && began.elapsed() < lasts {
+    /// Repeats the step until `duration` has passed or a digest differs. Returns whether all
+    /// digests matched.
+    fn repeat(&self, expected: u64, duration: Duration) -> bool {
+        let (start_time, mut steps, mut digest) = (Instant::now(), 1, self.digest());
+        while digest == expected && start_time.elapsed() < duration {
             (steps, digest) = (steps + 1, self.digest());
         }
         let (device, passed) = (self.batch.device(), digest == expected);
@@ -85,11 +86,11 @@ fn main() -> ExitCode {
     };
     let expected = args.expect.unwrap_or_else(|| first.digest());
     eprintln!("testing {devices:?} for {} s against {expected:016x}", args.seconds);
-    let lasts = Duration::from_secs(args.seconds);
+    let duration = Duration::from_secs(args.seconds);
     let passed = std::thread::scope(|scope| {
-        let start = |step: Step| scope.spawn(move || step.repeat(expected, lasts));
+        let start = |step: Step| scope.spawn(move || step.repeat(expected, duration));
         let threads: Vec<_> = steps.into_iter().map(start).collect();
-        threads.into_iter().filter_map(|one| one.join().ok()).filter(|passed| *passed).count()
+        threads.into_iter().filter_map(|thread| thread.join().ok()).filter(|passed| *passed).count()
     });
     ExitCode::from(u8::from(passed < devices.len()))
 }
