@@ -1,10 +1,10 @@
-//! From the call to the end of a job whose program does nothing: as a process, and from an image without a container engine;
-//! beside it `podman run` with the same image.
+//! Measures the time from submission to completion of an empty job, as a process and in a
+//! container, compared with `podman run` on the same image.
 
 use std::path::Path;
 use std::process::Command;
 
-use muster_benches::{Cluster, Peer, Samples, compare, describe, rounds, timed, version};
+use muster_benches::{Cluster, Peer, Samples, compare, describe_machine, rounds, timed, version};
 use muster_tests::{Job, image_archive};
 use serde_json::json;
 
@@ -16,13 +16,13 @@ fn podman(folder: &Path) -> Command {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
     let folder = cluster.path().join("image");
     std::fs::create_dir(&folder).expect("it is new");
     let archive = match image_archive(&folder, json!({"Env": ["PATH=/bin"]})) {
         Ok(archive) => archive.to_string_lossy().into_owned(),
-        Err(why) => return eprintln!("skipped: there is no image: {why}"),
+        Err(reason) => return eprintln!("skipped: there is no image: {reason}"),
     };
     let job = |name: &str, runtime: &str| {
         let job = Job::shell(name, 0, "true").image(&archive).each_template(|template| {
@@ -43,7 +43,7 @@ fn main() {
         processes.add(run(&process));
         containers.add(run(&container));
         if peer.is_present() {
-            // What it would choose may be more than this machine lets it.
+            // Podman's default limits may exceed what this machine allows.
             let limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"];
             let like_ours = ["--network=host", "--log-driver=none"];
             let mut start = podman(&folder);

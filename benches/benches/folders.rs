@@ -1,19 +1,19 @@
-//! From the call to the end of a job that does nothing, in a folder of 2,000 files and 100 MB that is sent to its nodes; beside
-//! it the same job without a folder.
+//! Measures the time from submission to completion of an empty job whose folder of 2,000 files and
+//! 100 MB is sent to its nodes, compared with the same job without a folder.
 
 use std::fs;
 use std::path::Path;
 
-use muster_benches::{Cluster, Samples, compare, describe, rounds, timed};
+use muster_benches::{Cluster, Samples, compare, describe_machine, rounds, timed};
 use muster_tests::{Job, until};
 use serde_json::json;
 
-const FILES: usize = 2_000;
-const BYTES: usize = 50_000;
+const FILE_COUNT: usize = 2_000;
+const FILE_BYTES: usize = 50_000;
 
 fn fill(folder: &Path, file: usize, round: usize) {
-    let mut text = format!("{file} {round}\n").repeat(BYTES / 8);
-    text.truncate(BYTES);
+    let mut text = format!("{file} {round}\n").repeat(FILE_BYTES / 8);
+    text.truncate(FILE_BYTES);
     let place = folder.join(format!("part{}", file % 20));
     fs::create_dir_all(&place).expect("room");
     fs::write(place.join(format!("{file}.txt")), text).expect("room");
@@ -23,11 +23,12 @@ fn has_copy(data: &Path) -> bool {
     fs::read_dir(data.join("agent/parts/ready")).is_ok_and(|copies| copies.count() > 0)
 }
 
-/// The median of jobs on so many nodes: without a folder, unchanged, and with one file changed.
+/// Measures jobs on `nodes` nodes: without a folder, with an unchanged one, and with one file
+/// changed.
 fn measure(nodes: usize) -> [Samples; 3] {
     let cluster = Cluster::start(nodes, "cpu=1");
     let folder = cluster.path().join("project");
-    for file in 0..FILES {
+    for file in 0..FILE_COUNT {
         fill(&folder, file, 0);
     }
     let job = |name: &str, sends: bool| {
@@ -44,7 +45,8 @@ fn measure(nodes: usize) -> [Samples; 3] {
     };
     let (plain, sent) = (job("plain", false), job("sent", true));
     let run = |path: &str| timed(&mut cluster.muster(&["run", "--rm", "--quiet", path])).0;
-    // Made for the next run while somebody reads what the last one printed.
+    // Nodes prepare a copy for the next run in the background, while a user would be reading the
+    // last output.
     let copies = || {
         until("each node has a copy ahead", || {
             (1..=nodes).all(|node| has_copy(&cluster.path().join(format!("n{node}")))).then_some(())
@@ -52,20 +54,20 @@ fn measure(nodes: usize) -> [Samples; 3] {
     };
     let first = run(&sent);
     println!("{nodes} nodes, the first time: {:.3} s", first.as_secs_f64());
-    let mut all = [(); 3].map(|()| Samples::default());
+    let mut samples = [(); 3].map(|()| Samples::default());
     for round in 1..=rounds(11) {
         copies();
-        all[0].add(run(&plain));
-        all[1].add(run(&sent));
+        samples[0].add(run(&plain));
+        samples[1].add(run(&sent));
         copies();
         fill(&folder, round, round);
-        all[2].add(run(&sent));
+        samples[2].add(run(&sent));
     }
-    all
+    samples
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let [plain, unchanged, changed] = measure(1);
     compare("no folder", &plain, "unchanged since the last run", &unchanged);
     compare("no folder", &plain, "one file changed", &changed);

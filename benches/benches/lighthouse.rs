@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use muster_benches::{Cluster, Samples, compare, describe, is_measurement, rounds, timed};
+use muster_benches::{Cluster, Samples, compare, describe_machine, is_measurement, rounds, timed};
 use muster_tests::{Job, free_port};
 use serde_json::json;
 
@@ -37,7 +37,7 @@ fn measure(cluster: &Cluster, groups: usize, port: Option<u16>, times: &mut Time
     loop {
         let line = lines.next().expect("the first group runs to its end").expect("text");
         match line.split(' ').collect::<Vec<_>>()[..] {
-            [.., "quorum", seconds] => times.quorum.add_fine(time(seconds), 1000),
+            [.., "quorum", seconds] => times.quorum.add_scaled(time(seconds), 1000),
             [.., "death", seconds] => times.death.add(time(seconds)),
             [.., "done"] => break,
             _ => {}
@@ -50,7 +50,7 @@ fn measure(cluster: &Cluster, groups: usize, port: Option<u16>, times: &mut Time
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
     let install = ["pip", "install", "--no-deps", "--target", "packages", TORCHFT];
     let install = Job::new("install", 0, &install).image("python:3").restart_policy("Never");

@@ -1,15 +1,17 @@
-//! Pipelines whose steps do next to nothing, from the call of `muster pipeline run` to its end; beside them kfp.local, without
-//! the time that it takes to import.
+//! Measures pipelines with trivial steps, from the start of `muster pipeline run` to its end,
+//! compared with kfp.local without its import time.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, Peer, Samples, compare, describe, is_measurement, rounds, timed};
+use muster_benches::{
+    Cluster, Peer, Samples, compare, describe_machine, is_measurement, rounds, timed,
+};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/pipelines.py");
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let cluster = Cluster::start(1, "cpu=64");
     let python = |what: &str| {
         let mut command = Command::new("python3");
@@ -27,8 +29,8 @@ fn main() {
         timed(command.arg(cluster.path().join(format!("{name}.yaml"))).args(more)).0
     };
     let local = |name: &str| {
-        let told = String::from_utf8_lossy(&timed(&mut python(name)).1.stdout).into_owned();
-        let seconds = told.lines().last().and_then(|line| line.parse().ok());
+        let stdout = String::from_utf8_lossy(&timed(&mut python(name)).1.stdout).into_owned();
+        let seconds = stdout.lines().last().and_then(|line| line.parse().ok());
         Duration::from_secs_f64(seconds.expect("it tells its time"))
     };
     // Builds the environment.

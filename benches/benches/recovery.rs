@@ -1,17 +1,18 @@
-//! What a step and a barrier cost; from `kill -9` of a rank to the next step of all, beside `torchrun --max-restarts`;
-//! and the goodput of a training that loses a rank every 15 s for ten minutes.
+//! Measures the cost of a step and of a barrier; the time from `kill -9` of a rank to the next step
+//! of all ranks, compared with `torchrun --max-restarts`; and the goodput of a training that loses
+//! a rank every 15 s for ten minutes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, Samples, compare, describe, is_measurement, rounds, timed};
+use muster_benches::{Cluster, Samples, compare, describe_machine, is_measurement, rounds, timed};
 use muster_tests::{Job, until};
 use serde_json::Value;
 
 const BENCHES: &str = env!("CARGO_MANIFEST_DIR");
-const RANKS: usize = 4;
+const RANK_COUNT: usize = 4;
 const FAULT_EVERY: Duration = Duration::from_secs(15);
 
 fn barriers(cluster: &Cluster) {
@@ -36,16 +37,16 @@ struct Stepped {
     torch: PathBuf,
 }
 
-/// Waits until all ranks have made their first step after so many restarts.
+/// Waits until all ranks have made their first step after `restarts` restarts.
 fn stepped(folder: &Path, restarts: usize) -> Stepped {
     until("all ranks step", || {
         let text = fs::read_to_string(folder.join("stepped")).ok()?;
-        let (pid, torch) = text.lines().nth((restarts + 1) * RANKS - 1)?.split_once(' ')?;
+        let (pid, torch) = text.lines().nth((restarts + 1) * RANK_COUNT - 1)?.split_once(' ')?;
         Some(Stepped { pid: pid.into(), torch: torch.into() })
     })
 }
 
-/// Kills a rank again and again, but only one that trains. Answers how long each recovery took.
+/// Repeatedly kills a rank that is training. Returns the time of each recovery.
 fn kills(folder: &Path, times: usize, every: Duration) -> Samples {
     let (mut samples, mut victim) = (Samples::default(), stepped(folder, 0));
     let mut killed = Instant::now();
@@ -62,7 +63,12 @@ fn kills(folder: &Path, times: usize, every: Duration) -> Samples {
 fn torchrun(bin: &Path, script: &str) -> Samples {
     let folder = tempfile::tempdir().expect("room");
     let mut launcher = Command::new(bin.join("torchrun"))
-        .args(["--standalone", "--max-restarts=100", &format!("--nproc-per-node={RANKS}"), script])
+        .args([
+            "--standalone",
+            "--max-restarts=100",
+            &format!("--nproc-per-node={RANK_COUNT}"),
+            script,
+        ])
         // Otherwise new ranks find the addresses of the old ones in its store.
         .env("TORCH_DISABLE_SHARE_RDZV_TCP_STORE", "1")
         .env("PYTHONPATH", format!("{BENCHES}/../python"))
@@ -76,11 +82,12 @@ fn torchrun(bin: &Path, script: &str) -> Samples {
     samples
 }
 
-/// Submits the training, as its name says. Answers its folder.
+/// Submits the training in the variant that `name` describes. Returns its folder.
 fn submit(cluster: &Cluster, name: &str, script: &str) -> PathBuf {
     let folder = cluster.path().join(name);
     fs::create_dir(&folder).expect("room");
-    let job = Job::new(name, RANKS as u32 - 1, &["python", script]).image("pytorch/pytorch:latest");
+    let job =
+        Job::new(name, RANK_COUNT as u32 - 1, &["python", script]).image("pytorch/pytorch:latest");
     let job = job.each_template(|template| {
         template["metadata"]["annotations"]["muster.dev/warm"] =
             name.starts_with("warm").to_string().into();
@@ -90,7 +97,7 @@ fn submit(cluster: &Cluster, name: &str, script: &str) -> PathBuf {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
     barriers(&cluster);
     let script = format!("{BENCHES}/scripts/recovery.py");
@@ -98,11 +105,11 @@ fn main() {
     let campaign = "warm-survivors";
     let folder = submit(&cluster, campaign, &script);
     let best = kills(&folder, rounds(40), every);
-    let (_, shown) = timed(&mut cluster.muster(&["checkpoints", "ls", campaign, "-o", "json"]));
-    let shown: Value = serde_json::from_slice(&shown.stdout).expect("JSON");
+    let (_, listing) = timed(&mut cluster.muster(&["checkpoints", "ls", campaign, "-o", "json"]));
+    let listing: Value = serde_json::from_slice(&listing.stdout).expect("JSON");
     println!(
         "| goodput, {campaign} | {} s of {} s | |",
-        shown["productiveSeconds"], shown["heldSeconds"]
+        listing["productiveSeconds"], listing["heldSeconds"]
     );
     timed(&mut cluster.muster(&["delete", campaign]));
     if is_measurement() {

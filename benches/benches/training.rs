@@ -1,17 +1,18 @@
-//! From the call to the first all-reduce and to the end, for two ranks of a small training in a warm environment:
-//! `muster run`, `torchrun --standalone`, and the two processes started by hand with rank 0 first. And how long after its
-//! last rank's exit a job is Succeeded.
+//! Measures the time from submission to the first all-reduce and to completion, for two ranks of a
+//! small training in a warm environment. It compares `muster run`, `torchrun --standalone`, and two
+//! processes started by hand with rank 0 first. It also measures how long after its last rank's
+//! exit a job is Succeeded.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use muster_benches::{Cluster, Peer, Samples, compare, describe, rounds, timed, version};
+use muster_benches::{Cluster, Peer, Samples, compare, describe_machine, rounds, timed, version};
 use muster_tests::{Job, free_port};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/hello.py");
 
-/// What was measured of one contestant.
+/// The measurements for one launcher.
 #[derive(Default)]
 struct Times {
     all_reduce: Samples,
@@ -22,8 +23,9 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970")
 }
 
-/// When the last rank had its first all-reduce. `None` when the round does not count: torch 2.15 with gloo aborts in
-/// about one of ten exits, whoever started it; then Muster starts the gang again, and the others fail.
+/// Returns when the last rank finished its first all-reduce, or `None` if the round does not count.
+/// torch 2.15 with gloo aborts in about one of ten exits under any launcher; Muster then restarts
+/// the gang, and the others fail.
 fn all_reduced(outputs: &[Output]) -> Option<Duration> {
     let texts = outputs.iter().map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let moments: Vec<f64> = texts
@@ -80,7 +82,8 @@ fn by_hand(bin: &Path) -> Vec<Output> {
     ranks.into_iter().map(|rank| rank.wait_with_output().expect("it is our child")).collect()
 }
 
-/// From what the last rank does last to the end of `muster run`, which ends when it has seen the job succeed.
+/// Measures the time from the last rank's final action to the end of `muster run`, which waits for
+/// the job to succeed.
 fn last_exit(cluster: &Cluster) -> Samples {
     let stamp = cluster.path().join("stamp");
     let script = format!("sleep 0.2; echo $EPOCHREALTIME > {}.$RANK", stamp.display());
@@ -100,7 +103,7 @@ fn last_exit(cluster: &Cluster) -> Samples {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
     println!("| last rank's exit to the end of `muster run` | {} | |", last_exit(&cluster));
 

@@ -1,17 +1,19 @@
-//! Experiments whose trials do next to nothing: 1,000 of them one after another, beside Python's process pool and Optuna; and
-//! how soon 100 experiments at once have all the trials running that they may.
+//! Measures experiments with trivial trials: 1,000 trials compared with a Python pool and Optuna,
+//! and how soon 100 simultaneous experiments reach their parallel trial count.
 
 use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use muster_benches::{Cluster, Peer, Samples, compare, describe, is_measurement, rounds, timed};
+use muster_benches::{
+    Cluster, Peer, Samples, compare, describe_machine, is_measurement, rounds, timed,
+};
 use muster_tests::until;
 use serde_json::{Value, json};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/trials.py");
-/// Trials at a time.
-const PARALLEL: usize = 32;
+/// The number of trials that run at a time.
+const PARALLEL_TRIALS: usize = 32;
 
 fn experiment(name: &str, trials: usize, parallel: usize, script: &str) -> Value {
     json!({
@@ -45,11 +47,11 @@ fn experiment(name: &str, trials: usize, parallel: usize, script: &str) -> Value
     })
 }
 
-/// The time for so many trials.
+/// Returns the time for an experiment with `trials` trials.
 fn run(cluster: &Cluster, name: &str, trials: usize) -> std::time::Duration {
     let script = "sleep 0.01; echo loss=${trialParameters.rate}";
     let file = cluster.path().join("experiment.json");
-    let text = experiment(name, trials, PARALLEL, script).to_string();
+    let text = experiment(name, trials, PARALLEL_TRIALS, script).to_string();
     fs::write(&file, text).expect("room for a file");
     let file = file.to_string_lossy();
     let took = timed(&mut cluster.muster(&["run", "--quiet", &file])).0;
@@ -59,11 +61,11 @@ fn run(cluster: &Cluster, name: &str, trials: usize) -> std::time::Duration {
 
 fn peer(which: &str, trials: usize) -> Command {
     let mut command = Command::new("python3");
-    command.args([SCRIPT, which, &trials.to_string(), &PARALLEL.to_string()]);
+    command.args([SCRIPT, which, &trials.to_string(), &PARALLEL_TRIALS.to_string()]);
     command
 }
 
-/// The time until all experiments run as many trials as they may.
+/// Returns the time until all experiments have reached their parallel trial count.
 fn all_at_once(cluster: &Cluster, experiments: usize, parallel: usize) -> std::time::Duration {
     let script = "sleep 1000; echo ${trialParameters.rate}";
     let items: Vec<Value> = (0..experiments)
@@ -77,7 +79,7 @@ fn all_at_once(cluster: &Cluster, experiments: usize, parallel: usize) -> std::t
     until("each runs as many trials as it may", || {
         let output = cluster.muster(&["get", "experiments", "-o", "json"]).output().ok()?;
         let found: Value = serde_json::from_slice(&output.stdout).ok()?;
-        let runs = |one: &Value| one["status"]["trialsRunning"] == parallel;
+        let runs = |item: &Value| item["status"]["trialsRunning"] == parallel;
         let items = found["items"].as_array()?;
         (items.len() == experiments && items.iter().all(runs)).then_some(())
     });
@@ -92,7 +94,7 @@ fn all_at_once(cluster: &Cluster, experiments: usize, parallel: usize) -> std::t
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let trials = if is_measurement() { 1_000 } else { 20 };
     let optuna = Peer::find("optuna (pip install optuna)", || {
         let code = "import optuna; print('optuna', optuna.__version__)";
@@ -109,11 +111,11 @@ fn main() {
             study.add(timed(&mut peer("optuna", trials)).0);
         }
     }
-    let what = format!("{trials} trials of 10 ms, {PARALLEL} at a time");
+    let what = format!("{trials} trials of 10 ms, {PARALLEL_TRIALS} at a time");
     compare(&what, &ours, "a pool of Python's", &pool);
     compare(&what, &ours, "an Optuna study", &study);
     drop(cluster);
-    // Where they run is not the question: a node that runs next to nothing has room for all.
+    // Placement is not being measured, so use one node with capacity for all trials.
     let (experiments, parallel) = if is_measurement() { (100, 30) } else { (3, 3) };
     let cluster = Cluster::start(1, "cpu=100000");
     let took = all_at_once(&cluster, experiments, parallel);

@@ -24,17 +24,17 @@ if port and index == 0 and os.fork() == 0:
     server = native.LighthouseServer(f"127.0.0.1:{port[0]}", 1, join_timeout_ms=60_000)
     signal.pause()
 
-name, patience = f"group-{index}", timedelta(seconds=120)
+name, timeout = f"group-{index}", timedelta(seconds=120)
 # It sends the heartbeats.
 manager = native.ManagerServer(
-    name, url, "localhost", "127.0.0.1:0", "", 1, timedelta(milliseconds=100), patience, 0
+    name, url, "localhost", "127.0.0.1:0", "", 1, timedelta(milliseconds=100), timeout, 0
 )
-client = native.LighthouseClient(url, patience)
+client = native.LighthouseClient(url, timeout)
 
 
 def quorum() -> tuple[int, float]:
     start = time.perf_counter()
-    found = client.quorum(name, patience, manager.address(), "localhost:29500", 1, 1)
+    found = client.quorum(name, timeout, manager.address(), "localhost:29500", 1, 1)
     took = time.perf_counter() - start
     return len(found.participants), took
 

@@ -1,4 +1,5 @@
-//! A Muster to be measured: one coordinator and some agents, each in its own process, on this machine.
+//! A cluster to benchmark: one coordinator and some agents, each in its own process on this
+//! machine.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -20,10 +21,10 @@ pub struct Cluster {
     daemons: Vec<Child>,
 }
 
-/// Runs a command to its end and tells how long it took.
+/// Runs a command to completion and returns its duration and output.
 ///
 /// # Panics
-/// When it fails.
+/// If the command fails.
 pub fn timed(command: &mut Command) -> (Duration, Output) {
     let start = Instant::now();
     let output = command.output().expect("the program is there");
@@ -64,7 +65,7 @@ impl Cluster {
         cluster
     }
 
-    /// A directory of the cluster's own.
+    /// Returns the cluster's temporary directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.directory.path()
@@ -76,7 +77,7 @@ impl Cluster {
         self.daemons.iter().map(Child::id).collect()
     }
 
-    /// A command of a client.
+    /// Returns a `muster` client command for this cluster.
     #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Command {
         let mut command = self.environment(muster(), &self.data("client"));
@@ -113,10 +114,10 @@ impl Cluster {
         self.spawn(&self.data("coordinator"), &arguments)
     }
 
-    /// Kills the coordinator and starts it again; answers how long it took until it was ready.
+    /// Kills and restarts the coordinator. Returns the time until it was ready.
     ///
     /// # Panics
-    /// When it does not come back.
+    /// If it does not become ready.
     pub fn recover(&mut self) -> Duration {
         self.daemons[0].kill().expect("it is ours");
         self.daemons[0].wait().expect("it is our child");
@@ -137,7 +138,7 @@ impl Cluster {
         ask().unwrap_or(false)
     }
 
-    /// Where the coordinator is.
+    /// Returns the coordinator's URL.
     #[must_use]
     pub fn server(&self) -> &str {
         &self.server
@@ -149,10 +150,10 @@ impl Cluster {
         &self.http
     }
 
-    /// The token that it takes.
+    /// Returns the coordinator's token.
     ///
     /// # Panics
-    /// When there is none yet.
+    /// If there is none yet.
     #[must_use]
     pub fn secret(&self) -> String {
         std::fs::read_to_string(self.token()).expect("a token").trim().to_owned()
@@ -173,7 +174,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for daemon in &mut self.daemons {
             if let Some(pid) = i32::try_from(daemon.id()).ok().and_then(Pid::from_raw) {
-                // One that has ended by itself needs no signal.
+                // The daemon may already have exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
             let _ = daemon.wait();

@@ -1,4 +1,4 @@
-//! Three members of etcd on this machine, with the timeouts that it has of its own accord.
+//! Three members of etcd on this machine, with its default timeouts.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -15,7 +15,7 @@ struct Ports {
     peer: u16,
 }
 
-/// What members of etcd show their clients: files with certificate and key.
+/// The certificate and key files that etcd's members present to clients.
 #[derive(Debug, Clone)]
 pub struct Keys {
     /// The certificate, PEM.
@@ -31,24 +31,25 @@ pub struct Etcd {
     keys: Option<Keys>,
     ports: Vec<Ports>,
     members: Vec<Child>,
-    /// Its version.
+    /// The version that `etcd --version` prints.
     pub version: String,
     writes: u32,
 }
 
 impl Etcd {
-    /// Three members that take writes, in the clear.
+    /// Starts three members without TLS and waits until they accept writes.
     ///
     /// # Errors
-    /// Why there are none.
+    /// Fails if etcd cannot be started.
     pub fn start() -> Result<Self, String> {
         Self::start_with(None)
     }
 
-    /// Three members that take writes, with TLS between them and to clients where there are keys.
+    /// Starts three members and waits until they accept writes. With `keys`, they use TLS to each
+    /// other and to clients.
     ///
     /// # Errors
-    /// Why there are none.
+    /// Fails if etcd cannot be started.
     pub fn start_with(keys: Option<Keys>) -> Result<Self, String> {
         let output = Command::new("etcd").arg("--version").output();
         let output = output.map_err(|error| error.to_string())?;
@@ -117,7 +118,7 @@ impl Etcd {
         output.is_ok_and(|output| output.status.success())
     }
 
-    /// What each member that answers says of itself, by its place; with the leader's id.
+    /// Returns the index and status of each member that answers. A status includes the leader's ID.
     fn status(&self) -> Vec<(usize, Value)> {
         (0..3)
             .filter_map(|number| {
@@ -140,15 +141,16 @@ impl Etcd {
 
     fn leader(&self) -> usize {
         until("etcd has a leader and all its members", || {
-            let all = self.status();
-            let leader = all.iter().find(|(_, status)| {
+            let statuses = self.status();
+            let leader = statuses.iter().find(|(_, status)| {
                 status["leader"] == status["header"]["member_id"] && status["leader"] != 0
             });
-            leader.filter(|_| all.len() == 3).map(|(number, _)| *number)
+            leader.filter(|_| statuses.len() == 3).map(|(number, _)| *number)
         })
     }
 
-    /// Kills the leader; answers after how long the next write was acknowledged. The member comes back.
+    /// Kills the leader and returns the time until the next write was acknowledged. Then restarts
+    /// the member.
     pub fn fail_over(&mut self) -> Duration {
         let leader = self.leader();
         let start = Instant::now();

@@ -1,8 +1,8 @@
-//! L4: what the benchmarks share: samples, the machine's description, a running Muster.
+//! L4: shared code of the benchmarks: samples, the machine's description, a running Muster.
 //!
-//! Each benchmark runs Muster and its real peer by turns on the same machine and reports medians and their
+//! Each benchmark runs Muster and a comparable system alternately on the same machine and reports medians and their
 //! ratio. `cargo bench -p muster-benches --bench NAME` measures; `cargo test -p muster-benches --benches` runs
-//! each once, without a peer, so that they stay alive.
+//! each once, without a peer, so that they keep working.
 
 mod cluster;
 mod etcd;
@@ -12,6 +12,6 @@ mod samples;
 
 pub use cluster::{Cluster, timed};
 pub use etcd::{Etcd, Keys};
-pub use machine::{describe, processor, processors, resident, version};
+pub use machine::{cpu_time, cpu_times, describe_machine, resident_bytes, version};
 pub use peer::Peer;
 pub use samples::{Samples, compare, is_measurement, rounds};

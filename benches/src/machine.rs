@@ -1,4 +1,4 @@
-//! What the numbers were measured on.
+//! Information about the machine and its processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// One line about this machine.
 #[must_use]
-pub fn describe() -> String {
+pub fn describe_machine() -> String {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = text("/proc/cpuinfo");
     let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
@@ -26,19 +26,19 @@ pub fn describe() -> String {
 /// # Panics
 /// When it does not run.
 #[must_use]
-pub fn resident(pid: u32) -> u64 {
+pub fn resident_bytes(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
     let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
     kib << 10
 }
 
-/// The processor time of a process in seconds since its start.
+/// Returns the CPU time of a process in seconds.
 ///
 /// # Panics
-/// When it does not run.
+/// If the process does not exist.
 #[must_use]
-pub fn processor(pid: u32) -> f64 {
+pub fn cpu_time(pid: u32) -> f64 {
     let schedule = fs::read_dir(format!("/proc/{pid}/task")).expect("it runs");
     let nanoseconds = schedule.filter_map(|task| {
         let text = fs::read_to_string(task.ok()?.path().join("schedstat")).ok()?;
@@ -47,25 +47,25 @@ pub fn processor(pid: u32) -> f64 {
     Duration::from_nanos(nanoseconds.sum()).as_secs_f64()
 }
 
-/// The processor time of each process of a program that runs, in seconds since its start.
+/// Returns the CPU time in seconds of each running process of a program.
 ///
 /// # Panics
-/// When this is no Linux.
+/// If `/proc` cannot be read.
 #[must_use]
-pub fn processors(program: &str) -> BTreeMap<u32, f64> {
+pub fn cpu_times(program: &str) -> BTreeMap<u32, f64> {
     let processes = fs::read_dir("/proc").expect("this is Linux").filter_map(|entry| {
         let entry = entry.ok()?;
         let name = fs::read_to_string(entry.path().join("comm")).ok()?;
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        name.starts_with(program).then(|| (pid, processor(pid)))
+        name.starts_with(program).then(|| (pid, cpu_time(pid)))
     });
     processes.collect()
 }
 
-/// The first line that a program tells about its version; `None` where it is not there.
+/// Returns the first line of a program's version output, or `None` if it is not installed.
 #[must_use]
 pub fn version(program: &str, flag: &str) -> Option<String> {
     let output = Command::new(program).arg(flag).output().ok()?;
-    let said = if output.stdout.is_empty() { output.stderr } else { output.stdout };
-    Some(String::from_utf8_lossy(&said).lines().next()?.trim().to_owned())
+    let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
+    Some(String::from_utf8_lossy(&text).lines().next()?.trim().to_owned())
 }

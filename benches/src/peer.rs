@@ -1,18 +1,18 @@
-//! A peer that is measured beside Muster.
+//! Another system that Muster is compared with.
 
 use crate::samples::is_measurement;
 
 /// Whether a peer takes part, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
-    /// It does, in this version.
+    /// The peer takes part. Contains its version.
     Present(String),
-    /// It does not.
+    /// The peer is skipped. Contains the reason.
     Absent(String),
 }
 
 impl Peer {
-    /// A peer takes part in measurements only, and only when its version can be told.
+    /// Looks for a peer. It takes part only in measurements, and only if `version` finds it.
     #[must_use]
     pub fn find(name: &str, version: impl FnOnce() -> Option<String>) -> Self {
         let peer = match is_measurement() {
@@ -22,7 +22,7 @@ impl Peer {
         };
         match &peer {
             Self::Present(version) => println!("beside: {version}"),
-            Self::Absent(why) => eprintln!("skipped: {why}"),
+            Self::Absent(reason) => eprintln!("skipped: {reason}"),
         }
         peer
     }

@@ -1,4 +1,4 @@
-//! Samples of a duration, and how two contestants compare.
+//! Samples of a duration, and comparisons between two systems.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ pub struct Samples {
     seconds: Vec<f64>,
 }
 
-/// How often to measure: `full` in a measurement, once where the benchmark is only kept alive.
+/// Returns the number of rounds: `full` in a measurement, and 1 in a test run.
 #[must_use]
 pub fn rounds(full: usize) -> usize {
     if is_measurement() { full } else { 1 }
@@ -21,13 +21,13 @@ pub fn is_measurement() -> bool {
 }
 
 impl Samples {
-    /// Adds one.
+    /// Adds a sample.
     pub fn add(&mut self, duration: Duration) {
         self.seconds.push(duration.as_secs_f64());
     }
 
-    /// Adds a duration that is too short to be printed, as that of `times` of them.
-    pub fn add_fine(&mut self, duration: Duration, times: u32) {
+    /// Adds a sample multiplied by `times`, for durations that are too short to print.
+    pub fn add_scaled(&mut self, duration: Duration, times: u32) {
         self.seconds.push(duration.as_secs_f64() * f64::from(times));
     }
 
@@ -37,10 +37,10 @@ impl Samples {
         self.seconds.is_empty()
     }
 
-    /// The sample at a share of them, 0 for the least and 1 for the greatest, in seconds.
+    /// Returns a quantile in seconds, from 0 for the minimum to 1 for the maximum.
     ///
     /// # Panics
-    /// When there is none.
+    /// If there are no samples.
     #[must_use]
     pub fn quantile(&self, share: f64) -> f64 {
         let mut sorted = self.seconds.clone();
@@ -71,7 +71,8 @@ impl std::fmt::Display for Samples {
     }
 }
 
-/// Prints a row of the report. The ratio is the peer's median through ours: above 1, Muster is ahead.
+/// Prints a row of the report. The ratio is the peer's median divided by Muster's, so above 1
+/// Muster is faster.
 pub fn compare(what: &str, ours: &Samples, peer: &str, theirs: &Samples) {
     print!("| {what} | {ours} | ");
     if theirs.is_empty() {

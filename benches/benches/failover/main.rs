@@ -1,9 +1,10 @@
-//! The leader of three members dies by `kill -9`: how long until the next write is acknowledged, beside etcd. Both are asked
-//! with their own command line tools, again and again until one succeeds; members are on this machine, with fsync.
+//! Measures the time from `kill -9` of the leader of three members to the next acknowledged write,
+//! compared with etcd. Each system is polled with its own command line tool until a write succeeds.
+//! All members run on this machine, with fsync.
 
 use std::time::Instant;
 
-use muster_benches::{Etcd, Samples, compare, describe, is_measurement, rounds};
+use muster_benches::{Etcd, Samples, compare, describe_machine, is_measurement, rounds};
 use muster_tests::{Job, Members, Role, until};
 use rustix::process::Signal;
 
@@ -23,13 +24,15 @@ fn muster(times: usize) -> Samples {
         members.places[leader].start(Role::Coordinator);
         until("all members are back", || {
             let list = members.list()?;
-            list.iter().all(|one| one["active"] == true && one["matchedIndex"] != 0).then_some(())
+            list.iter()
+                .all(|member| member["active"] == true && member["matchedIndex"] != 0)
+                .then_some(())
         });
     }
     samples
 }
 
-/// From SIGSTOP of the leader until a job that is submitted then has run.
+/// Measures the time from SIGSTOP of the leader until a job submitted at that moment has run.
 fn hangs(times: usize) -> Samples {
     let mut samples = Samples::default();
     let mut members = Members::start(3);
@@ -47,7 +50,7 @@ fn hangs(times: usize) -> Samples {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let hung = hangs(rounds(10));
     println!(
         "leader stopped to the end of a new job: p50 {:.2} s, at most {:.2} s",
@@ -64,13 +67,19 @@ fn main() {
                 version.clone_from(&etcd.version);
                 (0..times).for_each(|_| theirs.add(etcd.fail_over()));
             }
-            Err(why) => eprintln!("skipped: etcd: {why} (apt install etcd-server etcd-client)"),
+            Err(reason) => {
+                eprintln!("skipped: etcd: {reason} (apt install etcd-server etcd-client)")
+            }
         }
     }
     compare("leader killed to the next acknowledged write", &ours, &version, &theirs);
-    for (whose, samples) in [("Muster", &ours), (&*version, &theirs)] {
+    for (system, samples) in [("Muster", &ours), (&*version, &theirs)] {
         if !samples.is_empty() {
-            println!("{whose}: p50 {:.3} s, p99 {:.3} s", samples.median(), samples.quantile(0.99));
+            println!(
+                "{system}: p50 {:.3} s, p99 {:.3} s",
+                samples.median(),
+                samples.quantile(0.99)
+            );
         }
     }
 }

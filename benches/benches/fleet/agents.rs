@@ -1,4 +1,5 @@
-//! Agents without processes: they speak as real ones do, and what they are told to do is done at once.
+//! Simulated agents. They use the real protocol but run no processes, and carry out every order at
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,20 +16,21 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-/// A quarter of the default lease, as real agents do.
-const BEAT: Duration = Duration::from_millis(2_500);
+/// A quarter of the default lease, as in real agents.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(2_500);
 
-/// Thousands of new connections at once are partly reset, and unlike real agents these do not try again.
+/// Limits concurrent connects. Of thousands at once some are reset, and unlike real agents these do
+/// not retry.
 static CONNECTING: Semaphore = Semaphore::const_new(64);
 
-/// Many agents.
+/// A fleet of simulated agents.
 #[derive(Debug)]
 pub(super) struct Agents {
     /// How many of their replicas run.
     running: Arc<AtomicUsize>,
-    /// How many agents know that all they have said of ends is committed.
+    /// The number of agents whose exit reports are known to be committed.
     settled: Arc<AtomicUsize>,
-    /// So many replicas of each agent end when this changes.
+    /// When this changes, that many replicas of each agent exit.
     ends: watch::Sender<usize>,
     pub(super) barrier: Arc<Barrier>,
 }
@@ -38,11 +40,11 @@ pub(super) struct Agents {
 pub(super) struct Barrier {
     /// The step that they acknowledge when it changes.
     pub(super) step: watch::Sender<u64>,
-    /// How often a replica has heard of a commit.
+    /// The number of commit notifications that replicas have received.
     pub(super) heard: watch::Sender<usize>,
 }
 
-/// One of them.
+/// One simulated agent.
 struct Agent {
     messages: mpsc::Sender<api::AgentMessage>,
     /// The replicas that run, by job and rank.
@@ -55,7 +57,7 @@ struct Agent {
 }
 
 impl Agents {
-    /// Connects so many agents, each with room for so many replicas of one CPU.
+    /// Connects `count` agents, each with capacity for `room` replicas of one CPU.
     pub(super) fn connect(
         runtime: &tokio::runtime::Runtime,
         server: &str,
@@ -102,7 +104,7 @@ impl Agents {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// So many replicas of each agent end well, all at once.
+    /// Lets `each` replicas of every agent exit successfully, all at once.
     pub(super) fn end(&self, each: usize) {
         self.ends.send_replace(each);
     }
@@ -122,24 +124,24 @@ async fn run(
     mut ends: watch::Receiver<usize>,
 ) {
     let mut steps = agent.barrier.step.subscribe();
-    agent.say(FromAgent::Hello(hello)).await;
+    agent.send(FromAgent::Hello(hello)).await;
     let mut request = tonic::Request::new(ReceiverStream::new(outbound));
     let bearer = format!("Bearer {token}").parse().expect("a header");
     request.metadata_mut().insert("authorization", bearer);
     let endpoint = Endpoint::from_shared(server).expect("an address").tcp_nodelay(true);
     let mut client = AgentsClient::new(endpoint.connect_lazy());
-    let turn = CONNECTING.acquire().await;
+    let permit = CONNECTING.acquire().await;
     let session = client.session(request).await.expect("the agent is welcome");
-    drop(turn);
+    drop(permit);
     let mut session = session.into_inner();
-    let mut beat = tokio::time::interval(BEAT);
+    let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
     let (mut number, mut awaited) = (0, None);
     loop {
         tokio::select! {
             message = session.message() => match message {
                 Ok(Some(message)) => match message.body {
-                    Some(ToAgent::Orders(orders)) => agent.obey(orders.orders).await,
-                    Some(ToAgent::Heard(heard)) if awaited.is_some_and(|one| one <= heard.number) => {
+                    Some(ToAgent::Orders(orders)) => agent.handle_orders(orders.orders).await,
+                    Some(ToAgent::Heard(heard)) if awaited.is_some_and(|awaited| awaited <= heard.number) => {
                         awaited = None;
                         agent.settled.fetch_add(1, Ordering::Relaxed);
                     }
@@ -169,23 +171,23 @@ async fn run(
 }
 
 impl Agent {
-    async fn say(&self, body: FromAgent) {
-        // Nobody listens any more once the coordinator was stopped.
+    async fn send(&self, body: FromAgent) {
+        // The send fails once the coordinator has stopped.
         let _ = self.messages.send(api::AgentMessage { body: Some(body) }).await;
     }
 
     async fn report(&self, reports: Vec<api::Report>) {
         if !reports.is_empty() {
-            self.say(FromAgent::Reports(api::Reports { reports })).await;
+            self.send(FromAgent::Reports(api::Reports { reports })).await;
         }
     }
 
     async fn beat(&self, number: u64) {
         let beat = api::Heartbeat { number, hearing: true, ..api::Heartbeat::default() };
-        self.say(FromAgent::Heartbeat(beat)).await;
+        self.send(FromAgent::Heartbeat(beat)).await;
     }
 
-    async fn obey(&mut self, orders: Vec<api::Order>) {
+    async fn handle_orders(&mut self, orders: Vec<api::Order>) {
         let mut reports = Vec::new();
         // Parsing every order would take the core that the coordinator needs.
         let committed = format!(r#""step":{}}},"aborted":null"#, *self.barrier.step.borrow());

@@ -1,12 +1,14 @@
-//! One leader with many agents: 1,000 of them with 16 replicas each, and a state with 100,000 replicas that is recovered. Before that,
-//! the start and the checkpoint barriers of one gang on all agents.
+//! Measures one leader with many agents: the start and the checkpoint barriers of one gang on all
+//! agents, 1,000 agents with 16 replicas each, and the recovery of a state with 100,000 replicas.
 //!
-//! The agents are simulated in this process, which shares the machine with the coordinator: they speak as real ones do, and
-//! hold no processes.
+//! The agents are simulated in this process, which shares the machine with the coordinator. They
+//! use the real protocol and run no processes.
 
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, Samples, describe, is_measurement, processor, resident, rounds};
+use muster_benches::{
+    Cluster, Samples, cpu_time, describe_machine, is_measurement, resident_bytes, rounds,
+};
 use muster_client::{Client, Credentials, api};
 use muster_tests::{Job, until};
 use serde_json::json;
@@ -16,8 +18,8 @@ use agents::Agents;
 
 mod agents;
 
-/// A coordinator whose agents have so many replicas each, all of which run.
-struct Busy {
+/// A coordinator whose agents all have running replicas.
+struct LoadedCluster {
     cluster: Cluster,
     agents: Agents,
     count: usize,
@@ -27,11 +29,11 @@ struct Busy {
     start: Duration,
 }
 
-impl Busy {
+impl LoadedCluster {
     fn start(runtime: &Runtime, count: usize, each: usize, jobs: usize) -> Self {
         let cluster = Cluster::start(0, "");
         let (pid, token) = (cluster.pids()[0], cluster.secret());
-        let alone = resident(pid);
+        let alone = resident_bytes(pid);
         let client = Client::new(cluster.server(), Credentials::plain(&token).expect("a token"));
         let client = client.expect("an address");
         let agents = Agents::connect(runtime, cluster.server(), &token, count, each);
@@ -39,7 +41,7 @@ impl Busy {
             let status = runtime.block_on(client.status()).ok()?;
             (status.sessions as usize == count).then_some(())
         });
-        let connected = resident(pid);
+        let connected = resident_bytes(pid);
         let began = Instant::now();
         for number in 0..jobs {
             let workers = u32::try_from(count * each / jobs - 1).expect("few");
@@ -53,11 +55,12 @@ impl Busy {
             assert!(reply.refused.is_empty(), "{:?}", reply.refused);
         }
         until("all replicas run", || (agents.running() == count * each).then_some(()));
-        let memory = [alone, connected, resident(pid)];
+        let memory = [alone, connected, resident_bytes(pid)];
         Self { cluster, agents, count, memory, start: began.elapsed() }
     }
 
-    /// From the first acknowledgement until every replica has heard of the commit.
+    /// Measures the time from the first acknowledgement until every replica is notified of the
+    /// commit.
     fn barriers(&self, runtime: &Runtime) -> Samples {
         let (mut samples, barrier) = (Samples::default(), &self.agents.barrier);
         for step in 1..=rounds(100) {
@@ -72,15 +75,15 @@ impl Busy {
         samples
     }
 
-    /// Which share of a core the coordinator takes while nothing happens but heartbeats.
+    /// Returns the fraction of a core that the coordinator uses for heartbeats alone.
     fn heartbeats(&self, span: Duration) -> f64 {
         let pid = self.cluster.pids()[0];
-        let (start, before) = (Instant::now(), processor(pid));
+        let (start, before) = (Instant::now(), cpu_time(pid));
         until("the time is over", || (start.elapsed() >= span).then_some(()));
-        (processor(pid) - before) / start.elapsed().as_secs_f64()
+        (cpu_time(pid) - before) / start.elapsed().as_secs_f64()
     }
 
-    /// How long it takes until so many ends on each agent are committed.
+    /// Returns the time until `each` exits on every agent are committed.
     fn end(&self, each: usize) -> Duration {
         let start = Instant::now();
         self.agents.end(each);
@@ -93,16 +96,16 @@ impl Busy {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
-    // Clients make their connections in it.
+    // Clients need a runtime context to connect.
     let _within = runtime.enter();
     let gangs =
         if is_measurement() { &[(1_000, 1), (4_000, 1), (1_250, 8)][..] } else { &[(4, 2)] };
     for &(agents, each) in gangs {
-        let gang = Busy::start(&runtime, agents, each, 1);
+        let gang = LoadedCluster::start(&runtime, agents, each, 1);
         let barriers = gang.barriers(&runtime);
         let [median, p99] = [0.5, 0.99].map(|share| barriers.quantile(share) * 1000.0);
         let (size, start) = (agents * each, gang.start.as_secs_f64());
@@ -111,7 +114,7 @@ fn main() {
         );
     }
     let (agents, replicas, ends) = if is_measurement() { (1_000, 16, 10) } else { (4, 4, 2) };
-    let busy = Busy::start(&runtime, agents, replicas, agents);
+    let busy = LoadedCluster::start(&runtime, agents, replicas, agents);
     let [alone, connected, full] = busy.memory.map(|bytes| bytes as f64 / 1024.0);
     println!("memory per agent: {:.1} KiB", (connected - alone) / agents as f64);
     println!("memory per replica: {:.1} KiB", (full - connected) / (agents * replicas) as f64);
@@ -122,7 +125,7 @@ fn main() {
     drop(busy);
 
     let (agents, replicas) = if is_measurement() { (100, 1_000) } else { (2, 4) };
-    let mut busy = Busy::start(&runtime, agents, replicas, agents);
+    let mut busy = LoadedCluster::start(&runtime, agents, replicas, agents);
     for _ in 0..rounds(5) {
         let took = busy.cluster.recover().as_secs_f64();
         println!("{} replicas: ready {took:.3} s after kill -9 and a new start", agents * replicas);

@@ -1,28 +1,30 @@
-//! Gangs of processes that do nothing, beside Slurm on emulated nodes: from the call to the end of a gang of four on
-//! four nodes, and 200 jobs from eight clients at once: how fast they are accepted, and how fast they are done.
+//! Measures gangs of empty processes, compared with Slurm on emulated nodes: the time from
+//! submission to completion of a gang of four on four nodes, and how fast 200 jobs from eight
+//! clients are accepted and completed.
 //!
-//! Slurm is Debian's `slurm-wlm` and `munge`, started here on ports of its own with four slurmd for one machine.
+//! Slurm is Debian's `slurm-wlm` and `munge`, started on private ports with four slurmd on one
+//! machine.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use muster_benches::{Cluster, Peer, Samples, compare, describe, rounds, timed, version};
+use muster_benches::{Cluster, Peer, Samples, compare, describe_machine, rounds, timed, version};
 use muster_tests::{Job, until};
 
 mod slurm;
 use slurm::Slurm;
 
-const NODES: usize = 4;
-const CLIENTS: usize = 8;
+const NODE_COUNT: usize = 4;
+const CLIENT_COUNT: usize = 8;
 
 /// Runs `count` commands from eight threads.
 fn from_clients(count: usize, command: impl Fn(usize) -> Command + Sync) {
     std::thread::scope(|scope| {
-        for client in 0..CLIENTS {
+        for client in 0..CLIENT_COUNT {
             let command = &command;
             scope.spawn(move || {
-                for number in (client..count).step_by(CLIENTS) {
+                for number in (client..count).step_by(CLIENT_COUNT) {
                     timed(&mut command(number));
                 }
             });
@@ -76,17 +78,17 @@ fn succeeded(cluster: &Cluster) -> usize {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let peer = Peer::find("Slurm", || {
         version("munged", "--version")?;
         version("slurmd", "-V")?;
         version("slurmctld", "-V")
     });
-    let slurm = peer.is_present().then(|| Slurm::start(NODES));
-    let cluster = Cluster::start(NODES, "cpu=64");
+    let slurm = peer.is_present().then(|| Slurm::start(NODE_COUNT));
+    let cluster = Cluster::start(NODE_COUNT, "cpu=64");
 
     let gang = Job::new("gang", 3, &["true"]).each_template(|template| {
-        // One replica fills a node, so that a gang of four is on four.
+        // One replica fills a node, so that a gang of four uses four nodes.
         let resources = serde_json::json!({"requests": {"cpu": "40"}});
         template["spec"]["containers"][0]["resources"] = resources;
     });

@@ -1,4 +1,5 @@
-//! A Slurm of one machine: munged, slurmctld and several slurmd, in a directory and on ports of their own.
+//! A single-machine Slurm: munged, slurmctld and several slurmd, with a private directory and
+//! ports.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -91,7 +92,7 @@ impl Slurm {
         slurm
     }
 
-    /// One of its programs.
+    /// Returns a command for one of Slurm's programs.
     pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.env("SLURM_CONF", self.path("slurm.conf"));
@@ -118,7 +119,7 @@ impl Slurm {
 impl Drop for Slurm {
     fn drop(&mut self) {
         for daemon in self.daemons.iter_mut().rev() {
-            // One that has ended by itself is as good.
+            // The daemon may already have exited.
             let _ = daemon.kill();
             let _ = daemon.wait();
         }

@@ -1,4 +1,4 @@
-//! A client of the HTTP API: as much of HTTP/1.1 as is measured, so that the client costs little.
+//! A minimal HTTP/1.1 client for the API, so that the client itself costs little.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) struct Api {
     token: Arc<str>,
 }
 
-/// A connection to it, for one request after the other.
+/// A connection for sequential requests.
 pub(super) struct Connection {
     stream: BufReader<TlsStream<TcpStream>>,
     token: Arc<str>,
@@ -36,7 +36,7 @@ impl Api {
         Self::new(&authority, SERVER_NAME, cluster.http(), &cluster.secret())
     }
 
-    /// That of a kube-apiserver, once it is ready.
+    /// Returns the API of a kube-apiserver, once it is ready.
     pub(super) async fn beside(server: &KubeApiserver) -> Self {
         let path = server.certificates();
         while !path.exists() {
@@ -86,7 +86,8 @@ impl Api {
 }
 
 impl Connection {
-    /// Sends a request, and reads the answer's head: how long its body is, `None` where it comes in pieces.
+    /// Sends a request and reads the response headers. Returns the body's length, or `None` if it
+    /// is chunked.
     async fn send(&mut self, method: &str, path: &str, body: &str) -> Option<usize> {
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: muster\r\nAuthorization: Bearer {}\r\nContent-Type: application/json\r\n\
@@ -118,8 +119,8 @@ impl Connection {
         line
     }
 
-    /// Asks, and reads the whole answer.
-    pub(super) async fn ask(&mut self, method: &str, path: &str, body: &str) -> Vec<u8> {
+    /// Sends a request and reads the whole response.
+    pub(super) async fn request(&mut self, method: &str, path: &str, body: &str) -> Vec<u8> {
         let length = self.send(method, path, body).await;
         let mut answer = Vec::new();
         loop {
@@ -146,12 +147,12 @@ impl Connection {
         self
     }
 
-    /// The next event that holds a word, from there on.
-    pub(super) async fn event(&mut self, word: &str) -> String {
+    /// Waits for the next event that contains `marker`, and returns the text after it.
+    pub(super) async fn event(&mut self, marker: &str) -> String {
         loop {
             let line = self.line().await;
-            if let Some(at) = line.find(word) {
-                return line[at + word.len()..].to_owned();
+            if let Some(at) = line.find(marker) {
+                return line[at + marker.len()..].to_owned();
             }
         }
     }

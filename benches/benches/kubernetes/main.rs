@@ -1,10 +1,12 @@
-//! The Kubernetes API of one coordinator, with fsync: creations, how soon watchers hear of a change, a list of 10,000 pods.
+//! Measures the Kubernetes API of one coordinator, with fsync: creations, watch latency, and a list
+//! of 10,000 pods.
 //!
-//! Clients share the machine with the coordinator, and speak TLS as kubectl does, each over a connection of its own.
+//! Clients share the machine with the coordinator. Like kubectl they use TLS, each over its own
+//! connection.
 
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, Samples, compare, describe, is_measurement, rounds};
+use muster_benches::{Cluster, Samples, compare, describe_machine, is_measurement, rounds};
 use muster_tests::{Job, KubeApiserver};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
@@ -14,8 +16,8 @@ use https::Api;
 
 mod https;
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const JOBS: &str = "/apis/kubeflow.org/v1/namespaces/default/pytorchjobs";
+const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
+const JOBS_PATH: &str = "/apis/kubeflow.org/v1/namespaces/default/pytorchjobs";
 
 fn print(what: &str, took: &Samples) {
     println!("{what}: p50 {:.2} ms, p99 {:.2} ms", took.median() * 1e3, took.quantile(0.99) * 1e3);
@@ -37,7 +39,7 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
                 object["metadata"]["name"] = name.into();
                 let body = object.to_string();
                 let start = Instant::now();
-                connection.ask("POST", &path, &body).await;
+                connection.request("POST", &path, &body).await;
                 took.push(start.elapsed());
             }
             took
@@ -45,8 +47,8 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
     }
     let (mut took, mut count) = (Samples::default(), 0_u32);
     while let Some(done) = tasks.join_next().await {
-        for one in done.expect("no client panics") {
-            took.add(one);
+        for duration in done.expect("no client panics") {
+            took.add(duration);
             count += 1;
         }
     }
@@ -55,49 +57,52 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
     rate
 }
 
-/// Both servers by turns: creations, and what a page of so many objects costs.
+/// Measures both servers alternately: creations, and a list of 5,000 objects.
 async fn beside(ours: &Api, theirs: &Api, map: &Value) {
     for clients in [1, 64, 512] {
         let mut ratios = Vec::new();
         for round in 0..5 {
-            let muster = create(ours, &format!("muster {round}"), MAPS, map, clients).await;
-            let other = create(theirs, &format!("kubernetes {round}"), MAPS, map, clients).await;
+            let muster =
+                create(ours, &format!("muster {round}"), CONFIG_MAPS_PATH, map, clients).await;
+            let other =
+                create(theirs, &format!("kubernetes {round}"), CONFIG_MAPS_PATH, map, clients)
+                    .await;
             ratios.push(muster / other);
         }
         ratios.sort_by(f64::total_cmp);
         println!("config maps by {clients} clients: {:.2} times ({ratios:.2?})", ratios[2]);
     }
     let (mut here, mut there) = (ours.connect().await, theirs.connect().await);
-    let path = format!("{MAPS}?limit=5000");
+    let path = format!("{CONFIG_MAPS_PATH}?limit=5000");
     let mut took = [Samples::default(), Samples::default()];
     for _ in 0..15 {
         for (took, connection) in took.iter_mut().zip([&mut here, &mut there]) {
             let start = Instant::now();
-            connection.ask("GET", &path, "").await;
+            connection.request("GET", &path, "").await;
             took.add(start.elapsed());
         }
     }
     compare("a list of 5,000 config maps", &took[0], "kube-apiserver", &took[1]);
 }
 
-/// How long it takes from a change's request until each watcher has heard of it.
+/// Measures the time from an update request until each watcher has received it.
 async fn fan_out(api: &Api, watchers: usize) {
     let changes = if is_measurement() { 100 } else { 3 };
     let name = format!("watched-{watchers}");
     let map = |sent: &str| json!({"metadata": {"name": name}, "data": {"sent": sent}}).to_string();
     let mut writer = api.connect().await;
-    writer.ask("POST", MAPS, &map("")).await;
+    writer.request("POST", CONFIG_MAPS_PATH, &map("")).await;
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
     for _ in 0..watchers {
-        let path = format!("{MAPS}?watch=1&fieldSelector=metadata.name={name}");
+        let path = format!("{CONFIG_MAPS_PATH}?watch=1&fieldSelector=metadata.name={name}");
         let mut watch = api.connect().await.watch(&path).await;
         watch.event("ADDED").await;
         tasks.spawn(async move {
             let mut took = Vec::new();
             for _ in 0..changes {
-                let told = watch.event("\"sent\":\"").await;
-                let sent = told.split('"').next().and_then(|sent| sent.parse().ok());
+                let event = watch.event("\"sent\":\"").await;
+                let sent = event.split('"').next().and_then(|sent| sent.parse().ok());
                 let sent = Duration::from_micros(sent.expect("a number"));
                 took.push(begin.elapsed().saturating_sub(sent));
             }
@@ -108,28 +113,28 @@ async fn fan_out(api: &Api, watchers: usize) {
     for _ in 0..changes {
         pace.tick().await;
         let sent = begin.elapsed().as_micros().to_string();
-        writer.ask("PUT", &format!("{MAPS}/{name}"), &map(&sent)).await;
+        writer.request("PUT", &format!("{CONFIG_MAPS_PATH}/{name}"), &map(&sent)).await;
     }
     let mut took = Samples::default();
     while let Some(done) = tasks.join_next().await {
-        done.expect("no watcher panics").into_iter().for_each(|one| took.add(one));
+        done.expect("no watcher panics").into_iter().for_each(|duration| took.add(duration));
     }
     print(&format!("a change heard by {watchers} watchers"), &took);
 }
 
-/// Lists the pods of jobs that wait for a place.
+/// Lists the pods of unscheduled jobs.
 async fn list(api: &Api, cluster: &Cluster) {
     let (jobs, each) = if is_measurement() { (100, 100) } else { (2, 3) };
     let mut connection = api.connect().await;
     for number in 0..jobs {
         let job = Job::shell(&format!("many-{number}"), each - 1, "true").write(cluster.path());
         let manifest = std::fs::read_to_string(job).expect("it was written");
-        connection.ask("POST", JOBS, &manifest).await;
+        connection.request("POST", JOBS_PATH, &manifest).await;
     }
     let (mut took, mut size) = (Samples::default(), 0);
     for _ in 0..rounds(10) {
         let start = Instant::now();
-        let answer = connection.ask("GET", "/api/v1/pods", "").await;
+        let answer = connection.request("GET", "/api/v1/pods", "").await;
         took.add(start.elapsed());
         size = answer.len();
         let found = String::from_utf8_lossy(&answer).matches("\"phase\":\"Pending\"").count();
@@ -139,10 +144,11 @@ async fn list(api: &Api, cluster: &Cluster) {
 }
 
 fn main() {
-    println!("{}", describe());
-    // A thousand watchers are as many open files.
-    let most = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).expect("it is allowed");
+    println!("{}", describe_machine());
+    // Each of the thousand watchers needs a file descriptor.
+    let hard_limit = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: hard_limit, maximum: hard_limit })
+        .expect("it is allowed");
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let cluster = Cluster::start(0, "");
@@ -156,15 +162,15 @@ fn main() {
     runtime.expect("a runtime").block_on(async {
         match is_measurement().then(KubeApiserver::start) {
             Some(Ok(server)) => beside(&api, &Api::beside(&server).await, &map).await,
-            Some(Err(why)) => eprintln!("skipped: a kube-apiserver beside it: {why}"),
+            Some(Err(reason)) => eprintln!("skipped: a kube-apiserver beside it: {reason}"),
             None => {}
         }
         for watchers in [1, 100, 1_000] {
             fan_out(&api, watchers).await;
         }
         for clients in [1, 64, 512] {
-            create(&api, "config maps", MAPS, &map, clients).await;
-            create(&api, "suspended PyTorchJobs", JOBS, &job, clients).await;
+            create(&api, "config maps", CONFIG_MAPS_PATH, &map, clients).await;
+            create(&api, "suspended PyTorchJobs", JOBS_PATH, &job, clients).await;
         }
         list(&api, &cluster).await;
     });

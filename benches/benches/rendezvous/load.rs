@@ -1,5 +1,5 @@
-//! A client of many connections, each of which asks, waits for the answer, and asks again. One thread, with epoll, and
-//! the same for both servers. Requests are written by hand from the protocol, so that it shares no code with ours.
+//! A closed-loop load generator with many connections, on one thread with epoll. Both servers get
+//! the same client. Requests are encoded by hand, so it shares no code with Muster's server.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -44,7 +44,7 @@ fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// How long it takes until so many new clients have had their first answer.
+/// Returns the time until `clients` new clients have all received their first reply.
 pub(crate) fn storm(port: u16, clients: usize) -> Duration {
     let start = Instant::now();
     let mut streams: Vec<TcpStream> = (0..clients).map(|_| connect(port)).collect();
@@ -55,7 +55,7 @@ pub(crate) fn storm(port: u16, clients: usize) -> Duration {
     start.elapsed()
 }
 
-/// Sends something once, and waits until it was executed.
+/// Sends requests once and waits until they are executed.
 pub(crate) fn prepare(port: u16, requests: &[u8]) {
     let mut stream = connect(port);
     stream.write_all(requests).expect("the server reads");
@@ -63,7 +63,7 @@ pub(crate) fn prepare(port: u16, requests: &[u8]) {
     stream.read_exact(&mut [0; 4]).expect("the server answers");
 }
 
-/// Connections that ask the same again and again.
+/// Connections that repeat the same request.
 pub(crate) struct Load {
     epoll: OwnedFd,
     clients: Vec<Client>,
@@ -77,7 +77,7 @@ struct Client {
 }
 
 impl Load {
-    /// Connects, each client once the one before is served; each request has an answer of `answer` bytes.
+    /// Connects the clients one at a time. Each request has a reply of `answer` bytes.
     pub(crate) fn connect(port: u16, requests: Vec<Vec<u8>>, answer: usize) -> Self {
         let epoll = epoll::create(CreateFlags::CLOEXEC).expect("epoll");
         let connect = |(index, request)| {
@@ -93,7 +93,7 @@ impl Load {
         Self { epoll, clients }
     }
 
-    /// Asks for so long. Returns how many answers came, and how long it really took.
+    /// Runs the load for `length`. Returns the number of replies and the actual duration.
     pub(crate) fn run(&mut self, answer: usize, length: Duration) -> (u64, Duration) {
         let mut events: Vec<Event> = Vec::with_capacity(1024);
         let mut buffer = vec![0; 1 << 20];
@@ -102,18 +102,18 @@ impl Load {
         }
         let start = Instant::now();
         let mut answers = 0;
-        let mut asking = true;
+        let mut is_running = true;
         let mut waiting = self.clients.len();
         while waiting > 0 {
-            asking &= start.elapsed() < length;
+            is_running &= start.elapsed() < length;
             events.clear();
             epoll::wait(&self.epoll, spare_capacity(&mut events), None).expect("epoll");
             for event in &events {
                 let index = usize::try_from(event.data.u64()).expect("a number of a client");
                 let client = &mut self.clients[index];
                 if client.is_answered(&mut buffer) {
-                    answers += u64::from(asking);
-                    if asking { client.ask(answer) } else { waiting -= 1 }
+                    answers += u64::from(is_running);
+                    if is_running { client.ask(answer) } else { waiting -= 1 }
                 }
             }
         }

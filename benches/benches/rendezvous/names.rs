@@ -1,6 +1,7 @@
-//! What the server's process asks for names: torch's server resolves the address of every client, so that a load says
-//! more of the machine's name service than of the server. The process sees files of ours in a mount namespace of its
-//! own: one that only look into `/etc/hosts`, or ones that ask a name service which never answers.
+//! Controls name resolution for the server's process. torch's server resolves the address of every
+//! client, so a load would otherwise measure the machine's name service. The process runs in its
+//! own mount namespace, with a configuration that either uses only `/etc/hosts` or queries a name
+//! server that never answers.
 
 use std::io;
 use std::net::UdpSocket;
@@ -9,22 +10,22 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// Where the name service listens, and is silent.
+/// The address of the name server that never answers.
 const ADDRESS: &str = "127.0.0.9";
 
-/// How names resolve.
+/// A name resolution configuration.
 pub(crate) struct Names {
     directory: TempDir,
     _silent: Option<UdpSocket>,
 }
 
 impl Names {
-    /// From `/etc/hosts` alone. Says why where this user may not.
+    /// Resolves from `/etc/hosts` only. Fails if this user cannot create the namespace.
     pub(crate) fn from_files() -> io::Result<Self> {
         Self::new("hosts: files\n", None)
     }
 
-    /// Slowly. Says why where this user may not.
+    /// Resolves through a name server that never answers. Fails if this user lacks the permissions.
     pub(crate) fn slow() -> io::Result<Self> {
         Self::new("hosts: dns\n", Some(UdpSocket::bind((ADDRESS, 53))?))
     }
@@ -42,7 +43,7 @@ impl Names {
         }
     }
 
-    /// The same command, in whose eyes names resolve so.
+    /// Wraps a command so that it runs with this configuration.
     pub(crate) fn seen_by(&self, command: &Command) -> Command {
         let file = |name: &str| -> PathBuf { self.directory.path().join(name) };
         let script = "mount --bind \"$0\" /etc/resolv.conf && mount --bind \"$1\" /etc/nsswitch.conf \

@@ -12,7 +12,7 @@ use muster_benches::{is_measurement, version};
 pub(crate) struct Server {
     child: Child,
     pub(crate) port: u16,
-    /// How long it took to make the server, without the start of its process.
+    /// The time to create the server, excluding the start of its process.
     pub(crate) made_in: Duration,
 }
 
@@ -20,7 +20,7 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Ours, built as the caller is.
+/// Returns the command for Muster's server, built with the caller's profile.
 pub(crate) fn ours() -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
@@ -36,7 +36,8 @@ pub(crate) fn ours() -> Command {
     Command::new(profile.join("examples/serve"))
 }
 
-/// torch's, and its version; `None`, with a word why, where it is not to be measured or cannot be had.
+/// Returns the command for torch's server and its version. Prints the reason and returns `None` if
+/// it is skipped.
 pub(crate) fn torch() -> Option<(Command, String)> {
     if !is_measurement() {
         eprintln!("skipped: torch's server takes part in measurements only (cargo bench)");
@@ -63,7 +64,7 @@ pub(crate) fn torch() -> Option<(Command, String)> {
 }
 
 impl Server {
-    /// Starts it; its first line is its port and the seconds that it took to make it.
+    /// Starts a server, whose first line of output is its port and its creation time in seconds.
     pub(crate) fn start(mut command: Command) -> Self {
         let mut child = command
             .stdin(Stdio::piped())
@@ -80,8 +81,8 @@ impl Server {
         Self { child, port, made_in: Duration::from_secs_f64(seconds) }
     }
 
-    /// The processor time that it has used.
-    pub(crate) fn processor(&self) -> Duration {
+    /// Returns the CPU time that the server has used.
+    pub(crate) fn cpu_time(&self) -> Duration {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("it runs");
         let nanoseconds = tasks.filter_map(|task| {
             let text = fs::read_to_string(task.ok()?.path().join("schedstat")).ok()?;

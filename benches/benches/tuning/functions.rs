@@ -1,4 +1,4 @@
-//! Functions whose best value is known, or at least how hard it is to find.
+//! Benchmark functions with a known optimum or known difficulty.
 
 use std::collections::BTreeMap;
 use std::f64::consts::PI;
@@ -12,7 +12,7 @@ pub(crate) type Assignments = BTreeMap<String, String>;
 pub(crate) struct Function {
     pub(crate) name: &'static str,
     pub(crate) parameters: Vec<Parameter>,
-    /// How much a measured value varies around the true one: one standard deviation.
+    /// The standard deviation of the measurement noise.
     pub(crate) noise: f64,
     pub(crate) value: fn(&Assignments) -> f64,
 }

@@ -1,5 +1,6 @@
-//! How good the best of 100 trials is with each algorithm, beside Optuna's sampler of the same kind, and how long a
-//! suggestion takes after thousands of trials. Arguments choose algorithms by name.
+//! Measures the best of 100 trials for each algorithm, compared with Optuna's sampler of the same
+//! kind, and the time of a suggestion after thousands of trials. Arguments select algorithms by
+//! name.
 
 mod functions;
 mod peer;
@@ -8,14 +9,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use functions::{Assignments, Function};
-use muster_benches::{Samples, describe, is_measurement, rounds};
+use muster_benches::{Samples, describe_machine, is_measurement, rounds};
 use muster_tuning::{Description, Outcome, Search, Trial};
 use peer::Optuna;
 
 const ALGORITHMS: [&str; 6] =
     ["random", "sobol", "tpe", "multivariate-tpe", "cmaes", "bayesianoptimization"];
 
-/// A search on a function, with noise that is the same for both contestants.
+/// A search on a function, with the same noise for Muster and Optuna.
 struct Run<'a> {
     function: &'a Function,
     seed: u64,
@@ -40,7 +41,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// A number of the standard normal distribution for each number.
+/// Maps a number deterministically to a standard normal sample.
 fn normal(number: u64) -> f64 {
     let unit = |salt: u64| {
         let mut bits = (number + salt).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -99,9 +100,9 @@ fn compare(algorithm: &str, function: &Function, optuna: &mut Option<Optuna>) {
 
 fn time(algorithm: &str, function: &Function, known: usize) {
     let drawn = self::search("random", function).suggest(1, &[], known).trials;
-    let trials = drawn.into_iter().map(|one| {
-        let value = (function.value)(&one.assignments);
-        trial(one.assignments, value)
+    let trials = drawn.into_iter().map(|suggestion| {
+        let value = (function.value)(&suggestion.assignments);
+        trial(suggestion.assignments, value)
     });
     let trials: Vec<Trial> = trials.collect();
     let search = search(algorithm, function);
@@ -117,13 +118,13 @@ fn time(algorithm: &str, function: &Function, known: usize) {
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let chosen: Vec<String> =
-        std::env::args().skip(1).filter(|one| !one.starts_with('-')).collect();
+        std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
     let mut optuna = Optuna::start();
     let functions = functions::all();
     for algorithm in ALGORITHMS {
-        if !chosen.is_empty() && !chosen.iter().any(|one| one == algorithm) {
+        if !chosen.is_empty() && !chosen.iter().any(|argument| argument == algorithm) {
             continue;
         }
         for function in &functions {

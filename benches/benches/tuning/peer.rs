@@ -18,7 +18,7 @@ pub(crate) struct Optuna {
 }
 
 impl Optuna {
-    /// Starts it with the `python3` of the path, if that has it.
+    /// Starts Optuna with the `python3` on the path, if it is installed there.
     pub(crate) fn start() -> Option<Self> {
         let peer = Peer::find("optuna (pip install optuna scipy torch greenlet)", || {
             let code = "import optuna; print('optuna', optuna.__version__)";

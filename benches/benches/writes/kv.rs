@@ -1,4 +1,4 @@
-//! As much of etcd's gRPC API as a put needs (`etcdserverpb.KV/Put` of etcd's `rpc.proto`).
+//! The part of etcd's gRPC API that a put needs (`etcdserverpb.KV/Put` of etcd's `rpc.proto`).
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// What it answers is not looked into.
+/// The response's fields are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
@@ -24,12 +24,13 @@ struct PutResponse {}
 pub(super) struct Client(Channel);
 
 impl Client {
-    /// Of the member at HOST:PORT, with connections as Muster's own clients make them.
+    /// Connects to the member at HOST:PORT in the same way as Muster's clients.
     pub(super) fn new(dialler: &Dialler, address: &str) -> Self {
         Self(dialler.channel(&dialler.endpoint(address).expect("an address")))
     }
 
-    /// Puts a value, and waits until it is committed. What fails is tried again for as long as Muster's client would.
+    /// Puts a value and waits until it is committed. Failures are retried for as long as Muster's
+    /// client would.
     pub(super) async fn put(&self, key: Vec<u8>, value: Vec<u8>) {
         let (request, begin) = (PutRequest { key, value }, Instant::now());
         while let Err(status) = self.try_to_put(request.clone()).await {

@@ -1,28 +1,33 @@
-//! Committed writes of three members on this machine, with fsync, by 1, 64 and 512 clients, beside etcd, in the clear and with TLS.
+//! Measures committed writes of three members on this machine, with fsync, by 1, 64 and 512
+//! clients, compared with etcd, with and without TLS.
 //!
-//! Muster is asked for two things: to submit a suspended PyTorchJob whose manifest has about 512 bytes, which is parsed,
-//! checked and becomes six records; and for one small change, labels of 512 bytes on a node, which become one record. A write to etcd is
-//! a put of 512 bytes that nobody looks into. All are asked over gRPC by the same library, each client one write after the
-//! other, through as many connections to the leader as are named (`--conns` and `--clients` of etcd's own benchmark); changes of
-//! Muster share a stream on each, which etcd does not have. The two take turns, so that what else the machine does strikes both.
+//! Muster gets two workloads. One submits a suspended PyTorchJob with a manifest of about 512
+//! bytes, which is parsed, validated and stored as six records. The other sets 512 bytes of labels
+//! on a node, which is one record. An etcd write is a put of 512 opaque bytes.
+//!
+//! All clients use the same gRPC library and write sequentially, over the stated number of
+//! connections to the leader (`--conns` and `--clients` of etcd's own benchmark). Muster's changes
+//! share one stream per connection, which etcd does not offer. The two systems alternate, so that
+//! other load on the machine affects both.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use muster_benches::{Etcd, Keys, Samples, describe, is_measurement, processors, rounds};
+use muster_benches::{Etcd, Keys, Samples, cpu_times, describe_machine, is_measurement, rounds};
 use muster_client::{Client, Credentials, api};
 use muster_tests::{Job, Members, Place};
 use muster_trust::{Authority, Dialler, Identity, KeyAndRequest, Subject, key_and_certificates};
 
 mod kv;
 
-/// How long each measurement writes; without a peer only as long as it takes to see that it works.
+/// Returns the duration of each measurement. In a test run it is only long enough to show that it
+/// works.
 fn span() -> Duration {
     if is_measurement() { Duration::from_secs(4) } else { Duration::from_millis(200) }
 }
 
-/// Who writes.
+/// The numbers of clients and connections.
 #[derive(Clone, Copy)]
 struct Load {
     clients: usize,
@@ -36,14 +41,14 @@ impl Load {
         Self { clients, connections }
     }
 
-    /// The writers, who share connections in turn.
+    /// Creates the writers, which share the connections round-robin.
     fn writers<W: Clone>(self, connect: impl Fn() -> W) -> Vec<W> {
         let connected: Vec<W> = (0..self.connections).map(|_| connect()).collect();
         connected.iter().cycle().take(self.clients).cloned().collect()
     }
 }
 
-const ROUNDS: usize = 3;
+const ROUND_COUNT: usize = 3;
 
 /// One write.
 trait Writer: Clone + Send + 'static {
@@ -101,21 +106,21 @@ impl Writer for Put {
     }
 }
 
-/// What one contestant did with a number of clients.
+/// The results of one system under one load.
 #[derive(Default)]
-struct Tally {
+struct Totals {
     writes: u32,
     seconds: f64,
-    /// What the three members used.
-    processor: f64,
+    /// The CPU time of the three members, in seconds.
+    cpu_time: f64,
     took: Samples,
 }
 
 static NUMBERS: AtomicU64 = AtomicU64::new(0);
 
 /// Writes for a while.
-async fn measure<W: Writer>(writers: Vec<W>, program: &str, tally: &mut Tally) {
-    let (begin, before) = (Instant::now(), processors(program));
+async fn measure<W: Writer>(writers: Vec<W>, program: &str, totals: &mut Totals) {
+    let (begin, before) = (Instant::now(), cpu_times(program));
     let end = begin + span();
     let mut tasks = tokio::task::JoinSet::new();
     for writer in writers {
@@ -130,39 +135,40 @@ async fn measure<W: Writer>(writers: Vec<W>, program: &str, tally: &mut Tally) {
         });
     }
     while let Some(took) = tasks.join_next().await {
-        for one in took.expect("no writer panics") {
-            tally.took.add(one);
-            tally.writes += 1;
+        for duration in took.expect("no writer panics") {
+            totals.took.add(duration);
+            totals.writes += 1;
         }
     }
-    tally.seconds += begin.elapsed().as_secs_f64();
+    totals.seconds += begin.elapsed().as_secs_f64();
     let spent = |(pid, now): (u32, f64)| now - before.get(&pid).unwrap_or(&0.0);
-    tally.processor += processors(program).into_iter().map(spent).sum::<f64>();
+    totals.cpu_time += cpu_times(program).into_iter().map(spent).sum::<f64>();
 }
 
-fn print(what: &str, load: Load, tally: &Tally) {
+fn print(what: &str, load: Load, totals: &Totals) {
     let Load { clients, connections } = load;
     println!(
         "{what}, {clients} clients on {connections} connections: {:.0} writes/s, p50 {:.2} ms, p99 {:.2} ms, {:.0} us of the members' processor time each",
-        f64::from(tally.writes) / tally.seconds,
-        tally.took.median() * 1e3,
-        tally.took.quantile(0.99) * 1e3,
-        tally.processor / f64::from(tally.writes) * 1e6
+        f64::from(totals.writes) / totals.seconds,
+        totals.took.median() * 1e3,
+        totals.took.quantile(0.99) * 1e3,
+        totals.cpu_time / f64::from(totals.writes) * 1e6
     );
 }
 
-/// What etcd shows its clients, who check it as Muster's check their members.
+/// Creates etcd's certificate, and a dialler that verifies it as Muster's clients verify their
+/// members.
 fn keys(folder: &std::path::Path) -> (Keys, Dialler) {
     let now = SystemTime::now();
     let authority = Authority::create("bench", now).expect("randomness");
-    let asked = KeyAndRequest::new().expect("randomness");
-    let life = Duration::from_secs(3600);
-    let signed = authority.issue(asked.request(), &Subject::Member { id: 1 }, now, life);
+    let key_request = KeyAndRequest::new().expect("randomness");
+    let lifetime = Duration::from_secs(3600);
+    let signed = authority.issue(key_request.request(), &Subject::Member { id: 1 }, now, lifetime);
     let ca = authority.certificate();
-    let identity = asked.certified(&signed.expect("it is a request"), ca, "bench");
-    let all = folder.join("identity.pem");
-    identity.expect("they go together").store(&all).expect("room");
-    let text = std::fs::read_to_string(all).expect("it was written");
+    let identity = key_request.certified(&signed.expect("it is a request"), ca, "bench");
+    let identity_path = folder.join("identity.pem");
+    identity.expect("they go together").store(&identity_path).expect("room");
+    let text = std::fs::read_to_string(identity_path).expect("it was written");
     let (key, certificates) = key_and_certificates(&text).expect("it is PEM");
     let keys = Keys { certificate: folder.join("etcd.crt"), key: folder.join("etcd.key") };
     std::fs::write(&keys.certificate, certificates).expect("room");
@@ -170,7 +176,7 @@ fn keys(folder: &std::path::Path) -> (Keys, Dialler) {
     (keys, Dialler::trusting(ca))
 }
 
-/// Who owns a member.
+/// Returns the credentials of a member's owner.
 fn owner(place: &Place, is_tls: bool) -> Credentials {
     if is_tls {
         let identity = Identity::load(&place.data().join("trust/operator.pem"));
@@ -187,7 +193,7 @@ fn node(members: &Members) -> Arc<str> {
 }
 
 fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
-    let way = if is_tls { "TLS" } else { "in the clear" };
+    let transport = if is_tls { "TLS" } else { "in the clear" };
     let members = if is_tls { Members::start_secure(3) } else { Members::start(3) };
     let leader = &members.places[members.leader()];
     let job = Job::shell("job-NUMBER", 0, "true");
@@ -196,40 +202,41 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
         std::fs::read_to_string(job.write(leader.data())).expect("it is there").into();
     let (folder, node) = (tempfile::tempdir().expect("room"), node(&members));
     let client = || {
-        let pass = owner(&members.places[0], is_tls);
-        Client::new(&leader.own_server(), pass).expect("an address")
+        let credentials = owner(&members.places[0], is_tls);
+        Client::new(&leader.own_server(), credentials).expect("an address")
     };
     let (secure, dialler) = keys(folder.path());
     let (keys, dialler) = if is_tls { (Some(secure), dialler) } else { (None, Dialler::plain()) };
     let etcd = is_measurement().then(|| Etcd::start_with(keys)).and_then(|started| {
-        let absent = |why| eprintln!("skipped: etcd: {why} (apt install etcd-server etcd-client)");
+        let absent =
+            |reason| eprintln!("skipped: etcd: {reason} (apt install etcd-server etcd-client)");
         started.map_err(absent).ok()
     });
-    let contest = Contest { runtime, way, etcd, dialler };
-    // Jobs come last: a hundred thousand of them would weigh on the small changes.
+    let comparison = Comparison { runtime, transport, etcd, dialler };
+    // Submit jobs last, because a hundred thousand of them would slow down the small changes.
     for load in Load::ALL {
         let label = || Label { client: client(), node: Arc::clone(&node) };
-        contest.run(load, "small changes", label);
+        comparison.run(load, "small changes", label);
     }
     for load in Load::ALL {
         let submit = || Submit { client: client(), manifest: Arc::clone(&manifest) };
-        contest.run(load, "submitted jobs", submit);
+        comparison.run(load, "submitted jobs", submit);
     }
 }
 
-/// Muster and etcd, in turns.
-struct Contest<'a> {
+/// Runs Muster and etcd alternately.
+struct Comparison<'a> {
     runtime: &'a tokio::runtime::Runtime,
-    way: &'a str,
+    transport: &'a str,
     etcd: Option<Etcd>,
     dialler: Dialler,
 }
 
-impl Contest<'_> {
+impl Comparison<'_> {
     fn run<W: Writer>(&self, load: Load, what: &str, connect: impl Fn() -> W) {
-        let Self { runtime, way, etcd, dialler } = self;
-        let (mut puts, mut writes) = (Tally::default(), Tally::default());
-        for _ in 0..rounds(ROUNDS) {
+        let Self { runtime, transport, etcd, dialler } = self;
+        let (mut puts, mut writes) = (Totals::default(), Totals::default());
+        for _ in 0..rounds(ROUND_COUNT) {
             if let Some(etcd) = etcd {
                 let address = etcd.leader_address();
                 let put = || Put(kv::Client::new(dialler, &address));
@@ -239,14 +246,14 @@ impl Contest<'_> {
             runtime.block_on(async { measure(writers(), "muster", &mut writes).await });
         }
         if let Some(etcd) = etcd {
-            print(&format!("{way}: {}, puts", etcd.version), load, &puts);
+            print(&format!("{transport}: {}, puts", etcd.version), load, &puts);
         }
-        print(&format!("{way}: Muster, {what}"), load, &writes);
+        print(&format!("{transport}: Muster, {what}"), load, &writes);
     }
 }
 
 fn main() {
-    println!("{}", describe());
+    println!("{}", describe_machine());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
