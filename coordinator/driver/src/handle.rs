@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use muster_consensus::{MemberId, SnapshotOutcome, Status};
+use muster_consensus::{ElectionError, MemberId, SnapshotOutcome, Status};
 use muster_coordinator_core::{Outcome as CoreOutcome, Refused, RoleView};
 use muster_model::{Reason, RequestId};
 use muster_state::{Accepted, Body, State};
@@ -34,7 +34,7 @@ pub(crate) enum Input {
     /// How consensus stands.
     Status(oneshot::Sender<Status>),
     /// Another voter shall lead: a certain one, or whichever is furthest.
-    Transfer { to: Option<MemberId>, reply: oneshot::Sender<Result<(), String>> },
+    Transfer { to: Option<MemberId>, reply: oneshot::Sender<Result<(), ElectionError>> },
 }
 
 /// What peers bring; it goes first.
@@ -162,14 +162,14 @@ impl Driver {
         Ok(outcome)
     }
 
-    /// Hands the leadership to another voter. The inner error is a sentence.
+    /// Hands the leadership to another voter. The inner error says why consensus refused.
     ///
     /// # Errors
     /// See [`DriverError`].
     pub async fn transfer_leader(
         &self,
         to: Option<MemberId>,
-    ) -> Result<Result<(), String>, DriverError> {
+    ) -> Result<Result<(), ElectionError>, DriverError> {
         let role = self.role();
         if !role.leads {
             return Err(self.not_leader(role.leader, false));

@@ -280,7 +280,7 @@ impl Pump {
             Input::Command { request, body, reply } => self.core.command(request, *body, reply),
             Input::Read(reader) => self.core.read(reader),
             Input::Transfer { to, reply } => {
-                let _ = reply.send(self.core.transfer(to).map_err(|error| error.to_string()));
+                let _ = reply.send(self.core.transfer(to));
             }
             Input::Status(reply) => {
                 let _ = reply.send(self.core.status());

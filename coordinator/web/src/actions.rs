@@ -35,8 +35,8 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
         };
         context.writer.delete(None, &deletion).await.map(drop)
     } else {
-        let patch =
-            json!({"metadata": {"uid": uid}, "spec": changed_spec(&subject, action, query)?});
+        let mut patch = json!({"metadata": {"uid": uid}});
+        add_action(&mut patch, &subject, action, query)?;
         let change = Change::Patch(Patch::Merge(patch));
         let write = Write { resource, namespace: subject.namespace.clone(), name, change };
         context.writer.write(None, &[write], &submit::options(false)).await.map(drop)
@@ -44,27 +44,17 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     done.map(|()| json!({})).map_err(|error| refused(resource.info(), &subject.name, error))
 }
 
-fn changed_spec(subject: &Subject, action: &str, query: &Query) -> Result<Value> {
-    let count = || {
-        query
-            .number("count")
-            .ok()
-            .flatten()
-            .ok_or_else(|| ApiStatus::bad_request("the count must be a whole number"))
-    };
-    let suspend = json!({"suspend": action == "suspend"});
-    Ok(match (action, subject.kind()) {
-        ("suspend" | "resume", "Job" | "TrainJob") => suspend,
-        ("suspend" | "resume", kind) if subject.resource.is_job() && kind != "Pod" => {
-            json!({"runPolicy": suspend})
-        }
-        ("terminate", "PipelineRun") => json!({"terminate": true}),
-        ("retry", "PipelineRun") => json!({"terminate": false, "retries": count()?}),
-        ("budget", "Experiment") => json!({"maxTrialCount": count()?}),
-        (_, kind) => {
-            return Err(ApiStatus::bad_request(format!("a {kind} has no action {action:?}")));
-        }
-    })
+/// Adds the fields that an action sets to a merge patch.
+fn add_action(patch: &mut Value, subject: &Subject, name: &str, query: &Query) -> Result<()> {
+    let action = subject.resource.action(name).ok_or_else(|| {
+        ApiStatus::bad_request(format!("a {} has no action {name:?}", subject.kind()))
+    })?;
+    let count = query.number("count").ok().flatten();
+    if action.needs_count() && count.is_none() {
+        return Err(ApiStatus::bad_request("the count must be a whole number"));
+    }
+    action.apply(patch, count);
+    Ok(())
 }
 
 async fn on_node(context: &RestContext, caller: &Caller, action: &str, query: &Query) -> Result {

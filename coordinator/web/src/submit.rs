@@ -9,6 +9,7 @@ use muster_apiserver::{
 use muster_driver::{Clock, DriverError};
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
 use muster_model::Namespace;
+use muster_model::annotations::RUN;
 use muster_scheduler::{Policy, plan};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -181,10 +182,7 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
             &["suspend", "terminate", "retries", "archived", "recurringRun", "scheduledTime"][..],
         ),
         ("/spec/runPolicy", &["suspend"]),
-        (
-            "/metadata/annotations",
-            &["kubectl.kubernetes.io/last-applied-configuration", muster_kinds::RUN],
-        ),
+        ("/metadata/annotations", &["kubectl.kubernetes.io/last-applied-configuration", RUN]),
     ];
     for (place, fields) in of_the_old_run {
         if let Some(object) = old.pointer_mut(place).and_then(Value::as_object_mut) {

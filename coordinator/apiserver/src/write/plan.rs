@@ -2,10 +2,11 @@
 
 use muster_apimachinery::{apply_configuration, json_patch, merge_patch, strategic_patch};
 use muster_kinds::{
-    Admission, AdmitContext, Admitted, AdmittedObject, RUN, Rejection, Resource, SUBMIT_DIR,
-    Source, Warning, WarningKind,
+    Admission, AdmitContext, Admitted, AdmittedObject, Rejection, Resource, Source, Warning,
+    WarningKind,
 };
-use muster_model::{FOLDER, FieldError, FieldPath, Problem, ResourceName, Uid};
+use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
+use muster_model::{FieldError, FieldPath, Problem, ResourceName, Uid};
 use muster_state::{Apply, State};
 use serde_json::{Value, json};
 
@@ -181,7 +182,7 @@ impl Planner<'_> {
         let is_idle = trains
             && job.gang.request().get(&gpu) == 0
             && nodes.any(|(id, node)| node.capacity.get(&gpu) > self.state.reserved(*id).get(&gpu))
-            && job.manifest["metadata"]["annotations"][RUN].is_null()
+            && JobOptions::of(&job.manifest).run.is_none()
             && !job.manifest["spec"].to_string().contains(&gpu.to_string());
         is_idle.then(|| {
             format!("no replica requests a GPU, and so none sees one; to train on GPUs, set resources.limits[\"{gpu}\"]")

@@ -79,11 +79,11 @@ pub struct WriteOptions {
     pub dry_run: bool,
     /// What becomes of fields that are not known.
     pub unknown_fields: UnknownFields,
-    /// The directory that a manifest came from, see [`muster_kinds::SUBMIT_DIR`]. Empty: none.
+    /// The directory that a manifest came from, see [`muster_model::annotations::SUBMIT_DIR`]. Empty: none.
     pub submit_dir: String,
     /// The virtual environment that is active there. Empty: none.
     pub virtual_environment: String,
-    /// What was sent of the directory, see [`muster_model::FOLDER`]. Empty: nothing.
+    /// What was sent of the directory, see [`muster_model::annotations::FOLDER`]. Empty: nothing.
     pub folder: String,
 }
 

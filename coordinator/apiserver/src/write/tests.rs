@@ -353,3 +353,42 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         json!({"limits": {"nvidia.com/gpu": 1}});
     assert_eq!(warnings(&member, with), [""; 0]);
 }
+
+#[test]
+fn a_mistyped_annotation_is_a_warning_even_with_strict_field_validation() {
+    let mut member = Member::new();
+    member.write("kubectl", "PyTorchJob", Change::Create(job(json!({})))).unwrap();
+    let strict = WriteOptions { unknown_fields: UnknownFields::Refuse, ..as_manager("kubectl") };
+    let patch = merge(json!({"metadata": {"annotations": {"muster.dev/foldr": "send"}}}));
+    let writes = [to_one("PyTorchJob", patch)];
+    let planned = plan(&member.state, "test", &writes, &strict, &["s".to_owned()]).unwrap();
+    assert_eq!(
+        planned[0].written.warnings,
+        [
+            r#"metadata.annotations[muster.dev/foldr]: unknown annotation; did you mean "muster.dev/folder"?"#
+        ]
+    );
+}
+
+#[test]
+fn a_job_that_was_stored_with_another_spelling_keeps_it_when_it_is_suspended() {
+    let mut member = Member::new();
+    let mut manifest = job(json!({}));
+    manifest["spec"]["pytorchReplicaSpecs"]["Worker"]["template"]["metadata"] =
+        json!({"annotations": {"muster.dev/spread": "True"}});
+    let writes = [to_one("PyTorchJob", Change::Create(manifest))];
+    let planned = plan(&member.state, "test", &writes, &as_manager("kubectl"), &["s".to_owned()]);
+    let Some(Apply::Create(mut create)) = planned.unwrap().remove(0).command else {
+        panic!("it creates a job");
+    };
+    let pod = &mut create.gang.roles[0].pod;
+    assert!(pod.options().spread());
+    // Version 0.2 stored the value as it was written, and ignored it.
+    pod.annotations.insert("muster.dev/spread".into(), "True".into());
+    member.submit(Body::Apply(vec![Apply::Create(create)]));
+
+    let suspend = merge(json!({"spec": {"runPolicy": {"suspend": true}}}));
+    member.write("kubectl", "PyTorchJob", suspend).unwrap();
+    let (_, stored) = member.state.tables().jobs.iter().next().unwrap();
+    assert!(stored.gang.run_policy.suspend && !stored.gang.roles[0].pod.options().spread());
+}

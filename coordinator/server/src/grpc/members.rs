@@ -163,7 +163,13 @@ impl wire::members_server::Members for MembersApi {
         }
         let to = self.successor(to).await?;
         self.driver.transfer_leader(to).await.map_err(|error| status_of(&error))?.map_err(
-            |why| with_code(Code::FailedPrecondition, ErrorCode::INVALID_MEMBER_CHANGE, why),
+            |why| {
+                with_code(
+                    Code::FailedPrecondition,
+                    ErrorCode::INVALID_MEMBER_CHANGE,
+                    why.to_string(),
+                )
+            },
         )?;
         Ok(Response::new(wire::TransferLeaderReply { led: false }))
     }
