@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "muster/v1/members.proto",
             "muster/v1/trust.proto",
             "muster/v1/folder.proto",
+            "muster/v1/blobs.proto",
             "katib/v1beta1/api.proto",
             "torchft/lighthouse.proto",
         ],
@@ -22,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".muster.v1.ExecOutput.stdout")
         .bytes(".muster.v1.ExecOutput.stderr")
         .bytes(".muster.v1.FilesPiece.data")
+        .bytes(".muster.v1.BlobChunk.data")
         .bytes(".muster.v1.FolderPart.data")
         .bytes(".muster.v1.ImagePart.data")
         .bytes(".muster.v1.Object.json")

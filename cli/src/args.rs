@@ -164,6 +164,8 @@ pub(crate) enum Command {
     Restore(Restore),
     /// List, build and prune the cached environments that images map to.
     Env(Env),
+    /// Show the caches on this machine, their sizes and their budgets.
+    Disk(Output),
     /// Show the coordinator's status.
     Status(Output),
     /// Collect logs and state for a bug report, without secrets.
@@ -312,6 +314,10 @@ pub(crate) struct Node {
     /// [default: DATA_DIR/agent/claims]
     #[arg(long, value_name = "DIR", env = "MUSTER_CLAIMS_DIR")]
     pub(crate) claims_dir: Option<PathBuf>,
+    /// The limit for cached environments, images and folders together, such as 200GB. The least recently used are deleted
+    /// first, and never those in use. [default: 55 % of the file system]
+    #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = size)]
+    pub(crate) disk_budget: Option<u64>,
     /// Do not use control groups. Limits are not enforced then.
     #[arg(long)]
     pub(crate) no_cgroups: bool,

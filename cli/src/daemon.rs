@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
+use muster_disk::{Durability, write_atomic_private};
 use muster_model::ErrorCode;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -101,12 +102,11 @@ impl Endpoint {
 
     /// Writes the endpoint file.
     pub(crate) fn publish(&self, data: &Path) -> io::Result<()> {
-        let path = Self::path(data);
-        let new = path.with_extension("new");
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec_pretty(self)?)?;
-        fs::rename(new, path)
+        write_atomic_private(
+            &Self::path(data),
+            &serde_json::to_vec_pretty(self)?,
+            Durability::Buffered,
+        )
     }
 
     /// Removes the endpoint file when the daemon stops.

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Job, Machines, Place, until};
-use serde_json::json;
+use muster_tests::{Job, Machines, Place, Role, until};
+use serde_json::{Value, json};
 
 /// A folder with a program and the manifest of a job that runs it.
 fn project(place: &Path, name: &str) -> Job {
@@ -94,4 +94,34 @@ fn another_member_has_the_folder_when_the_leader_is_gone() {
         let logs = machines.from(other, &["logs", "kept"]);
         logs.stdout.contains("[master-0] here\n").then_some(())
     });
+}
+
+#[test]
+fn a_node_evicts_old_folders_to_stay_within_its_disk_budget() {
+    let mut place = Place::new();
+    // The budget also covers environments, so this node must not share those of other tests.
+    let environments = place.data().join("environments").to_string_lossy().into_owned();
+    place.environment.push(("MUSTER_ENVIRONMENTS".into(), environments));
+    place.flags = vec!["--disk-budget".into(), "2500k".into()];
+    place.start(Role::Up);
+    place.wait_until_ready();
+    let folder = place.data().join("project");
+    for name in ["a", "b", "c"] {
+        let job = project(place.data(), name).write(&folder);
+        fs::write(folder.join("work.sh"), "true").expect("room");
+        fs::write(folder.join("weights"), name.repeat(1_000_000)).expect("room");
+        place.muster(&["run", &job.to_string_lossy()]).ok();
+    }
+    let report = until("the oldest folder is evicted", || {
+        let output = place.muster(&["disk", "-o", "json"]).ok().stdout;
+        let report: Value = serde_json::from_str(&output).expect("JSON");
+        (report[0]["size"].as_u64()? <= 2_500_000).then_some(report)
+    });
+    assert_eq!(report[0]["budget"], 2_500_000);
+    assert_eq!(report[0]["caches"][2]["name"], "folders");
+    assert!(report[0]["caches"][2]["size"].as_u64() > Some(2_000_000), "{report:#}");
+    assert!(
+        report[1]["size"].as_u64() > Some(3_000_000),
+        "the coordinator has its own: {report:#}"
+    );
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use muster_agent::agent::{Access, Agent, EnrolError, Error};
+use muster_agent::agent::{Access, Agent, EnrolError, Error, MissingCertificate};
 use muster_model::ErrorCode;
 use muster_service::{OnEnd, OnStop, Signals, Supervisor, TaskKind};
 use muster_trust::{JoinToken, UserToken};
@@ -35,11 +35,13 @@ pub(super) fn failed(error: &Error) -> Failure {
 /// As [`failed`], but explains a missing token file.
 fn without_token(error: &Error, file: Option<&Path>) -> Failure {
     match (error, file.filter(|file| !muster_trust::exists(file))) {
-        (Error::Enrol(EnrolError::NoToken("")), Some(file)) => Failure::usage(format!(
-            "there is no join token at {}, and this agent has no certificate yet: create a token with `muster token create \
+        (Error::Enrol(EnrolError::NoToken(MissingCertificate::NeverJoined)), Some(file)) => {
+            Failure::usage(format!(
+                "there is no join token at {}, and this agent has no certificate yet: create a token with `muster token create \
              --role agent` on a member",
-            file.display()
-        )),
+                file.display()
+            ))
+        }
         _ => failed(error),
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use muster_agent::agent::{gpu_of, images_folder};
+use muster_agent::agent::{NodeCaches, gpu_of, images_folder};
 use muster_agent::machine::{self, Overrides};
+use muster_disk::human_size;
 use muster_environments::{
     BuildContext, EnvironmentStore, Error, Gpu, ImageMap, PruneRule, Stored, Target, Wishes,
-    human_size,
 };
 use muster_model::ErrorCode;
 use muster_model::annotations::PACKAGES;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::images;
 use super::interrupts::Interrupts;
-use super::node_options::{environments_root, image_map, known_registries};
+use super::node_options::{environments_root, image_map, known_registries, node_caches};
 use crate::args::{EnvCommand, Format, Global};
 use crate::connect::data_dir;
 use crate::exit::{Failure, INTERRUPTED};
@@ -36,7 +36,9 @@ pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Fail
     match command {
         EnvCommand::Images(output) => images::list(&images_root, output.output)?,
         EnvCommand::Pull { image, registries } => {
-            images::pull(&images_root, &image, known_registries(&registries))?;
+            let environments = store.root().to_owned();
+            let caches = NodeCaches { environments, ..node_caches(&data)? };
+            images::pull(&caches, &image, known_registries(&registries))?;
         }
         EnvCommand::List(output) => list(&store, output.output)?,
         EnvCommand::Prune { older_than, dry_run } => {

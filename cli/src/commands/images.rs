@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_agent::agent::OwnImages;
-use muster_environments::human_size;
+use muster_agent::agent::{NodeCaches, OwnImages, images_folder};
+use muster_disk::human_size;
 use muster_images::{Registries, Store, Stored};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ fn failed(error: impl std::fmt::Display) -> Failure {
 }
 
 pub(super) fn list(root: &Path, format: Format) -> Result<(), Failure> {
-    let images = Store::open(root, None).and_then(|store| store.list()).map_err(failed)?;
+    let images = Store::open(root).and_then(|store| store.list()).map_err(failed)?;
     match format {
         Format::Json | Format::Yaml => {
             let values = images.iter().map(to_json).collect();
@@ -54,18 +54,23 @@ fn to_json(image: &Stored) -> Value {
     })
 }
 
-pub(super) fn pull(root: &Path, image: &str, registries: Registries) -> Result<(), Failure> {
+pub(super) fn pull(
+    caches: &NodeCaches,
+    image: &str,
+    registries: Registries,
+) -> Result<(), Failure> {
     let spinner = Spinner::start(&format!("image {image}"));
     let variables: Vec<_> = std::env::vars().collect();
-    let images = OwnImages::new(root.to_owned(), registries);
-    images.pull(image, &variables, &mut |text| spinner.tell(&text)).map_err(failed)?;
+    let images = OwnImages::new(images_folder(&caches.environments), registries);
+    let _held = images.pull(image, &variables, &mut |text| spinner.tell(&text)).map_err(failed)?;
+    caches.enforce_budget(&[]);
     spinner.finish(&format!("image {image} is there"));
     Ok(())
 }
 
 /// Removes images that nobody uses.
 pub(super) fn prune(root: &Path, unused_for: Duration, dry_run: bool) -> Result<(), Failure> {
-    let store = Store::open(root, None).map_err(failed)?;
+    let store = Store::open(root).map_err(failed)?;
     if dry_run {
         let is_old = |image: &&Stored| {
             !image.in_use && image.last_used.elapsed().is_ok_and(|since| since >= unused_for)
@@ -76,7 +81,7 @@ pub(super) fn prune(root: &Path, unused_for: Duration, dry_run: bool) -> Result<
         }
         return Ok(());
     }
-    let pruned = store.prune(0, unused_for).map_err(failed)?;
+    let pruned = store.prune(unused_for).map_err(failed)?;
     pruned.images.iter().for_each(|digest| line(format!("image {digest} removed")));
     if pruned.bytes > 0 {
         say(format!("images: {} removed", human_size(pruned.bytes)));

@@ -9,6 +9,7 @@ mod cp;
 mod debug;
 mod delete;
 mod describe;
+mod disk;
 mod down;
 mod edit;
 mod env;
@@ -62,6 +63,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Coordinator(args) => coordinator::run(&global, &args),
         Command::Agent(args) => agent::run(&global, args),
         Command::Env(args) => env::run(&global, args.command),
+        Command::Disk(output) => disk::run(&global, output.output),
         Command::Examples(args) => examples::run(&args),
         Command::Version(output) => version::run(output.output),
         Command::Completions { shell } => {

@@ -3,14 +3,17 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use muster_agent::agent::{Access, Config, EnvironmentOptions, default_node_name};
+use muster_agent::agent::{Access, Config, EnvironmentOptions, NodeCaches, default_node_name};
 use muster_agent::machine::{CgroupOptions, Overrides};
 use muster_agent::runtime::ShimCommand;
 use muster_environments::{EnvironmentStore, Machine};
-use muster_model::NodeName;
+use muster_model::{ErrorCode, NodeName};
 
 use crate::args::{Node, Registries};
 use crate::exit::Failure;
+
+/// The agent's part of the data directory.
+const AGENT_DIRECTORY: &str = "agent";
 
 /// The coordinator of an agent, and its access to it.
 pub(super) struct Membership {
@@ -37,7 +40,7 @@ pub(super) fn agent_config(
         None => Overrides::default(),
     };
     Ok(Config {
-        data: data.join("agent"),
+        data: data.join(AGENT_DIRECTORY),
         coordinator: target.coordinator,
         access: target.access,
         node_name,
@@ -47,6 +50,7 @@ pub(super) fn agent_config(
             root: environments_root(data),
             map: image_map(data, node.images.as_deref()),
         },
+        disk_budget: node.disk_budget,
         runtime: node.runtime,
         engine: node.engine.clone(),
         registries: known_registries(&node.registries),
@@ -57,6 +61,25 @@ pub(super) fn agent_config(
         witness_port: node.witness_port,
         variables: variables(),
     })
+}
+
+/// The caches as the agent of this data directory last configured them, or else the defaults.
+pub(super) fn node_caches(data: &Path) -> Result<NodeCaches, Failure> {
+    let agent = data.join(AGENT_DIRECTORY);
+    let saved = NodeCaches::load(&agent).map_err(|error| unreadable_data_dir(data, &error))?;
+    Ok(saved.unwrap_or_else(|| NodeCaches {
+        data: agent,
+        environments: environments_root(data),
+        budget: None,
+    }))
+}
+
+pub(super) fn unreadable_data_dir(data: &Path, error: &std::io::Error) -> Failure {
+    let message = format!(
+        "cannot read the data directory {}: {error}; run this command as its owner",
+        data.display()
+    );
+    Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, message)
 }
 
 /// How registries are reached.

@@ -54,7 +54,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         };
         let access = match (started.certifier(), addresses.token) {
             (Some(certifier), _) => {
-                Access::Here(Arc::new(move |subject| certifier.certify(subject)))
+                Access::Here(Arc::new(move |subject| Ok(certifier.certify(subject)?)))
             }
             (None, token) => Access::OwnersToken(token.unwrap_or_default()),
         };

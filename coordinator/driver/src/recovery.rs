@@ -170,11 +170,7 @@ pub fn is_member(dir: &Path) -> bool {
 
 fn write_durably(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
     fs::create_dir_all(dir)?;
-    let new = path.with_extension("new");
-    fs::write(&new, text)?;
-    fs::File::open(&new)?.sync_all()?;
-    fs::rename(&new, path)?;
-    fs::File::open(dir)?.sync_all()
+    muster_disk::write_atomic(path, text.as_bytes(), muster_disk::Durability::Synced)
 }
 
 /// Begins the log of a new member: alone in a new cluster, or without anything in one that exists.

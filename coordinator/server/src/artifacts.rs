@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use muster_disk::{Cache, Entry};
 use muster_driver::{Driver, DriverError};
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_kinds::timestamp;
@@ -140,17 +140,40 @@ fn clean(state: &State, made: Vec<Made>, limit: Option<u64>) {
         }
     }
     let Some(limit) = limit else { return };
-    let mut sized: Vec<_> =
-        kept.into_iter().map(|(used, folder)| (used, size(&folder), folder)).collect();
-    let mut total: u64 = sized.iter().map(|(_, size, _)| size).sum();
-    sized.retain(|(used, ..)| used.is_some());
-    sized.sort();
-    for (_, size, folder) in sized {
-        if total <= limit {
-            return;
+    let entries = kept.into_iter().map(|(used, folder)| Entry {
+        size: muster_disk::usage(&folder),
+        id: folder.to_string_lossy().into_owned(),
+        last_used: UNIX_EPOCH + Duration::from_millis(used.map_or(0, |at| at.0)),
+        is_held: used.is_none(),
+    });
+    if let Err(error) = muster_disk::shrink(&StepFolders(entries.collect()), limit) {
+        warn!(%error, "cannot keep the artifacts within --artifact-limit");
+    }
+}
+
+/// The output folders of steps as they were measured. The id of an entry is its path.
+struct StepFolders(Vec<Entry>);
+
+impl StepFolders {
+    fn existing(&self) -> impl Iterator<Item = &Entry> {
+        self.0.iter().filter(|entry| Path::new(&entry.id).exists())
+    }
+}
+
+impl Cache for StepFolders {
+    fn usage(&self) -> u64 {
+        self.existing().map(|entry| entry.size).sum()
+    }
+
+    fn entries(&self) -> io::Result<Vec<Entry>> {
+        Ok(self.existing().cloned().collect())
+    }
+
+    fn evict(&self, ids: &[String]) -> io::Result<()> {
+        for folder in ids {
+            delete(Path::new(folder), "there are more artifacts than --artifact-limit allows");
         }
-        delete(&folder, "there are more artifacts than --artifact-limit allows");
-        total -= size;
+        Ok(())
     }
 }
 
@@ -180,15 +203,4 @@ fn delete(folder: &Path, why: &str) {
             return;
         }
     }
-}
-
-/// The bytes on disk of all that is in a folder. Links are not followed.
-fn size(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => size(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    });
-    sizes.sum()
 }

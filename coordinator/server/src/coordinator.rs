@@ -8,12 +8,14 @@ use std::time::Duration;
 use muster_apiserver::{
     AccessLayer, Activity, Authorities, Feed, Guard, PendingReasons, RestContext, Writer,
 };
+use muster_blobs::BlobService;
 use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
 };
 use muster_folders::{Arrivals, Parts as FolderParts, Store as FolderStore};
 use muster_model::Uid;
 use muster_proto::v1::agents_server::AgentsServer;
+use muster_proto::v1::blobs_server::BlobsServer;
 use muster_proto::v1::folder_parts_server::FolderPartsServer;
 use muster_proto::v1::folders_server::FoldersServer;
 use muster_proto::v1::members_server::MembersServer;
@@ -35,6 +37,7 @@ use tonic::transport::Server;
 use tracing::info;
 
 use crate::artifacts::Artifacts;
+use crate::caches;
 use crate::commits::Commits;
 use crate::config::{Config, Error as ConfigError, JoinWith};
 use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi};
@@ -395,7 +398,8 @@ impl Coordinator {
             cluster: cluster.clone(),
         };
         tasks.spawn(ARTIFACTS, stopping(artifacts.keep(driver.clone())));
-        let folders = FolderStore::open(&self.config.data.join("coordinator/folders"));
+        caches::save_settings(&self.config);
+        let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
         let folders = folders.map_err(|error| Error::Store(error.to_string()))?;
         let arrivals = Arrivals::default();
         let keeping =
@@ -464,8 +468,11 @@ impl Coordinator {
         let driver = started.driver.clone();
         let limit = muster_proto::MAX_MESSAGE_BYTES;
         let members = MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.room());
-        let parts = FolderParts::new(folders.clone(), arrivals);
-        let parts = FolderPartsServer::new(parts).max_decoding_message_size(limit);
+        let blobs = BlobService {
+            folders: Some(Arc::new(FolderParts::new(folders.clone(), arrivals))),
+            images: None,
+        };
+        let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
         let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders));
         let native = MusterServer::new(Api::new(native))
             .max_decoding_message_size(limit)
@@ -483,6 +490,7 @@ impl Coordinator {
             .add_service(native)
             .add_service(rest.web.clone())
             .add_service(folders)
+            .add_service(BlobsServer::new(blobs).max_decoding_message_size(limit))
             .add_service(parts)
             .add_service(agents)
             .add_service(peers)

@@ -2,8 +2,10 @@
 
 use std::collections::HashSet;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
+use muster_blobs::{Peer, Source};
 use muster_controllers::Experiments;
 use muster_driver::{Driver, DriverError};
 use muster_folders::{Arrivals, Digest, Store, fetch};
@@ -36,7 +38,10 @@ pub(crate) async fn keep(
         ticks.tick().await;
         let (own, members) = (driver.role().member, driver.members().borrow().clone());
         let others = members.iter().filter(|(id, _)| **id != own).map(|(_, address)| address);
-        let sources: Vec<_> = others.filter_map(|one| dial.folder_parts(one).ok()).collect();
+        let connections = others.filter_map(|address| dial.connection(address).ok());
+        let sources: Vec<_> = connections
+            .map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) })
+            .collect();
         if sources.is_empty() {
             continue;
         }
@@ -48,13 +53,13 @@ pub(crate) async fn keep(
         here.retain(|one| needed.contains(one));
         told.retain(|one| needed.contains(one));
         for folder in needed.difference(&here.clone()) {
-            match fetch(&store, &arrivals, *folder, sources.clone()).await {
+            match fetch(&store, &arrivals, *folder, &sources).await {
                 Ok(()) => {
                     here.insert(*folder);
                     told.remove(folder);
                 }
-                Err(why) if told.insert(*folder) => {
-                    warn!(%folder, why, "a folder that jobs need is not at this member yet");
+                Err(error) if told.insert(*folder) => {
+                    warn!(%folder, %error, "a folder that jobs need is not at this member yet");
                 }
                 Err(_) => {}
             }

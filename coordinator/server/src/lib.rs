@@ -5,6 +5,7 @@
 
 mod artifacts;
 mod backup;
+mod caches;
 mod checks;
 mod commits;
 mod config;
@@ -24,6 +25,7 @@ mod token;
 mod trust;
 
 pub use backup::{Error as RestoreError, Restored, restore};
+pub use caches::disk_usage;
 pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinWith};
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started};
 pub use token::token_path;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use muster_proto::v1::folder_parts_client::FolderPartsClient;
 use muster_proto::v1::peers_client::PeersClient;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{AddressError, Credentials};
@@ -31,7 +30,11 @@ impl Dial {
         Self { pass }
     }
 
-    fn connection(&self, address: &str) -> Result<Connection, AddressError> {
+    /// A connection to the member at HOST:PORT, which is established on first use.
+    ///
+    /// # Errors
+    /// When the address is invalid.
+    pub fn connection(&self, address: &str) -> Result<Connection, AddressError> {
         let dialler = self.pass.dialler();
         let endpoint = dialler
             .endpoint(address)?
@@ -51,17 +54,6 @@ impl Dial {
         Ok(PeersClient::new(self.connection(address)?)
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit))
-    }
-
-    /// A client of the folders at the member at HOST:PORT.
-    ///
-    /// # Errors
-    /// When that is no address.
-    pub fn folder_parts(
-        &self,
-        address: &str,
-    ) -> Result<FolderPartsClient<Connection>, AddressError> {
-        self.connection(address).map(FolderPartsClient::new)
     }
 
     /// A client of the cluster's trust at the member at HOST:PORT.

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_blobs::Digest;
 use tokio::sync::watch;
-
-use crate::digest::Digest;
 
 /// The folders that are being fetched. Clones share them.
 #[derive(Debug, Clone, Default)]

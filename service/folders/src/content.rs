@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use crate::digest::{Digest, Hasher};
+use muster_blobs::{Digest, Hasher};
 
 /// The bytes of a part; the last one of a file may have fewer.
 const PART: u64 = 4 << 20;
@@ -31,7 +31,7 @@ impl Content {
     /// What a file has now.
     pub(crate) fn of_file(path: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
-        let (mut hasher, mut digests) = (Hasher::new(), Vec::new());
+        let (mut hasher, mut digests) = (Hasher::default(), Vec::new());
         let (mut piece, mut size) = (vec![0; PIECE], 0);
         loop {
             let mut length = 0;
@@ -44,7 +44,7 @@ impl Content {
             size += length as u64;
             let is_end = length < PIECE;
             if size % PART == 0 && length > 0 || is_end && size % PART != 0 {
-                digests.push(std::mem::replace(&mut hasher, Hasher::new()).finish());
+                digests.push(std::mem::take(&mut hasher).finish());
             }
             if is_end {
                 return Ok(Self { digests, size });

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use crate::digest::Digest;
+use muster_blobs::Digest;
+
 use crate::error::Error;
 use crate::list::{Entry, List, What};
 use crate::store::{Store, files_below};

@@ -3,9 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_blobs::Digest;
 use thiserror::Error as ThisError;
-
-use crate::digest::Digest;
 
 /// Why a folder cannot be read, kept or unpacked.
 #[derive(Debug, ThisError)]

@@ -1,17 +1,15 @@
 //! Getting a folder from other machines.
 
+use std::sync::Arc;
+
+use muster_blobs::{BlobRequest, Collection, Digest, Selection, Source, to_folder_part};
 use muster_proto::v1 as wire;
-use muster_proto::v1::folder_parts_client::FolderPartsClient;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
-use tonic::body::Body;
-use tonic::client::GrpcService;
-use tonic::codegen::{Bytes, StdError};
 
 use crate::arrivals::Arrivals;
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::parts::Receiver;
 use crate::store::Store;
@@ -62,48 +60,63 @@ pub async fn receive(
     }
 }
 
-/// Fetches what is missing of a folder. The sources are asked one after the other, each as long as it has something.
+/// Why a folder could not be fetched. If several sources were tried, this is the error of the last one.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error("there is no machine to fetch it from")]
+    NoSource,
+    #[error("no machine has it any more")]
+    NotFound,
+    #[error("{}", .0.message())]
+    Transfer(#[from] Status),
+    #[error(transparent)]
+    Store(#[from] Error),
+}
+
+/// Fetches the missing parts of a folder. Each source is used, in order, for as long as it provides new parts.
 ///
 /// # Errors
-/// When none of them has the rest, with what the last one said.
-pub async fn fetch<S>(
+/// When parts are still missing after the last source.
+pub async fn fetch(
     store: &Store,
     arrivals: &Arrivals,
     folder: Digest,
-    sources: Vec<FolderPartsClient<S>>,
-) -> Result<(), String>
-where
-    S: GrpcService<Body>,
-    S::Error: Into<StdError>,
-    S::ResponseBody: tonic::codegen::Body<Data = Bytes> + Send + 'static,
-    <S::ResponseBody as tonic::codegen::Body>::Error: Into<StdError> + Send,
-{
+    sources: &[Arc<dyn Source>],
+) -> Result<(), FetchError> {
     let _arriving = arrivals.begin(folder);
-    let missing = async || {
-        let store = store.clone();
-        let missing = spawn_blocking(move || store.missing(folder)).await;
-        missing.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
-    };
-    let mut left = missing().await?;
-    let mut last = "nobody could be asked".to_owned();
-    for mut source in sources {
-        while !left.is_empty() {
-            let digests = left.iter().map(|part| part.to_bytes()).collect();
-            let request = wire::GetPartsRequest { folder: folder.to_bytes(), digests };
-            let told = arrivals.clone();
-            let ended = match source.get_parts(request).await {
-                Ok(parts) => receive(store, parts.into_inner(), move |_| told.tell()).await,
-                Err(status) => Ok(Err(status)),
+    let mut missing = find_missing(store, folder).await?;
+    let mut last_error = FetchError::NoSource;
+    for source in sources {
+        while !missing.is_empty() {
+            let transferred = transfer(store, arrivals, folder, &**source, missing.clone()).await;
+            let before = std::mem::replace(&mut missing, find_missing(store, folder).await?);
+            last_error = match transferred {
+                Ok(()) if missing != before => continue,
+                Ok(()) => FetchError::NotFound,
+                Err(error) => error,
             };
-            let before = std::mem::replace(&mut left, missing().await?);
-            match ended {
-                Ok(Ok(())) if left.len() < before.len() || left != before => continue,
-                Ok(Ok(())) => last = "it is not there any more".into(),
-                Ok(Err(status)) => last = status.message().to_owned(),
-                Err(error) => last = error.to_string(),
-            }
             break;
         }
     }
-    if left.is_empty() { Ok(()) } else { Err(last) }
+    if missing.is_empty() { Ok(()) } else { Err(last_error) }
+}
+
+async fn find_missing(store: &Store, folder: Digest) -> Result<Vec<Digest>, Error> {
+    let store = store.clone();
+    let missing = spawn_blocking(move || store.missing(folder)).await;
+    missing.unwrap_or(Err(Error::Protocol("listing the missing parts of a folder has failed")))
+}
+
+async fn transfer(
+    store: &Store,
+    arrivals: &Arrivals,
+    folder: Digest,
+    source: &dyn Source,
+    parts: Vec<Digest>,
+) -> Result<(), FetchError> {
+    let (collection, selection) = (Collection::Folder(folder), Selection::Digests(parts));
+    let chunks = source.get(BlobRequest { collection, selection, offset: 0 }).await?;
+    let messages = futures_util::TryStreamExt::map_ok(chunks, to_folder_part);
+    let arrivals = arrivals.clone();
+    Ok(receive(store, messages, move |_| arrivals.tell()).await??)
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_disk::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
@@ -45,15 +46,12 @@ impl Known {
     }
 
     pub(crate) fn write(&self, file: &Path) {
-        let new = file.with_extension(std::process::id().to_string());
-        let written = serde_json::to_vec(&self.0).map_err(Into::into).and_then(|bytes| {
+        let write = || {
             file.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::write(&new, bytes)?;
-            fs::rename(&new, file)
-        });
-        if written.is_err() {
-            let _ = fs::remove_file(new);
-        }
+            write_atomic(file, &serde_json::to_vec(&self.0)?, Durability::Buffered)
+        };
+        // After a failure the files are hashed again next time.
+        let _ = write();
     }
 
     pub(crate) fn content(&self, path: &Path, found: &fs::Metadata) -> Option<Content> {

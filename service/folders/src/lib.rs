@@ -4,9 +4,9 @@
 //! bytes, so that only parts travel that the other side does not have.
 
 mod arrivals;
+mod cache;
 mod content;
 mod copies;
-mod digest;
 mod error;
 mod fetch;
 mod known;
@@ -17,15 +17,16 @@ mod serve;
 mod store;
 
 pub use arrivals::Arrivals;
+pub use cache::FolderCache;
 pub use content::Content;
-pub use digest::Digest;
 pub use error::Error;
-pub use fetch::{fetch, receive};
+pub use fetch::{FetchError, fetch, receive};
 pub use list::{Entry, List, What};
+pub use muster_blobs::Digest;
 pub use parts::Receiver;
 pub use scan::{Limits, Scan};
 pub use serve::Parts;
-pub use store::Store;
+pub use store::{Lease, Store};
 
 #[cfg(test)]
 mod tests;

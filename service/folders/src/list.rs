@@ -5,12 +5,12 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Component, Path, PathBuf};
 
+use muster_blobs::Digest;
 use muster_proto::v1 as wire;
 use muster_proto::v1::folder_entry::What as Wire;
 use prost::Message as _;
 
 use crate::content::Content;
-use crate::digest::Digest;
 use crate::error::Error;
 
 /// The entries of a folder, by path. What is in a directory comes behind it, and nothing lies below anything else, so that no
@@ -85,7 +85,7 @@ impl List {
             let what = match entry.what {
                 Some(Wire::File(file)) => {
                     let digests: Option<Vec<_>> =
-                        file.digests.chunks(32).map(Digest::from_bytes).collect();
+                        file.digests.chunks(32).map(Digest::from_sha256).collect();
                     let content = digests.and_then(|digests| Content::new(digests, file.size));
                     let content =
                         content.ok_or_else(|| Error::List("a file without its digests".into()))?;

@@ -5,10 +5,10 @@ use std::io::{Cursor, Read, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_blobs::{Digest, Hasher};
 use muster_proto::v1 as wire;
 
 use crate::content::Part;
-use crate::digest::{Digest, Hasher};
 use crate::error::Error;
 use crate::store::{Lease, Store};
 
@@ -100,10 +100,10 @@ impl Receiver {
             if let Some(cut) = &self.current {
                 return Err(Error::Changed(cut.digest));
             }
-            let digest = Digest::from_bytes(&message.digest);
+            let digest = Digest::from_sha256(&message.digest);
             let digest = digest.ok_or(Error::Protocol("a part needs a SHA-256"))?;
             let (path, file) = self.store.new_file()?;
-            let (left, hasher) = (message.size, Hasher::new());
+            let (left, hasher) = (message.size, Hasher::default());
             self.current = Some(Current { digest, left, hasher, path, file });
         }
         let Some(current) = &mut self.current else {
@@ -119,7 +119,7 @@ impl Receiver {
             return Ok(None);
         }
         let Some(mut whole) = self.current.take() else { return Ok(None) };
-        let hasher = std::mem::replace(&mut whole.hasher, Hasher::new());
+        let hasher = std::mem::take(&mut whole.hasher);
         if hasher.finish() != whole.digest {
             return Err(Error::Changed(whole.digest));
         }

@@ -10,11 +10,11 @@ use std::thread;
 use std::time::SystemTime;
 
 use ignore::{DirEntry, WalkBuilder};
+use muster_blobs::Digest;
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 
 use crate::content::{Content, Part};
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::known::Known;
 use crate::list::{Entry, List, What};

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use futures_util::stream::{self, BoxStream};
-use muster_proto::v1 as wire;
-use muster_proto::v1::folder_parts_server::FolderParts;
+use futures_util::stream;
+use muster_blobs::{
+    BlobChunk, BlobRequest, Chunks, Collection, Digest, Selection, Source, from_folder_part,
+};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::arrivals::Arrivals;
 use crate::content::Part;
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::parts::Sender;
 use crate::store::Store;
@@ -21,7 +21,7 @@ const AHEAD: Duration = Duration::from_secs(2);
 /// After this time without a new part, the rest may come from elsewhere.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// The service.
+/// A store as a source of blobs for other machines.
 #[derive(Debug, Clone)]
 pub struct Parts {
     store: Store,
@@ -47,7 +47,7 @@ impl Parts {
 
 impl Sending {
     /// The next message. None: that was all that is here, or that will be soon.
-    async fn next(mut self) -> Result<Option<(wire::FolderPart, Self)>, Status> {
+    async fn next(mut self) -> Result<Option<(BlobChunk, Self)>, Status> {
         loop {
             let mut sender = match self.current.take() {
                 Some(sender) => sender,
@@ -68,7 +68,7 @@ impl Sending {
             let (message, sender) = read.map_err(unavailable)?;
             if let Some(message) = message {
                 self.current = Some(sender);
-                return Ok(Some((message, self)));
+                return Ok(Some((from_folder_part(message), self)));
             }
         }
     }
@@ -98,20 +98,18 @@ fn unavailable(error: Error) -> Status {
 }
 
 #[tonic::async_trait]
-impl FolderParts for Parts {
-    type GetPartsStream = BoxStream<'static, Result<wire::FolderPart, Status>>;
-
-    async fn get_parts(
-        &self,
-        request: Request<wire::GetPartsRequest>,
-    ) -> Result<Response<Self::GetPartsStream>, Status> {
-        let wire::GetPartsRequest { folder, digests } = request.into_inner();
-        let wanted: Option<Vec<_>> = digests.iter().map(|one| Digest::from_bytes(one)).collect();
-        let (Some(folder), Some(wanted)) = (Digest::from_bytes(&folder), wanted) else {
-            return Err(Status::invalid_argument("parts are named by their SHA-256"));
+impl Source for Parts {
+    async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
+        let BlobRequest {
+            collection: Collection::Folder(folder),
+            selection: Selection::Digests(wanted),
+            offset: 0,
+        } = request
+        else {
+            return Err(Status::invalid_argument("request whole parts of a folder, by digest"));
         };
         let (parts, wanted, begun) = (self.clone(), wanted.into_iter(), Instant::now());
         let sending = Sending { parts, folder, wanted, begun, current: None };
-        Ok(Response::new(Box::pin(stream::try_unfold(sending, Sending::next))))
+        Ok(Box::pin(stream::try_unfold(sending, Sending::next)))
     }
 }

@@ -8,15 +8,15 @@
 //! ROOT/lock           held alone by whoever deletes
 //! ```
 
-use std::collections::HashSet;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use crate::digest::Digest;
+use muster_blobs::Digest;
+
 use crate::error::Error;
 use crate::list::List;
 
@@ -31,7 +31,7 @@ pub struct Store {
 
 /// As long as it is held, nothing is deleted.
 #[derive(Debug)]
-pub(crate) struct Lease(#[allow(dead_code, reason = "it is the lock")] File);
+pub struct Lease(#[allow(dead_code, reason = "it is the lock")] File);
 
 impl Store {
     /// Opens a store; the folder is made if it is not there.
@@ -62,17 +62,21 @@ impl Store {
         self.root.join("parts").join(&digits[..2]).join(&digits[2..])
     }
 
-    fn mark(&self, folder: Digest) -> PathBuf {
+    pub(crate) fn mark(&self, folder: Digest) -> PathBuf {
         self.root.join("folders").join(folder.digits())
     }
 
-    fn lock(&self) -> Result<File, Error> {
+    pub(crate) fn lock(&self) -> Result<File, Error> {
         let path = self.root.join("lock");
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
         file.map_err(Error::io(&path))
     }
 
-    pub(crate) fn lease(&self) -> Result<Lease, Error> {
+    /// Keeps all parts from being evicted until the lease is dropped.
+    ///
+    /// # Errors
+    /// When the store cannot be locked.
+    pub fn lease(&self) -> Result<Lease, Error> {
         let file = self.lock()?;
         file.lock_shared().map_err(Error::io(&self.root))?;
         Ok(Lease(file))
@@ -132,61 +136,6 @@ impl Store {
             moved => moved,
         };
         moved.map_err(Error::io(&place))
-    }
-
-    /// Deletes the folders that were not used for longest once all take more than `limit` bytes, and never one of `in_use`.
-    /// What is in use by somebody else is left for another time.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
-    pub fn make_room(&self, limit: u64, in_use: &HashSet<Digest>) -> Result<(), Error> {
-        let alone = self.lock()?;
-        match alone.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(()),
-            Err(TryLockError::Error(error)) => return Err(Error::io(&self.root)(error)),
-        }
-        // Left by whoever was killed while it wrote.
-        for left in fs::read_dir(self.root.join("new")).into_iter().flatten().flatten() {
-            let path = left.path();
-            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
-        }
-        let parts = files_below(&self.root.join("parts"));
-        if parts.iter().map(|(_, size)| size).sum::<u64>() <= limit {
-            return Ok(());
-        }
-        self.drop_copies();
-        let (mut kept, mut size) = (HashSet::new(), 0);
-        for (folder, mark) in self.folders(in_use) {
-            let list = self.list(folder).ok().flatten();
-            let Some(list) = list.filter(|_| size <= limit || in_use.contains(&folder)) else {
-                let _ = fs::remove_file(mark);
-                continue;
-            };
-            kept.insert(self.place(folder));
-            let new = list.parts().filter(|(part, _)| kept.insert(self.place(*part)));
-            size += new.map(|(_, size)| size).sum::<u64>();
-        }
-        for (path, _) in parts.iter().filter(|(path, _)| !kept.contains(path)) {
-            let _ = fs::remove_file(path);
-        }
-        Ok(())
-    }
-
-    /// The folders with their marks: those in use, and then the others, the one that was used last first.
-    fn folders(&self, in_use: &HashSet<Digest>) -> Vec<(Digest, PathBuf)> {
-        let marks = files_below(&self.root.join("folders"));
-        let mut all: Vec<_> = marks
-            .into_iter()
-            .filter_map(|(path, _)| {
-                let name = path.file_name()?.to_str()?;
-                let digest: Digest = format!("sha256:{name}").parse().ok()?;
-                let used = fs::metadata(&path).and_then(|mark| mark.modified()).ok()?;
-                Some((digest, path, used))
-            })
-            .collect();
-        all.sort_by_key(|(digest, _, used)| std::cmp::Reverse((in_use.contains(digest), *used)));
-        all.into_iter().map(|(digest, path, _)| (digest, path)).collect()
     }
 }
 

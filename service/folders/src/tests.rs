@@ -1,14 +1,18 @@
 //! A folder travels from one machine to another.
 
-use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use muster_blobs::Source;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use crate::{Digest, Error, Limits, List, Receiver, Scan, Store};
+use crate::{
+    Arrivals, Digest, Error, FetchError, FolderCache, Limits, List, Parts, Receiver, Scan, Store,
+    fetch,
+};
 
 const LIMITS: Limits = Limits { bytes: 1 << 20, entries: 1000 };
 
@@ -58,6 +62,12 @@ impl Machines {
                 return Err(Error::Changed(cut));
             }
         }
+    }
+
+    fn shrink(&self, limit: u64, in_use: &[Digest]) {
+        let cache =
+            FolderCache { store: self.store.clone(), in_use: in_use.iter().copied().collect() };
+        muster_disk::shrink(&cache, limit).unwrap();
     }
 
     fn unpack(&self, scan: &Scan, name: &str) -> PathBuf {
@@ -255,9 +265,37 @@ fn room_is_made_of_what_was_not_used_for_longest() {
         all.push(scan.digest);
     }
     let here = |digest: &Digest| machines.store.list(*digest).unwrap().is_some();
-    machines.store.make_room(1 << 20, &HashSet::new()).unwrap();
+    machines.shrink(1 << 20, &[]);
     assert!(all.iter().all(here));
-    machines.store.make_room(1500, &HashSet::from([all[0]])).unwrap();
+    machines.shrink(2500, &all[..1]);
     assert_eq!(all.iter().map(here).collect::<Vec<_>>(), [true, false, false, true]);
     assert!(machines.store.missing(all[3]).unwrap().is_empty());
+}
+
+#[test]
+fn a_full_store_keeps_a_folder_that_is_still_arriving() {
+    let machines = Machines::new();
+    machines.write("train.py", "print(1)");
+    let scan = machines.scan().unwrap();
+    let (sender, mut messages) = mpsc::channel(1);
+    scan.send(&[scan.digest], &sender, |_| {}).unwrap();
+    Receiver::new(&machines.store).unwrap().take(&messages.try_recv().unwrap()).unwrap();
+    machines.shrink(0, &[scan.digest]);
+    assert_eq!(machines.store.missing(scan.digest).unwrap(), [Digest::of(b"print(1)")]);
+}
+
+#[test]
+fn a_folder_is_fetched_from_another_store() {
+    let (origin, target) = (Machines::new(), Machines::new());
+    origin.write("train.py", "print(1)");
+    let scan = origin.scan().unwrap();
+    origin.send(&scan).unwrap();
+    let source: Arc<dyn Source> = Arc::new(Parts::new(origin.store.clone(), Arrivals::default()));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let fetch_from = |sources: &[Arc<dyn Source>]| {
+        runtime.block_on(fetch(&target.store, &Arrivals::default(), scan.digest, sources))
+    };
+    assert!(matches!(fetch_from(&[]), Err(FetchError::NoSource)));
+    fetch_from(&[source]).unwrap();
+    assert_eq!(text(&target.unpack(&scan, "copy").join("train.py")), "print(1)");
 }

@@ -1,10 +1,11 @@
 //! Files with secrets: written atomically, and readable by their owner only.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use muster_disk::{Durability, write_atomic_private};
 use thiserror::Error;
 
 /// The maximum size of a file with a secret. Keys and tokens are much smaller.
@@ -99,24 +100,7 @@ pub fn read_private(path: &Path) -> Result<String, Error> {
 pub fn write_private(path: &Path, content: &str) -> Result<(), Error> {
     let folder = path.parent().unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed(folder))?;
-    let temporary = path.with_extension("new");
-    // A file that an interrupted write has left may have other permissions.
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(failed(&temporary)(error));
-        }
-        _ => {}
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temporary)
-        .map_err(failed(&temporary))?;
-    file.write_all(content.as_bytes()).map_err(failed(&temporary))?;
-    file.sync_all().map_err(failed(&temporary))?;
-    fs::rename(&temporary, path).map_err(failed(path))?;
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed(folder))
+    write_atomic_private(path, content.as_bytes(), Durability::Synced).map_err(failed(path))
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 
 mod all_reduce;
 mod asking;
+mod blobs;
+mod caches;
 mod config;
 mod containers;
 mod convert;
@@ -15,7 +17,6 @@ mod environments;
 mod files;
 mod gpus;
 mod identity;
-mod image_parts;
 mod lighthouse;
 mod link;
 mod own_images;
@@ -26,10 +27,12 @@ mod uploads;
 mod usage;
 mod witness;
 
+pub use caches::NodeCaches;
 pub use config::{Access, Certify, Config, CutOff, Error as ConfigError, default_node_name};
-pub use containers::{ANNOTATION_RUNTIME, Containers, RuntimeChoice};
+pub use containers::{ANNOTATION_RUNTIME, Containers, RuntimeChoice, UnknownRuntime};
 pub use daemon::{Agent, Error};
-pub use enrol::Error as EnrolError;
+pub use enrol::{Error as EnrolError, MissingCertificate};
 pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_of};
+pub use link::InvalidAddress;
 pub use muster_shim::AGENT_SOCKET;
 pub use own_images::{OwnImages, images_folder};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::process::ExitCode;
 
+use muster_disk::human_size;
 use muster_environments::{
     ANNOTATION_PACKAGES, BuildContext, EnvironmentStore, ImageMap, Machine, Target, Wishes,
-    human_size,
 };
 
 fn main() -> ExitCode {

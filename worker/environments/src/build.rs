@@ -9,11 +9,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use muster_disk::FileSystem;
+
 use crate::cancel::Cancel;
 use crate::check::{Check, Checked};
-use crate::disk;
 use crate::error::{Error, Output};
 use crate::interpreter::Interpreter;
+use crate::inventory::discard;
 use crate::lock::BuildLock;
 use crate::machine::{Machine, Variables};
 use crate::marker::Marker;
@@ -23,7 +25,6 @@ use crate::progress::{Phase, Reporter};
 use crate::recipe::{Recipe, TorchBackend};
 use crate::requirement::Requirement;
 use crate::tool::{Ended, Event, Tool};
-use crate::trash::Trash;
 use crate::uv::Uv;
 
 /// With less than this free nothing is even begun; the smallest environment takes 10 MB.
@@ -105,10 +106,10 @@ impl Build<'_> {
     /// Builds the environment. On an error nothing of it is left.
     pub(crate) fn run(mut self, reporter: &mut Reporter<'_>) -> Result<Marker, Error> {
         let folder = self.ground.root.join(self.recipe.name());
-        let trash = Trash::of(self.ground.root);
-        trash.discard(&folder)?;
-        let available = disk::available(self.ground.root)
-            .map_err(Error::io("ask for the free space of", self.ground.root))?;
+        discard(self.ground.root, &folder)?;
+        let available = FileSystem::of(self.ground.root)
+            .map_err(Error::io("ask for the free space of", self.ground.root))?
+            .available;
         if available < LEAST_ROOM {
             return Err(Error::NoSpace {
                 root: self.ground.root.to_owned(),
@@ -120,7 +121,7 @@ impl Build<'_> {
         let built = self.steps(&folder, reporter);
         if built.is_err() {
             // The error is what matters; what cannot be cleared now is cleared by the next build.
-            let _ = trash.discard(&folder);
+            let _ = discard(self.ground.root, &folder);
         }
         built
     }
@@ -154,7 +155,7 @@ impl Build<'_> {
             interpreter: self.interpreter.clone(),
             builder,
             packages,
-            size: disk::usage(folder),
+            size: muster_disk::usage(folder),
             created: now.map_or(0, |d| d.as_secs()),
             took: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             notices: self.notices.clone(),
@@ -204,7 +205,7 @@ impl Build<'_> {
         match installed {
             // Only pip is missing, and Python brings one along.
             Err(Error::NoNetwork { .. }) if self.is_plain() && self.interpreter.has_venv => {
-                Trash::of(self.ground.root).discard(folder)?;
+                discard(self.ground.root, folder)?;
                 self.with_pip(folder, reporter)
             }
             Err(error) => Err(error),

@@ -117,7 +117,7 @@ pub enum Error {
         pid: u32,
         /// Its error.
         message: String,
-        /// Its [`Error::is_transient`].
+        /// Whether a retry may succeed.
         transient: bool,
     },
     /// An environment that somebody still uses cannot be removed.
@@ -161,9 +161,9 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the same call may succeed later with nobody changing the job.
+    /// Whether a retry fails in the same way unless somebody changes the job or the machine.
     #[must_use]
-    pub fn is_transient(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::NoSpace { .. }
             | Self::NoNetwork { .. }
@@ -171,8 +171,8 @@ impl Error {
             | Self::InUse { .. }
             | Self::Gone { .. }
             | Self::Tool { .. }
-            | Self::Io { .. } => true,
-            Self::FailedElsewhere { transient, .. } => *transient,
+            | Self::Io { .. } => false,
+            Self::FailedElsewhere { transient, .. } => !*transient,
             Self::NoPython { .. }
             | Self::OtherPython { .. }
             | Self::NoVenv { .. }
@@ -180,7 +180,7 @@ impl Error {
             | Self::Unsatisfiable { .. }
             | Self::Check { .. }
             | Self::Unknown { .. }
-            | Self::Ambiguous { .. } => false,
+            | Self::Ambiguous { .. } => true,
         }
     }
 

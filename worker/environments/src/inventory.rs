@@ -1,8 +1,11 @@
 //! What a store holds, and taking things out of it.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+
+use muster_disk::{Cache, Entry, Trash};
 
 use crate::error::Error;
 use crate::lock::BuildLock;
@@ -10,7 +13,6 @@ use crate::marker::Marker;
 use crate::process::ProcessId;
 use crate::recipe::EnvironmentKey;
 use crate::store::EnvironmentStore;
-use crate::trash::{self, Trash};
 use crate::usage::State;
 
 /// An environment as a list shows it.
@@ -54,8 +56,6 @@ impl Stored {
 pub enum PruneRule {
     /// Those that have not been used for this time.
     UnusedFor(Duration),
-    /// The least recently used, until the others have at most so many bytes.
-    Within(u64),
     /// Every one.
     AllUnused,
 }
@@ -89,14 +89,11 @@ impl EnvironmentStore {
     pub fn prune(&self, rule: PruneRule, dry_run: bool) -> Result<Pruned, Error> {
         let now = SystemTime::now();
         let mut pruned = Pruned::default();
-        let mut size = 0;
         for stored in self.list()? {
-            size += stored.size;
             let named = match rule {
                 PruneRule::UnusedFor(time) => {
                     now.duration_since(stored.last_used).is_ok_and(|age| age >= time)
                 }
-                PruneRule::Within(bytes) => size > bytes,
                 PruneRule::AllUnused => true,
             };
             if !named {
@@ -172,12 +169,12 @@ impl EnvironmentStore {
         if !state.users().is_empty() {
             return Ok(false);
         }
-        let place = Trash::of(self.root()).take(path)?;
+        let discarded = trash(self.root()).take(path).map_err(Error::io("move away", path))?;
         state.forget();
         // From here on it is gone: nobody need wait for the deletion.
         drop((exclusive, build));
-        if let Some(place) = place {
-            trash::delete(&place)?;
+        if let Some(discarded) = discarded {
+            discarded.delete();
         }
         Ok(true)
     }
@@ -202,15 +199,15 @@ impl EnvironmentStore {
             };
             // Under the lock it may have become whole, or may have gone.
             if !Marker::exists(&path) && path.exists() {
-                Trash::of(self.root()).discard(&path)?;
+                discard(self.root(), &path)?;
                 cleared.push(path);
             }
         }
-        for path in Trash::of(self.root()).leftovers() {
+        for leftover in trash(self.root()).leftovers() {
+            cleared.push(leftover.path().to_owned());
             if !dry_run {
-                trash::delete(&path)?;
+                leftover.delete();
             }
-            cleared.push(path);
         }
         Ok(cleared)
     }
@@ -227,6 +224,49 @@ impl EnvironmentStore {
         folders.sort();
         Ok(folders)
     }
+}
+
+impl Cache for EnvironmentStore {
+    fn usage(&self) -> u64 {
+        let folders = self.folders().unwrap_or_default();
+        folders.iter().filter_map(|folder| Marker::read(folder)).map(|marker| marker.size).sum()
+    }
+
+    fn entries(&self) -> io::Result<Vec<Entry>> {
+        let entries = self.list().map_err(io::Error::other)?.into_iter().map(|stored| Entry {
+            size: stored.size,
+            last_used: stored.last_used,
+            is_held: stored.in_use(),
+            id: stored.name,
+        });
+        Ok(entries.collect())
+    }
+
+    fn evict(&self, ids: &[String]) -> io::Result<()> {
+        for path in ids.iter().map(|name| self.root().join(name)) {
+            if let Some(key) = key_of(&path) {
+                self.take_out(&path, &key).map_err(io::Error::other)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_leftovers(&self) {
+        match self.clear_leftovers(false) {
+            Ok(cleared) if cleared.is_empty() => {}
+            Ok(cleared) => tracing::info!(?cleared, "removed unfinished environments"),
+            Err(error) => tracing::warn!(%error, "cannot remove unfinished environments"),
+        }
+    }
+}
+
+fn trash(root: &Path) -> Trash {
+    Trash::new(root.join(".trash"))
+}
+
+/// Deletes a folder of the store at `root`, if it exists.
+pub(crate) fn discard(root: &Path, folder: &Path) -> Result<(), Error> {
+    trash(root).discard(folder).map_err(Error::io("move away", folder))
 }
 
 /// The short key at the end of a folder's name. Folders of other kinds have none.

@@ -7,7 +7,6 @@
 mod build;
 mod cancel;
 mod check;
-mod disk;
 mod environment;
 mod error;
 mod image;
@@ -32,14 +31,12 @@ mod store;
 mod text;
 mod tool;
 mod torch_index;
-mod trash;
 mod usage;
 mod users;
 mod uv;
 mod version;
 
 pub use cancel::Cancel;
-pub use disk::human as human_size;
 pub use environment::Environment;
 pub use error::{Error, Output};
 pub use image::ImageReference;

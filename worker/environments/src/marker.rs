@@ -6,9 +6,9 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_disk::{Durability, sync_file_system, write_atomic};
 use serde::{Deserialize, Serialize};
 
-use crate::disk;
 use crate::error::Error;
 use crate::interpreter::Interpreter;
 use crate::recipe::{EnvironmentKey, Recipe};
@@ -49,10 +49,10 @@ impl Marker {
     /// Forces the folder to disk, then the marker.
     pub(crate) fn write(&self, folder: &Path) -> Result<(), Error> {
         let failed = |error| Error::io("write the marker of the environment", folder)(error);
-        disk::sync_file_system(folder).map_err(failed)?;
+        sync_file_system(folder).map_err(failed)?;
         let mut json = serde_json::to_vec_pretty(self).map_err(|error| failed(error.into()))?;
         json.push(b'\n');
-        disk::write_durably(folder, FILE, &json).map_err(failed)
+        write_atomic(&folder.join(FILE), &json, Durability::Synced).map_err(failed)
     }
 
     pub(crate) fn created(&self) -> SystemTime {

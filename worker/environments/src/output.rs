@@ -151,7 +151,7 @@ impl Failure<'_> {
         if output.mentions(&NO_SPACE) {
             return Error::NoSpace {
                 root: self.root.to_owned(),
-                available: crate::disk::available(self.root).unwrap_or(0),
+                available: muster_disk::FileSystem::of(self.root).map_or(0, |disk| disk.available),
                 output,
             };
         }

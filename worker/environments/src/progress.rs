@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::disk;
+use muster_disk::{human_size, usage};
 
 /// How often a caller hears of something that goes on.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
@@ -92,9 +92,9 @@ impl fmt::Display for Phase {
             Self::Downloading { package, size, done, total } => {
                 write!(f, "downloading {package}")?;
                 if let Some(size) = size {
-                    write!(f, " ({})", disk::human(*size))?;
+                    write!(f, " ({})", human_size(*size))?;
                 }
-                write!(f, ", {} of {} done", disk::human(*done), disk::human(*total))
+                write!(f, ", {} of {} done", human_size(*done), human_size(*total))
             }
             Self::Installing { packages: Some(count) } => write!(f, "installing {count} packages"),
             Self::Installing { packages: None } => f.write_str("installing"),
@@ -189,7 +189,7 @@ impl<'a> Reporter<'a> {
         let due =
             self.measured.is_none_or(|(at, took)| now.duration_since(at) >= took * MEASURING_SHARE);
         if due {
-            self.bytes = disk::usage(folder);
+            self.bytes = usage(folder);
             self.measured = Some((now, now.elapsed()));
         }
     }

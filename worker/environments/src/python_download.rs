@@ -13,7 +13,7 @@ use crate::interpreter::Interpreter;
 use crate::lock::BuildLock;
 use crate::progress::{Phase, Reporter};
 use crate::tool::Tool;
-use crate::uv::Finder;
+use crate::uv::{Finder, Unavailable};
 use crate::version::{PythonMinor, PythonWish};
 
 const LIMIT: Duration = Duration::from_secs(600);
@@ -62,9 +62,9 @@ pub(crate) fn fetch(
     }
     let installed = install(&wanted, other, ground, &lock, reporter)?;
     if let Err(problem) = &installed {
-        tracing::warn!(wanted, problem, "Python cannot be fetched");
+        tracing::warn!(wanted, %problem, "Python cannot be fetched");
         // Without the note it is tried again.
-        let _ = fs::write(&failure, problem);
+        let _ = fs::write(&failure, problem.to_string());
     }
     Ok(installed.is_ok())
 }
@@ -76,7 +76,7 @@ fn install(
     ground: &Ground<'_>,
     lock: &BuildLock,
     reporter: &mut Reporter<'_>,
-) -> Result<Result<(), String>, Error> {
+) -> Result<Result<(), Unavailable>, Error> {
     let tools = ground.root.join(".tools");
     let finder = Finder { machine: ground.machine, cancel: ground.cancel, folder: &tools };
     let uv = match (finder.find()?, other.filter(|other| other.has_venv)) {
@@ -85,7 +85,7 @@ fn install(
             Ok(uv) => uv,
             Err(problem) => return Ok(Err(problem)),
         },
-        (None, None) => return Ok(Err("there is no uv".into())),
+        (None, None) => return Ok(Err(Unavailable::NotInstalled)),
     };
     reporter.phase(Phase::FetchingPython(wanted.to_owned()));
     let mut variables = ground.for_uv();
@@ -109,6 +109,6 @@ fn install(
     Ok(if ended.success() {
         Ok(())
     } else {
-        Err(format!("uv python install failed:{}", ended.output))
+        Err(Unavailable::CommandFailed { command: "uv python install", output: ended.output })
     })
 }

@@ -15,11 +15,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use muster_disk::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
 use crate::build::{Build, Ground, UvSetup};
 use crate::cancel::Cancel;
-use crate::disk;
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::interpreter::{Choice, Interpreters};
@@ -244,7 +244,7 @@ impl Call<'_> {
         match finder.fetch(&self.choice.interpreter, reporter)? {
             Ok(uv) => Ok(Some(uv)),
             Err(problem) => {
-                tracing::info!(problem, "environments are built with pip");
+                tracing::info!(%problem, "environments are built with pip");
                 Ok(None)
             }
         }
@@ -339,11 +339,11 @@ impl FailedBuild {
             pid: std::process::id(),
             at: nanoseconds(),
             message: error.to_string(),
-            transient: error.is_transient(),
+            transient: !error.is_permanent(),
         };
         // Without the note, those who wait try themselves.
         if let Ok(json) = serde_json::to_vec(&failed) {
-            let _ = disk::write_durably(state.folder(), "failed.json", &json);
+            let _ = write_atomic(&state.failure(), &json, Durability::Synced);
         }
     }
 }

@@ -9,10 +9,10 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_disk::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
 use crate::build::UvSetup;
-use crate::disk;
 use crate::error::Error;
 use crate::progress::{Phase, Reporter};
 use crate::tool::Tool;
@@ -78,7 +78,7 @@ pub(crate) fn remember(state: &Path, reachable: bool) {
     let answer = Answer { reachable, at: seconds(SystemTime::now()) };
     // Forgotten answers are asked for again.
     let json = serde_json::to_vec(&answer).unwrap_or_default();
-    let _ = disk::write_durably(state, MEMORY, &json);
+    let _ = write_atomic(&state.join(MEMORY), &json, Durability::Synced);
 }
 
 fn recall(state: &Path, now: SystemTime) -> Option<bool> {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::cancel::Cancel;
-use crate::error::Error;
+use crate::error::{Error, Output};
 use crate::interpreter::Interpreter;
 use crate::lock::BuildLock;
 use crate::machine::{Machine, is_program};
@@ -40,6 +40,27 @@ impl Uv {
     }
 }
 
+/// Why uv, or a Python that uv downloads, is not available. The caller falls back to what the machine has.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unavailable {
+    #[error("MUSTER_UV is off")]
+    Disabled,
+    #[error("there is no uv")]
+    NotInstalled,
+    #[error("{command} failed:{output}")]
+    CommandFailed { command: &'static str, output: Output },
+    #[error("uv cannot be moved into place: {0}")]
+    Rename(std::io::Error),
+    #[error("it is not a program")]
+    NotAProgram,
+    #[error("uv --version ended with {0}")]
+    VersionCheckFailed(String),
+    #[error("it does not answer to --version as uv does")]
+    NotUv,
+    #[error("its version is {0}")]
+    TooOld(Version),
+}
+
 /// What is needed to look for uv.
 pub(crate) struct Finder<'a> {
     pub(crate) machine: &'a Machine,
@@ -62,7 +83,7 @@ impl Finder<'_> {
             match self.check(&program) {
                 Ok(Ok(uv)) => return Ok(Some(uv)),
                 Ok(Err(problem)) => {
-                    tracing::debug!(program = %program.display(), problem, "this uv is not used");
+                    tracing::debug!(program = %program.display(), %problem, "this uv is not used");
                 }
                 Err(Error::Cancelled) => return Err(Error::Cancelled),
                 Err(error) => tracing::debug!(%error, "this uv is not used"),
@@ -71,15 +92,14 @@ impl Finder<'_> {
         Ok(None)
     }
 
-    /// Fetches uv into the store's folder. `Ok(None)` with a reason in words if that did not work: pip
-    /// will do.
+    /// Fetches uv into the store's folder. After an inner error, the caller can use pip instead.
     pub(crate) fn fetch(
         &self,
         interpreter: &Interpreter,
         reporter: &mut Reporter<'_>,
-    ) -> Result<Result<Uv, String>, Error> {
+    ) -> Result<Result<Uv, Unavailable>, Error> {
         if self.is_off() {
-            return Ok(Err("MUSTER_UV is off".to_owned()));
+            return Ok(Err(Unavailable::Disabled));
         }
         if !interpreter.has_venv {
             return Err(Error::NoVenv { python: interpreter.program.clone() });
@@ -98,7 +118,7 @@ impl Finder<'_> {
         let fetched = self.fetch_into(&scratch, interpreter, &lock, reporter);
         let moved = match fetched {
             Ok(Ok(())) => fs::rename(scratch.join("bin/uv"), self.folder.join("uv"))
-                .map_err(|error| error.to_string()),
+                .map_err(Unavailable::Rename),
             Ok(Err(problem)) => Err(problem),
             Err(error) => {
                 // The first error is the one to tell.
@@ -119,7 +139,7 @@ impl Finder<'_> {
         interpreter: &Interpreter,
         lock: &BuildLock,
         reporter: &mut Reporter<'_>,
-    ) -> Result<Result<(), String>, Error> {
+    ) -> Result<Result<(), Unavailable>, Error> {
         let variables = self.machine.for_tools();
         let mut run = |program: &Path, arguments: &[&OsStr]| -> Result<Ended, Error> {
             Tool {
@@ -136,12 +156,18 @@ impl Finder<'_> {
         let made =
             run(&interpreter.program, &["-m".as_ref(), "venv".as_ref(), scratch.as_os_str()])?;
         if !made.success() {
-            return Ok(Err(format!("python -m venv failed:{}", made.output)));
+            return Ok(Err(Unavailable::CommandFailed {
+                command: "python -m venv",
+                output: made.output,
+            }));
         }
         let install = ["-m", "pip", "install", "--progress-bar", "off", "uv"];
         let installed = run(&scratch.join("bin/python"), &install.map(OsStr::new))?;
         if !installed.success() {
-            return Ok(Err(format!("pip install uv failed:{}", installed.output)));
+            return Ok(Err(Unavailable::CommandFailed {
+                command: "pip install uv",
+                output: installed.output,
+            }));
         }
         Ok(Ok(()))
     }
@@ -153,17 +179,17 @@ impl Finder<'_> {
     fn chosen(&self, program: &Path) -> Result<Uv, Error> {
         let problem = match self.check(program) {
             Ok(Ok(uv)) => return Ok(uv),
-            Ok(Err(problem)) => problem,
+            Ok(Err(problem)) => problem.to_string(),
             Err(Error::Cancelled) => return Err(Error::Cancelled),
             Err(error) => error.to_string(),
         };
         Err(Error::BadUv { program: program.to_owned(), problem })
     }
 
-    /// Asks a program for its version. The inner error is what is wrong with it, in words.
-    fn check(&self, program: &Path) -> Result<Result<Uv, String>, Error> {
+    /// Asks a program for its version. The inner error says what is wrong with it.
+    fn check(&self, program: &Path) -> Result<Result<Uv, Unavailable>, Error> {
         if !is_program(program) {
-            return Ok(Err("it is no program".to_owned()));
+            return Ok(Err(Unavailable::NotAProgram));
         }
         let variables = self.machine.for_tools();
         let mut version = None;
@@ -184,13 +210,13 @@ impl Finder<'_> {
             }
         })?;
         if !ended.success() {
-            return Ok(Err(format!("uv --version ended with {}", ended.status_text())));
+            return Ok(Err(Unavailable::VersionCheckFailed(ended.status_text())));
         }
         let Some(version) = version else {
-            return Ok(Err("it does not answer to --version as uv does".to_owned()));
+            return Ok(Err(Unavailable::NotUv));
         };
         if Version::parse(OLDEST).is_some_and(|oldest| version < oldest) {
-            return Ok(Err(format!("its version is {version}")));
+            return Ok(Err(Unavailable::TooOld(version)));
         }
         Ok(Ok(Uv { program: program.to_owned(), version }))
     }

@@ -16,7 +16,7 @@ async fn main() -> ExitCode {
     let (progress, _) = watch::channel(Progress::default());
     let pull = async {
         let image: Source = image.parse()?;
-        let store = Store::open(Path::new(folder), None)?;
+        let store = Store::open(Path::new(folder))?;
         store.pull(&image, &Registries::default(), None, &progress).await
     };
     match pull.await {

@@ -8,12 +8,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use muster_blobs::Digest;
 use serde::Deserialize;
 use tar::EntryType;
 use uuid::Uuid;
 
 use crate::compression::{is_compressed, plain};
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::manifest::{self, Content, Descriptor, Manifest};
 use crate::reference::Reference;

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
-use ring::digest::Context;
+use muster_blobs::Hasher;
 use tokio::sync::{mpsc, watch};
 
 use crate::manifest::Descriptor;
@@ -56,7 +56,7 @@ impl Read for Arriving {
 pub(crate) struct Verified<R> {
     stream: R,
     layer: Descriptor,
-    context: Context,
+    hasher: Hasher,
     read: u64,
     progress: watch::Sender<Progress>,
 }
@@ -72,8 +72,8 @@ pub(crate) enum Verdict {
 
 impl<R: Read> Verified<R> {
     pub(crate) fn new(stream: R, layer: &Descriptor, progress: &watch::Sender<Progress>) -> Self {
-        let context = layer.digest.context();
-        Self { stream, layer: layer.clone(), context, read: 0, progress: progress.clone() }
+        let hasher = layer.digest.hasher();
+        Self { stream, layer: layer.clone(), hasher, read: 0, progress: progress.clone() }
     }
 
     /// Reads what is left, and judges the whole.
@@ -81,7 +81,8 @@ impl<R: Read> Verified<R> {
         io::copy(&mut self, &mut io::sink())?;
         let verdict = if self.read < self.layer.size {
             Verdict::Short
-        } else if self.read == self.layer.size && self.layer.digest.fits(self.context.clone()) {
+        } else if self.read == self.layer.size && self.hasher.clone().finish() == self.layer.digest
+        {
             Verdict::Whole
         } else {
             Verdict::Other
@@ -97,7 +98,7 @@ impl<R: Read> Verified<R> {
 impl<R: Read> Read for Verified<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.stream.read(buffer)?;
-        self.context.update(&buffer[..length]);
+        self.hasher.update(&buffer[..length]);
         self.read += length as u64;
         self.progress.send_modify(|progress| progress.done += length as u64);
         Ok(length)

@@ -3,9 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use muster_blobs::Digest;
 use thiserror::Error;
-
-use crate::digest::Digest;
 
 /// Why an image could not be had.
 #[derive(Debug, Error)]
@@ -147,10 +146,10 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the same call may succeed later with nobody changing the job or the image.
+    /// Whether a retry fails in the same way unless somebody changes the job or the image.
     #[must_use]
-    pub fn is_transient(&self) -> bool {
-        matches!(
+    pub fn is_permanent(&self) -> bool {
+        !matches!(
             self,
             Self::TooLarge { .. }
                 | Self::Full { .. }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use muster_blobs::Digest;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::digest::Digest;
 
 /// An image that is there. It stays at least as long as this value.
 #[derive(Debug)]

@@ -10,14 +10,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use muster_disk::Trash;
 use rustix::fs::{Mode, OFlags, openat, syncfs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::arriving::{Verdict, Verified};
 use crate::compression::plain;
-use crate::disk;
 use crate::error::Error;
+use crate::json;
 use crate::manifest::Descriptor;
 use crate::store::Progress;
 use crate::unpack::{Fault, Unpacked, unpack};
@@ -49,7 +50,7 @@ pub(crate) struct Place {
     pub(crate) part: PathBuf,
     /// Where that is kept for other machines, if there may be any.
     pub(crate) recent: Option<PathBuf>,
-    pub(crate) trash: PathBuf,
+    pub(crate) trash: Trash,
     pub(crate) _lock: File,
 }
 
@@ -64,7 +65,7 @@ impl Place {
         let verdict = unpack_layer(stream, layer, &self.folder, progress);
         let whole = matches!(verdict, Ok(Verdict::Whole));
         if !whole {
-            disk::discard(&self.folder, &self.trash)?;
+            self.trash.discard(&self.folder).map_err(Error::io("move away", &self.folder))?;
         }
         if let (true, Some(recent)) = (whole, &self.recent) {
             let _ = fs::rename(&self.part, recent);
@@ -80,7 +81,7 @@ impl Place {
 impl Layer {
     /// The layer in a folder, if it is whole.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
-        let marker: Marker = disk::read(&folder.join(MARKER))?;
+        let marker: Marker = json::read(&folder.join(MARKER))?;
         let lasts = marker.boot == boot() || folder.join(SYNCED).exists();
         let (folder, files) = (folder.to_owned(), folder.join("fs"));
         lasts.then_some(Self { folder, files, size: marker.size, implied: marker.implied })
@@ -141,7 +142,7 @@ fn finish(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
     let Unpacked { size, mut implied } = unpacked;
     // JSON has no place for others, and no image has them.
     implied.retain(|path| path.to_str().is_some());
-    disk::write(&folder.join(MARKER), &Marker { size, implied, boot: boot() })
+    json::write(&folder.join(MARKER), &Marker { size, implied, boot: boot() })
 }
 
 /// Has a thread force new layers to disk.

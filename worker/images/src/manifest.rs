@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use muster_blobs::Digest;
 use serde::Deserialize;
 
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::image::Configuration;
 use crate::source::Source;

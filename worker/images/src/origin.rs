@@ -1,10 +1,10 @@
 //! Where an image comes from: its manifest, its configuration, its layers.
 
+use muster_blobs::Digest;
 use tokio::sync::{mpsc, watch};
 
 use crate::archive::{Archive, Beginning};
 use crate::arriving::Arriving;
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::layer::Place;
 use crate::manifest::{self, Content, Descriptor, Manifest};
@@ -26,10 +26,10 @@ impl Origin {
         let (mut digest, mut bytes) = match self {
             Self::Archive(archive) => match archive.begin(source)? {
                 Beginning::Docker(content) => return Ok(content),
-                Beginning::Oci(digest) => (digest.clone(), self.small("manifests", &digest).await?),
+                Beginning::Oci(digest) => (digest, self.small("manifests", &digest).await?),
             },
             Self::Remote(remote) => match &remote.image.digest {
-                Some(digest) => (digest.clone(), self.small("manifests", digest).await?),
+                Some(digest) => (*digest, self.small("manifests", digest).await?),
                 None => {
                     let bytes =
                         remote.small(&format!("manifests/{}", remote.image.version())).await?;
@@ -60,14 +60,14 @@ impl Origin {
                 Self::Remote(remote) => remote.small(&format!("{kind}/{digest}")).await?,
                 Self::Archive(archive) => archive.small(digest)?,
             };
-            let mut context = digest.context();
-            context.update(&bytes);
-            if digest.fits(context) {
+            let mut hasher = digest.hasher();
+            hasher.update(&bytes);
+            if hasher.finish() == *digest {
                 return Ok(bytes);
             }
             self.distrust();
         }
-        Err(Error::Damaged { origin: self.name(), digest: digest.clone() })
+        Err(Error::Damaged { origin: self.name(), digest: *digest })
     }
 
     /// What was damaged may come from another machine.
@@ -109,7 +109,7 @@ impl Origin {
             // Nothing good could follow what has come.
             let _ = std::fs::remove_file(&place.part);
         }
-        Err(Error::Damaged { origin: self.name(), digest: layer.digest.clone() })
+        Err(Error::Damaged { origin: self.name(), digest: layer.digest })
     }
 
     /// The place goes to the thread that writes, which holds it until it is done, also when the caller gives up.

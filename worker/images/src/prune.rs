@@ -2,12 +2,15 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use crate::digest::Digest;
-use crate::disk;
+use muster_blobs::Digest;
+use muster_disk::{Cache, Discarded, Entry, assign_shared_sizes};
+
 use crate::error::Error;
+use crate::json;
 use crate::layer::Layer;
 use crate::lock::{Hold, try_lock};
 use crate::store::{Name, Record, Store};
@@ -42,7 +45,7 @@ impl Store {
         let names: Vec<Name> = self.all("names");
         let mut images = Vec::new();
         for record in self.all::<Record>("images") {
-            let lock = self.lock_file(record.digest.id());
+            let lock = self.lock_file(&record.digest.short());
             let modified = fs::metadata(&lock).and_then(|lock| lock.modified());
             let layers = record.layers.iter().filter_map(|id| Layer::read(&self.layer_folder(id)));
             let size = layers.map(|layer| layer.size).sum();
@@ -59,51 +62,34 @@ impl Store {
         Ok(images)
     }
 
-    /// Removes what nobody uses until at most `keep` bytes are there: first what belongs to no image, then the least recently
-    /// used images, but none that was used within the time `unused_for`. Blocks.
-    pub fn prune(&self, keep: u64, unused_for: Duration) -> Result<Pruned, Error> {
-        self.forget_recent();
-        for left in entries(&self.root.join("trash")) {
-            disk::delete(&self.root.join("trash").join(left));
-        }
-        let mut pruned = Pruned::default();
+    /// Removes the images that nobody has used for `unused_for`, and all data that belongs to no image. Blocks.
+    pub fn prune(&self, unused_for: Duration) -> Result<Pruned, Error> {
+        self.remove_leftovers();
         let before = self.usage();
-        if before <= keep {
-            return Ok(pruned);
-        }
-        self.sweep()?;
-        for image in self.list()? {
-            let is_recent = image.last_used.elapsed().is_ok_and(|since| since < unused_for);
-            if self.usage() <= keep || is_recent {
-                break;
-            }
-            let Some(alone) = try_lock(&self.lock_file(image.digest.id()), Hold::Alone)? else {
-                continue;
-            };
-            let record = self.record_file(&image.digest);
-            fs::remove_file(&record).map_err(Error::io("delete", &record))?;
-            drop(alone);
-            self.sweep()?;
-            pruned.images.push(image.digest);
-        }
-        pruned.bytes = before.saturating_sub(self.usage());
-        Ok(pruned)
+        let is_recent =
+            |image: &Stored| image.last_used.elapsed().is_ok_and(|age| age < unused_for);
+        let stale = self.list()?.into_iter().filter(|image| !is_recent(image));
+        let images = self.remove(stale.map(|image| image.digest).collect())?;
+        Ok(Pruned { images, bytes: before.saturating_sub(self.usage()) })
     }
 
-    /// Bytes of all layers, and of those on their way.
-    pub(crate) fn usage(&self) -> u64 {
-        let layers = entries(&self.root.join("layers"));
-        let layers = layers.iter().filter_map(|id| Layer::read(&self.layer_folder(id)));
-        let parts = ["parts", "recent"].map(|folder| self.root.join(folder));
-        let parts = parts.iter().flat_map(|folder| {
-            entries(folder).into_iter().filter_map(|id| fs::metadata(folder.join(id)).ok())
-        });
-        layers.map(|layer| layer.size).sum::<u64>() + parts.map(|part| part.len()).sum::<u64>()
+    /// Removes those of the images that are not in use, and returns them.
+    fn remove(&self, images: Vec<Digest>) -> Result<Vec<Digest>, Error> {
+        let mut removed = Vec::new();
+        for digest in images {
+            if let Some(_lock) = try_lock(&self.lock_file(&digest.short()), Hold::Alone)? {
+                let record = self.record_file(&digest);
+                self.trash().discard(&record).map_err(Error::io("delete", &record))?;
+                removed.push(digest);
+            }
+        }
+        self.sweep()?;
+        Ok(removed)
     }
 
     /// Removes layers that belong to no image, and names that mean none.
     fn sweep(&self) -> Result<(), Error> {
-        let (parts, trash) = (self.root.join("parts"), self.root.join("trash"));
+        let parts = self.root.join("parts");
         let ids = entries(&self.root.join("layers")).into_iter().chain(entries(&parts));
         let used = self.used_layers();
         let mut free = Vec::new();
@@ -116,12 +102,13 @@ impl Store {
         // Such an image may have been noted before we had the locks.
         let used = self.used_layers();
         for (id, _lock) in free.into_iter().filter(|(id, _)| !used.contains(id)) {
-            disk::discard(&self.layer_folder(&id), &trash)?;
-            disk::discard(&parts.join(&id), &trash)?;
+            for path in [self.layer_folder(&id), parts.join(&id)] {
+                self.trash().discard(&path).map_err(Error::io("move away", &path))?;
+            }
         }
         for id in entries(&self.root.join("names")) {
             let file = self.root.join("names").join(id);
-            let name: Option<Name> = disk::read(&file);
+            let name: Option<Name> = json::read(&file);
             if name.is_some_and(|name| !self.record_file(&name.digest).exists()) {
                 let _ = fs::remove_file(&file);
             }
@@ -135,7 +122,48 @@ impl Store {
 
     fn all<T: serde::de::DeserializeOwned>(&self, folder: &str) -> Vec<T> {
         let folder = self.root.join(folder);
-        entries(&folder).into_iter().filter_map(|name| disk::read(&folder.join(name))).collect()
+        entries(&folder).into_iter().filter_map(|name| json::read(&folder.join(name))).collect()
+    }
+}
+
+impl Cache for Store {
+    /// The size of all layers, including those that are being downloaded.
+    fn usage(&self) -> u64 {
+        let layers = entries(&self.root.join("layers"));
+        let layers = layers.iter().filter_map(|id| Layer::read(&self.layer_folder(id)));
+        let downloads =
+            ["parts", "recent"].map(|folder| muster_disk::usage(&self.root.join(folder)));
+        layers.map(|layer| layer.size).chain(downloads).sum()
+    }
+
+    fn entries(&self) -> io::Result<Vec<Entry>> {
+        let images = self.list().map_err(io::Error::other)?.into_iter().map(|image| Entry {
+            id: image.digest.to_string(),
+            size: image.size,
+            last_used: image.last_used,
+            is_held: image.in_use,
+        });
+        let mut images: Vec<Entry> = images.collect();
+        assign_shared_sizes(&mut images, |image| {
+            let digest = image.id.parse().ok();
+            let record = digest.and_then(|digest| json::read::<Record>(&self.record_file(&digest)));
+            let layers = record.into_iter().flat_map(|record| record.layers);
+            let sized = layers.filter_map(|id| {
+                Layer::read(&self.layer_folder(&id)).map(|layer| (id, layer.size))
+            });
+            sized.collect()
+        });
+        Ok(images)
+    }
+
+    fn evict(&self, ids: &[String]) -> io::Result<()> {
+        let images = ids.iter().filter_map(|id| id.parse().ok()).collect();
+        self.remove(images).map(drop).map_err(io::Error::other)
+    }
+
+    fn remove_leftovers(&self) {
+        self.forget_recent();
+        self.trash().leftovers().into_iter().for_each(Discarded::delete);
     }
 }
 

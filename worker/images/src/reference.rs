@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::digest::Digest;
+use muster_blobs::Digest;
+
 use crate::error::Error;
 
 /// Where images come from whose reference names no registry.
@@ -40,7 +41,9 @@ impl FromStr for Reference {
         let wrong =
             |problem: &str| Error::Reference { text: text.to_owned(), problem: problem.to_owned() };
         let (rest, digest) = match text.split_once('@') {
-            Some((rest, digest)) => (rest, Some(digest.parse::<Digest>().map_err(wrong)?)),
+            Some((rest, digest)) => {
+                (rest, Some(digest.parse::<Digest>().map_err(|error| wrong(&error.to_string()))?))
+            }
             None => (text, None),
         };
         // A colon before the last slash belongs to the registry's port.

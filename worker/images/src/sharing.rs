@@ -1,7 +1,6 @@
 //! What this machine is pulling or has just pulled, for other machines that pull the same: so a gang asks its registry for
 //! little more than one copy.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -11,9 +10,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _};
+use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Digest, Selection, Source};
+use muster_disk::{Durability, write_atomic};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::Status;
 
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::layer::Layer;
 use crate::lock::{Hold, share, try_lock};
@@ -33,20 +36,13 @@ const PIECE: usize = 1 << 20;
 /// Pieces that wait to be sent.
 const WAITING: usize = 4;
 
-/// A machine that may be pulling the same image.
-pub trait Neighbour: fmt::Debug + Send + Sync {
-    /// Asks for something of a pull, named as in the registry's API, from a position on. What it answers ends early where it
-    /// has no more.
-    fn ask(&self, pull: &str, path: &str, from: u64) -> mpsc::Receiver<Bytes>;
-}
-
 /// Whom a pull shares with.
 #[derive(Debug, Clone)]
 pub struct Sharing {
     /// Pulls of a group get the same image, also where its tag moves on meanwhile.
     pub group: String,
     /// Who is asked before the registry.
-    pub neighbour: Option<Arc<dyn Neighbour>>,
+    pub neighbour: Option<Arc<dyn Source>>,
 }
 
 /// How one pull shares with others.
@@ -55,7 +51,7 @@ pub(crate) struct Shared {
     pull: String,
     /// Where things are kept for others.
     recent: PathBuf,
-    neighbour: Option<Arc<dyn Neighbour>>,
+    neighbour: Option<Arc<dyn Source>>,
     is_distrusted: AtomicBool,
     /// As long as it is held, others wait for what comes.
     _lock: File,
@@ -78,10 +74,17 @@ impl Shared {
         self.is_distrusted.store(true, Ordering::Relaxed);
     }
 
-    fn ask(&self, path: &str, from: u64) -> Option<mpsc::Receiver<Bytes>> {
+    /// Requests a path of the registry API from the neighbour. The stream is empty if the request fails.
+    async fn ask(&self, path: &str, offset: u64) -> Option<Chunks> {
         let neighbour = self.neighbour.as_ref();
         let neighbour = neighbour.filter(|_| !self.is_distrusted.load(Ordering::Relaxed))?;
-        Some(neighbour.ask(&self.pull, path, from))
+        let collection = Collection::ImagePull(self.pull.clone());
+        let request =
+            BlobRequest { collection, selection: Selection::from_registry_path(path), offset };
+        match timeout(SILENCE, neighbour.get(request)).await {
+            Ok(Ok(chunks)) => Some(chunks),
+            _ => Some(stream::empty().boxed()),
+        }
     }
 
     /// A manifest or a configuration.
@@ -90,7 +93,7 @@ impl Shared {
         if let Some(known) = known.filter(|_| !self.is_distrusted.load(Ordering::Relaxed)) {
             return Some(known);
         }
-        let mut pieces = self.ask(path, 0)?;
+        let mut pieces = self.ask(path, 0).await?;
         let Some(found) = next(&mut pieces).await else {
             // It does not pull this image.
             self.distrust();
@@ -108,7 +111,7 @@ impl Shared {
         size: u64,
         take: &mut impl AsyncFnMut(Bytes) -> bool,
     ) -> bool {
-        let Some(mut pieces) = self.ask(path, *position) else { return true };
+        let Some(mut pieces) = self.ask(path, *position).await else { return true };
         while *position < size
             && let Some(piece) = next(&mut pieces).await
         {
@@ -122,39 +125,42 @@ impl Shared {
 
     /// Where a blob is kept for others.
     pub(crate) fn place(&self, blob: &Digest) -> PathBuf {
-        self.recent.join(blob.id())
+        self.recent.join(blob.short())
     }
 
     /// Keeps a manifest or a configuration for others. They ask the registry themselves where that fails.
     pub(crate) fn keep(&self, path: &str, bytes: &[u8]) {
         let file = self.recent.join(name(&self.pull, path));
-        let new = file.with_extension("new");
-        let _ = fs::write(&new, bytes).and_then(|()| fs::rename(&new, file));
+        let _ = write_atomic(&file, bytes, Durability::Buffered);
     }
 }
 
-async fn next(pieces: &mut mpsc::Receiver<Bytes>) -> Option<Bytes> {
-    tokio::time::timeout(SILENCE, pieces.recv()).await.ok()?
+async fn next(chunks: &mut Chunks) -> Option<Bytes> {
+    Some(timeout(SILENCE, chunks.next()).await.ok()??.ok()?.data)
 }
 
 /// The file of a manifest or a configuration.
 fn name(pull: &str, path: &str) -> String {
-    Digest::of(format!("{pull} {path}").as_bytes()).id().to_owned()
+    Digest::of(format!("{pull} {path}").as_bytes()).short()
+}
+
+#[tonic::async_trait]
+impl Source for Store {
+    async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
+        let BlobRequest { collection: Collection::ImagePull(pull), selection, offset } = request
+        else {
+            return Err(Status::invalid_argument("this store only has images"));
+        };
+        let (store, path) = (self.clone(), selection.registry_path()?);
+        let (sender, mut receiver) = mpsc::channel(WAITING);
+        // After an error the stream ends early, and the caller gets the rest from the registry.
+        thread::spawn(move || store.send(&pull, &path, offset, &sender).ok());
+        let pieces = stream::poll_fn(move |context| receiver.poll_recv(context));
+        Ok(pieces.map(|data| Ok(BlobChunk { data, ..BlobChunk::default() })).boxed())
+    }
 }
 
 impl Store {
-    /// What [`Neighbour::ask`] asks for. It is waited for while this machine pulls the image.
-    #[must_use]
-    pub fn share(&self, pull: String, path: String, from: u64) -> mpsc::Receiver<Bytes> {
-        let (sender, receiver) = mpsc::channel(WAITING);
-        let store = self.clone();
-        thread::spawn(move || {
-            // Whoever asks gets the rest elsewhere.
-            let _ = store.send(&pull, &path, from, &sender);
-        });
-        receiver
-    }
-
     /// Deletes what is not passed on any more.
     pub fn forget_recent(&self) {
         let entries = fs::read_dir(self.recent()).into_iter().flatten().flatten();
@@ -171,7 +177,7 @@ impl Store {
     }
 
     fn pull_lock(&self, pull: &str) -> PathBuf {
-        self.lock_file(Digest::of(pull.as_bytes()).id())
+        self.lock_file(&Digest::of(pull.as_bytes()).short())
     }
 
     fn send(
@@ -183,8 +189,8 @@ impl Store {
     ) -> Result<(), Error> {
         let blob = path.strip_prefix("blobs/").and_then(|text| text.parse::<Digest>().ok());
         let small = self.recent().join(name(pull, path));
-        let whole = blob.as_ref().map_or(small.clone(), |blob| self.recent().join(blob.id()));
-        let part = blob.as_ref().map(|blob| self.root.join("parts").join(blob.id()));
+        let whole = blob.as_ref().map_or(small.clone(), |blob| self.recent().join(blob.short()));
+        let part = blob.as_ref().map(|blob| self.root.join("parts").join(blob.short()));
         let opened = |path: &Path| File::open(path).ok();
         // Who has the image already does not pull it.
         let is_known = || {
@@ -203,7 +209,7 @@ impl Store {
             let is_pulling = try_lock(&self.pull_lock(pull), Hold::Alone)?.is_none();
             let is_unpacked = blob
                 .as_ref()
-                .is_some_and(|blob| Layer::read(&self.layer_folder(blob.id())).is_some());
+                .is_some_and(|blob| Layer::read(&self.layer_folder(&blob.short())).is_some());
             let may_come = is_pulling || !was_pulling && !is_known && began.elapsed() < AHEAD;
             if is_unpacked || !may_come || to.is_closed() {
                 return Ok(());

@@ -20,15 +20,16 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use muster_blobs::Digest;
+use muster_disk::{Cache as _, FileSystem, Trash, shrink};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::archive::Archive;
-use crate::digest::Digest;
-use crate::disk;
 use crate::error::Error;
 use crate::image::{Configuration, Image};
+use crate::json;
 use crate::layer::{self, Layer, Place};
 use crate::lock::{Hold, lock, share};
 use crate::manifest::{Content, Descriptor};
@@ -49,7 +50,6 @@ const TICK: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) root: PathBuf,
-    limit: Option<u64>,
 }
 
 /// Bytes of an image's layers, as they are sent.
@@ -80,9 +80,8 @@ pub(crate) struct Name {
 }
 
 impl Store {
-    /// Opens a store; the folder is made if it is not there. Once it is over the limit in bytes, a pull removes images that
-    /// nobody uses, the least recently used first.
-    pub fn open(root: &Path, limit: Option<u64>) -> Result<Self, Error> {
+    /// Opens a store; the folder is made if it is not there.
+    pub fn open(root: &Path) -> Result<Self, Error> {
         // Images hold programs that run as root for whoever may start them.
         let mut private = DirBuilder::new();
         private.mode(0o700).recursive(true);
@@ -91,12 +90,12 @@ impl Store {
             private.create(&folder).map_err(Error::io("create", &folder))?;
         }
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
-        Ok(Self { root, limit })
+        Ok(Self { root })
     }
 
     /// The image that a source meant when it was pulled last, if it is still there. Asks nobody.
     pub fn find(&self, source: &Source) -> Result<Option<Image>, Error> {
-        let name: Option<Name> = disk::read(&self.name_file(source));
+        let name: Option<Name> = json::read(&self.name_file(source));
         name.map_or(Ok(None), |name| self.image(&name.digest))
     }
 
@@ -129,8 +128,8 @@ impl Store {
             None => self.fetch(source, &origin, content, progress).await?,
         };
         progress.send_replace(Progress { done: total, total, trouble: None });
-        let name = Name { name: source.to_string(), digest: image.digest.clone() };
-        disk::write(&self.name_file(source), &name)?;
+        let name = Name { name: source.to_string(), digest: image.digest };
+        json::write(&self.name_file(source), &name)?;
         Ok(image)
     }
 
@@ -153,7 +152,7 @@ impl Store {
                 counted.set(true);
                 origin.layer(descriptor, place, progress).await
             };
-            let layer = self.layer(descriptor.digest.id(), progress, made).await?;
+            let layer = self.layer(&descriptor.digest.short(), progress, made).await?;
             if !counted.get() {
                 progress.send_modify(|progress| progress.done += descriptor.size);
             }
@@ -168,25 +167,21 @@ impl Store {
             let made = async |place: Place| {
                 Layer::make(&place.folder, |folder| parents::make(&directories, folder))
             };
-            let (top, lease) = self.layer(id.id(), progress, made).await?;
+            let (top, lease) = self.layer(&id.short(), progress, made).await?;
             layers.push(top);
             leases.push(lease);
         }
         layer::sync(&layers);
         // Its record keeps the layers from here on. Until it is written, our leases do.
-        let _lease = share(&self.lock_file(content.digest.id()))?;
+        let _lease = share(&self.lock_file(&content.digest.short()))?;
         let record = Record {
-            digest: content.digest.clone(),
+            digest: content.digest,
             configuration: content.configuration,
             layers: layers.iter().map(|layer| layer.id().to_owned()).collect(),
         };
-        disk::write(&self.record_file(&content.digest), &record)?;
+        json::write(&self.record_file(&content.digest), &record)?;
         let image = self.image(&content.digest)?.ok_or(Error::Gone)?;
         drop(leases);
-        if let Some(limit) = self.limit {
-            let store = self.clone();
-            block(move || store.prune(limit, Duration::ZERO)).await?;
-        }
         Ok(image)
     }
 
@@ -208,10 +203,10 @@ impl Store {
             if Layer::read(&folder).is_some() {
                 continue;
             }
-            let trash = self.root.join("trash");
+            let trash = self.trash();
             // What a process left that was killed.
             let (old, to) = (folder.clone(), trash.clone());
-            block(move || disk::discard(&old, &to)).await?;
+            block(move || to.discard(&old).map_err(Error::io("move away", &old))).await?;
             let part = self.root.join("parts").join(id);
             make(Place { folder: folder.clone(), part, recent: None, trash, _lock: alone }).await?;
         }
@@ -252,20 +247,20 @@ impl Store {
     ) -> Result<(), Error> {
         let missing = layers
             .iter()
-            .filter(|layer| Layer::read(&self.layer_folder(layer.digest.id())).is_none());
+            .filter(|layer| Layer::read(&self.layer_folder(&layer.digest.short())).is_none());
         let needed = missing.map(|layer| layer.size).sum::<u64>().saturating_mul(origin.share());
-        let free = disk::available(&self.root)?;
+        let free = self.available()?;
         if needed <= free {
             return Ok(());
         }
         let store = self.clone();
         // Nothing is removed in vain.
         let prune = move || match store.usage().checked_sub(needed - free) {
-            Some(keep) => store.prune(keep, Duration::ZERO).map(drop),
+            Some(keep) => shrink(&store, keep).map_err(Error::io("make room in", &store.root)),
             None => Ok(()),
         };
         block(prune).await?;
-        let free = disk::available(&self.root)?;
+        let free = self.available()?;
         if needed <= free {
             return Ok(());
         }
@@ -275,9 +270,9 @@ impl Store {
 
     /// An image by digest, if it is there with all its layers.
     fn image(&self, digest: &Digest) -> Result<Option<Image>, Error> {
-        let lock = self.lock_file(digest.id());
+        let lock = self.lock_file(&digest.short());
         let lease = share(&lock)?;
-        let record: Option<Record> = disk::read(&self.record_file(digest));
+        let record: Option<Record> = json::read(&self.record_file(digest));
         let Some(record) = record.filter(|record| record.digest == *digest) else {
             return Ok(None);
         };
@@ -294,6 +289,14 @@ impl Store {
         }))
     }
 
+    fn available(&self) -> Result<u64, Error> {
+        Ok(FileSystem::of(&self.root).map_err(Error::io("measure", &self.root))?.available)
+    }
+
+    pub(crate) fn trash(&self) -> Trash {
+        Trash::new(self.root.join("trash"))
+    }
+
     pub(crate) fn layer_folder(&self, id: &str) -> PathBuf {
         self.root.join("layers").join(id)
     }
@@ -303,12 +306,12 @@ impl Store {
     }
 
     pub(crate) fn record_file(&self, digest: &Digest) -> PathBuf {
-        self.root.join("images").join(digest.id()).with_extension("json")
+        self.root.join("images").join(digest.short()).with_extension("json")
     }
 
     fn name_file(&self, source: &Source) -> PathBuf {
         let id = Digest::of(source.to_string().as_bytes());
-        self.root.join("names").join(id.id()).with_extension("json")
+        self.root.join("names").join(id.short()).with_extension("json")
     }
 }
 

@@ -1,10 +1,9 @@
 //! Folders that jobs run in, from those who submit them.
 
-use std::path::Path;
 use std::time::Duration;
 
 use muster_apiserver::caller;
-use muster_folders::{Digest, Error, Store, receive};
+use muster_folders::{Digest, Error, FolderCache, Store, receive};
 use muster_model::{AccessRole, NodeId};
 use muster_proto::v1 as wire;
 use muster_proto::v1::folders_server::Folders;
@@ -13,12 +12,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::api::ApiContext;
 use super::apply::namespace;
+use crate::caches::folders_limit;
 use crate::folders::in_use;
 
 /// How long nodes may take to look for a file.
 const LOOK: Duration = Duration::from_secs(2);
-/// Of the disk, so much may be taken by folders that no job needs any more.
-const SHARE: u64 = 10;
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -65,25 +63,24 @@ impl Folders for FoldersApi {
         let first = parts.message().await?.and_then(|part| part.folder);
         let first = first.ok_or_else(|| Status::invalid_argument("the folder is not named"))?;
         caller.require(AccessRole::Editor, Some(&namespace(&first.namespace)?), "submit jobs")?;
-        let folder = Digest::from_bytes(&first.digest);
+        let folder = Digest::from_sha256(&first.digest);
         let folder = folder.ok_or_else(|| Status::invalid_argument("a folder needs a SHA-256"))?;
         // Agents ask the leader first.
-        let in_use = self.context.read(in_use).await?;
+        let mut in_use = self.context.read(in_use).await?;
+        // No job refers to it yet, and its upload takes several calls.
+        in_use.insert(folder);
         receive(&self.store, parts, |_| {}).await.map_err(refused)??;
-        let store = self.store.clone();
+        let cache = FolderCache { store: self.store.clone(), in_use };
         let missing = tokio::task::spawn_blocking(move || {
-            store.make_room(limit(store.root()), &in_use)?;
-            store.missing(folder)
+            let root = cache.store.root();
+            let shrunk = muster_disk::shrink(&cache, folders_limit(root).unwrap_or(u64::MAX));
+            shrunk.map_err(|source| Error::Io { path: root.to_owned(), source })?;
+            cache.store.missing(folder)
         });
         let missing = missing.await.map_err(|error| Status::internal(error.to_string()))?;
         let missing = missing.map_err(refused)?.into_iter().map(Digest::to_bytes).collect();
         Ok(Response::new(wire::SendFolderReply { missing }))
     }
-}
-
-fn limit(root: &Path) -> u64 {
-    let disk = rustix::fs::statvfs(root);
-    disk.map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize) / SHARE)
 }
 
 fn refused(error: Error) -> Status {

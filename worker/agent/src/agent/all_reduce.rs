@@ -25,6 +25,19 @@ const ALL_REDUCE: TaskKind =
 /// A process whose plan has not come by then is killed. Longer than the leader waits for other nodes.
 const PLAN_WITHIN: Duration = Duration::from_millis(2 * NCCL_WITHIN.0);
 
+/// Why a round has no result on this node. The leader shows the text next to the node's name.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("cannot start a process: {0}")]
+    Spawn(std::io::Error),
+    #[error("its agent has restarted")]
+    UnknownRound,
+    #[error("the process has crashed; see the agent's log")]
+    Crashed,
+    #[error("no result within {0}")]
+    Timeout(Millis),
+}
+
 pub(super) struct AllReduces {
     pub(super) address: String,
     /// A folder of the agent's own for links to libraries.
@@ -53,8 +66,8 @@ impl AllReduces {
         tasks: &Tasks,
     ) {
         let Ok(round) = serde_json::from_slice(round) else { return };
-        let send = move |line: Result<String, String>| async move {
-            let json = line.unwrap_or_else(|why| json!({"Err": why}).to_string());
+        let send = move |line: Result<String, Error>| async move {
+            let json = line.unwrap_or_else(|error| json!({"Err": error.to_string()}).to_string());
             let answer =
                 wire::Answer { number, what: Some(wire::answer::What::AllReduce(json.into())) };
             let body = Some(wire::agent_message::Body::Answer(answer));
@@ -87,7 +100,7 @@ impl AllReduces {
         usable.map(|gpu| &*gpu.uuid).collect::<Vec<_>>().join(",")
     }
 
-    async fn listen(&self, token: &Uid, job: Option<JobId>) -> Result<String, String> {
+    async fn listen(&self, token: &Uid, job: Option<JobId>) -> Result<String, Error> {
         let mut command = Command::new("/proc/self/exe");
         command
             .args(["all-reduce", &self.address])
@@ -97,8 +110,7 @@ impl AllReduces {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);
-        let mut child =
-            command.spawn().map_err(|error| format!("cannot start a process: {error}"))?;
+        let mut child = command.spawn().map_err(Error::Spawn)?;
         let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let mut process = Process { child, lines };
         let line = process.answer(NCCL_WITHIN).await?;
@@ -106,8 +118,8 @@ impl AllReduces {
         Ok(line)
     }
 
-    async fn run(&self, plan: &Plan) -> Result<String, String> {
-        let mut process = self.listening().remove(&plan.token).ok_or("its agent has restarted")?;
+    async fn run(&self, plan: &Plan) -> Result<String, Error> {
+        let mut process = self.listening().remove(&plan.token).ok_or(Error::UnknownRound)?;
         let stdin = process.child.stdin.as_mut().expect("it is piped");
         // One that has ended gives no answer, which says more.
         let _ = stdin.write_all(format!("{}\n", json!(plan)).as_bytes()).await;
@@ -116,7 +128,7 @@ impl AllReduces {
 }
 
 impl Process {
-    async fn answer(&mut self, within: Millis) -> Result<String, String> {
+    async fn answer(&mut self, within: Millis) -> Result<String, Error> {
         let read = async {
             while let Ok(Some(line)) = self.lines.next_line().await {
                 if line.starts_with('{') {
@@ -124,9 +136,9 @@ impl Process {
                 }
                 tracing::info!(%line, "NCCL");
             }
-            Err("the process has crashed; see the agent's log".to_owned())
+            Err(Error::Crashed)
         };
         let read = tokio::time::timeout(Duration::from_millis(within.0), read).await;
-        read.unwrap_or_else(|_| Err(format!("no result within {within}")))
+        read.unwrap_or(Err(Error::Timeout(within)))
     }
 }

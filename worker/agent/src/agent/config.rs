@@ -32,7 +32,9 @@ pub enum Error {
 }
 
 /// Makes an identity for a node and an agent of these names.
-pub type Certify = Arc<dyn Fn(&Subject) -> Result<Identity, String> + Send + Sync>;
+pub type Certify = Arc<
+    dyn Fn(&Subject) -> Result<Identity, Box<dyn std::error::Error + Send + Sync>> + Send + Sync,
+>;
 
 /// What lets an agent in.
 #[derive(Clone)]
@@ -100,6 +102,8 @@ pub struct Config {
     pub overrides: Overrides,
     /// Where environments lie and how images map to them.
     pub environments: EnvironmentOptions,
+    /// The limit for all of the node's caches together, in bytes. `None`: a part of the file system.
+    pub disk_budget: Option<u64>,
     /// What runs containers.
     pub runtime: RuntimeChoice,
     /// The socket of the container engine. `None`: the first of the usual ones at which one listens.

@@ -29,15 +29,20 @@ pub enum RuntimeChoice {
     Container,
 }
 
-impl FromStr for RuntimeChoice {
-    type Err = String;
+/// A text that names no [`RuntimeChoice`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is no runtime; use auto, process or container")]
+pub struct UnknownRuntime(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for RuntimeChoice {
+    type Err = UnknownRuntime;
+
+    fn from_str(text: &str) -> Result<Self, UnknownRuntime> {
         match text {
             "auto" => Ok(Self::Auto),
             "process" => Ok(Self::Process),
             "container" => Ok(Self::Container),
-            other => Err(format!("{other:?} is no runtime; use auto, process or container")),
+            other => Err(UnknownRuntime(other.to_owned())),
         }
     }
 }
@@ -100,7 +105,7 @@ impl Containers {
         is_guess: bool,
     ) -> Result<Wish, ImageError> {
         let own = request.annotations.get(ANNOTATION_RUNTIME).map(|text| text.parse());
-        let own = own.transpose().map_err(|why: String| ImageError {
+        let own = own.transpose().map_err(|why: UnknownRuntime| ImageError {
             why: format!("annotation {ANNOTATION_RUNTIME}: {why}"),
             permanent: true,
         })?;

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
 use muster_agent_core::{Action, Beat, Deadline, Promise, Replicas, Standing};
+use muster_blobs::BlobService;
 use muster_model::{Fence, Millis, ReplicaId, ResourceName, Topology, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
@@ -21,6 +24,8 @@ use tracing::{info, warn};
 
 use super::all_reduce::AllReduces;
 use super::asking::{self, Told};
+use super::blobs::local_images;
+use super::caches::NodeCaches;
 use super::config::{Config, Error as ConfigError};
 use super::containers::{Containers, NO_CONTAINERS};
 use super::convert;
@@ -29,13 +34,13 @@ use super::environments::{Error as ImagesError, MappedImages, gpu_of};
 use super::gpus;
 use super::identity::Identity;
 use super::lighthouse;
-use super::link::{Link, LinkEvent};
+use super::link::{InvalidAddress, Link, LinkEvent};
 use super::own_images::{OwnImages, images_folder};
 use super::programs;
 use super::sent_folders::SentFolders;
 use super::uploads::Uploads;
 use super::usage::Meter;
-use super::witness::{SharedStanding, WitnessListener};
+use super::witness::{PeerListener, SharedStanding};
 use crate::machine::{self, Machine};
 use crate::runtime::{
     Config as RuntimeConfig, Error as RuntimeError, Events, Opened, ProcessRuntime, Runtime,
@@ -70,9 +75,18 @@ pub enum Error {
     /// Images cannot be mapped.
     #[error(transparent)]
     Images(#[from] ImagesError),
-    /// The address of the coordinator.
-    #[error("{0}")]
-    Link(String),
+    /// The data directory cannot be created.
+    #[error("the data directory {}: {source}", path.display())]
+    DataDirectory { path: PathBuf, source: std::io::Error },
+    /// The address of the coordinator is malformed.
+    #[error(transparent)]
+    Coordinator(#[from] InvalidAddress),
+    /// The port that was requested for other agents cannot be bound.
+    #[error("--witness-port {port} at {ip}: {source}")]
+    PeerPort { ip: IpAddr, port: u16, source: std::io::Error },
+    /// The store of folders cannot be opened.
+    #[error(transparent)]
+    Folders(#[from] muster_folders::Error),
     /// What lets the agent in.
     #[error(transparent)]
     Enrol(#[from] enrol::Error),
@@ -100,7 +114,7 @@ pub struct Agent {
     lease: Duration,
     /// Orders whose last piece has not come yet.
     pieces: wire::Orders,
-    data: std::path::PathBuf,
+    data: PathBuf,
     /// Whether its file system was almost full the last time.
     disk_full: bool,
     /// What is promised once a session is open.
@@ -124,9 +138,8 @@ impl Agent {
     /// See [`enum@Error`].
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
-        std::fs::create_dir_all(&config.data).map_err(|error| {
-            Error::Link(format!("the data directory {}: {error}", config.data.display()))
-        })?;
+        std::fs::create_dir_all(&config.data)
+            .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
         // Before anything is taken over: an agent that nobody lets in shall change nothing.
         let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
         let (pass, certified) = enrol::pass(
@@ -145,13 +158,19 @@ impl Agent {
         if !containers.can_run() {
             machine.labels.insert(NO_CONTAINERS.0.into(), NO_CONTAINERS.1.into());
         }
-        let link = Link::new(&config.coordinator, pass).map_err(Error::Link)?;
-        let folders = SentFolders::new(&config.data, link.clone());
+        let link = Link::new(&config.coordinator, pass)?;
+        let caches = NodeCaches {
+            data: config.data.clone(),
+            environments: config.environments.root.clone(),
+            budget: config.disk_budget,
+        };
+        caches.save();
+        let folders = SentFolders::new(caches.clone(), link.clone());
         let images = MappedImages::open(&config.environments, gpu_of(&machine))?;
-        let images = Arc::new(images.with(containers).with_folders(folders.clone()));
-        let leftovers = Arc::clone(&images);
+        let images = Arc::new(images.with(containers).on_node(folders.clone(), caches.clone()));
+        // This also removes what an agent that was killed had begun to build or delete.
         tasks.spawn(LEFTOVERS, async move {
-            tokio::task::spawn_blocking(move || leftovers.clear_leftovers()).await
+            tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
         });
         let sysfs = value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys");
         let topology = machine::topology(&machine.gpus, sysfs.as_ref());
@@ -192,12 +211,13 @@ impl Agent {
         let mut witness = String::new();
         if matches!(promise, Promise::Stops(_)) {
             let (wanted, last) = (config.witness_port, identity.witness_port());
-            let listener = WitnessListener::bind(&address, wanted, last, certified.as_ref()).await;
-            if let Some(listener) = listener.map_err(Error::Link)? {
+            let listener = PeerListener::bind(&address, wanted, last, certified.as_ref()).await;
+            if let Some(listener) = listener? {
                 identity.set_witness_port(listener.port).map_err(Error::Identity)?;
                 witness.clone_from(&listener.address);
-                let folders = folders.service().map_err(|error| Error::Link(error.to_string()))?;
-                listener.open(&standing, &image_folder, folders, &tasks);
+                let images = local_images(&image_folder, &tasks);
+                let blobs = BlobService { folders: Some(folders.source()?), images: Some(images) };
+                listener.open(&standing, blobs, &tasks);
             }
         }
         programs::listen_for_ranks(&config.data, &link, &tasks);

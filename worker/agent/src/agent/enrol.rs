@@ -30,10 +30,10 @@ const AGAIN: Duration = Duration::from_secs(60);
 pub enum Error {
     /// There is none, and no token to get one with.
     #[error(
-        "this agent has no certificate{0}: on a member, `muster token create --role agent` makes a join token; give it \
+        "{0}: on a member, `muster token create --role agent` makes a join token; give it \
          with --join-token-file"
     )]
-    NoToken(&'static str),
+    NoToken(MissingCertificate),
     /// The token of the data directory has odd characters.
     #[error("the token cannot be used: it has characters that no token has")]
     Token,
@@ -47,13 +47,33 @@ pub enum Error {
         /// Whether somebody was there to say it.
         answered: bool,
     },
-    /// The certificate that is here.
+    /// The coordinator's certificate authority does not match the join token.
+    #[error("the agent's certificate: the cluster's authority is not the one that the token names")]
+    WrongAuthority,
+    /// The certificate is not for this agent.
+    #[error("the agent's certificate: the certificate that came is for somebody else")]
+    WrongSubject,
+    /// The certificate or its key cannot be created, read or stored.
     #[error("the agent's certificate: {0}")]
-    Identity(String),
+    Identity(Box<dyn std::error::Error + Send + Sync>),
+    /// The coordinator did not renew the certificate.
+    #[error("{}", explain(.0))]
+    Renewal(tonic::Status),
 }
 
-fn wrong(error: impl std::fmt::Display) -> Error {
-    Error::Identity(error.to_string())
+/// Why an agent that has no join token needs one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum MissingCertificate {
+    #[error("this agent has no certificate")]
+    NeverJoined,
+    #[error("this agent has no certificate for this node's name")]
+    OtherName,
+    #[error("this agent has no certificate that has not expired")]
+    Expired,
+}
+
+fn wrong(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Identity(Box::new(error))
 }
 
 /// What the agent shows, and its identity if that is a certificate.
@@ -86,10 +106,10 @@ pub(super) async fn pass(
                     identity
                 }
                 (Some(known), None) if is_good(&known) => {
-                    return Err(Error::NoToken(" for this node's name"));
+                    return Err(Error::NoToken(MissingCertificate::OtherName));
                 }
-                (Some(_), None) => return Err(Error::NoToken(" that has not expired")),
-                (None, None) => return Err(Error::NoToken("")),
+                (Some(_), None) => return Err(Error::NoToken(MissingCertificate::Expired)),
+                (None, None) => return Err(Error::NoToken(MissingCertificate::NeverJoined)),
             }
         }
     };
@@ -98,7 +118,7 @@ pub(super) async fn pass(
 
 /// Gets a certificate from one of the members with these addresses, separated by commas.
 async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<Identity, Error> {
-    let Subject::Agent { node, agent } = subject else { return Err(wrong("this is no agent")) };
+    let Subject::Agent { node, agent } = subject else { return Err(Error::WrongSubject) };
     let pass = Credentials::pinned(&token.shown(), token.ca).ok_or(Error::Token)?;
     let asked = KeyAndRequest::new().map_err(wrong)?;
     let enrol = wire::EnrolAgent { node: node.clone(), agent: agent.clone() };
@@ -153,11 +173,11 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
     };
     let ca = CaCertificate::from_pem(&reply.ca).map_err(wrong)?;
     if ca.fingerprint() != token.ca {
-        return Err(wrong("the cluster's authority is not the one that the token names"));
+        return Err(Error::WrongAuthority);
     }
     let identity = asked.certified(&reply.certificate, &ca, &reply.cluster).map_err(wrong)?;
     if identity.subject() != subject {
-        return Err(wrong("the certificate that came is for somebody else"));
+        return Err(Error::WrongSubject);
     }
     info!(cluster = %reply.cluster, "joined; the agent has a certificate of its own now");
     Ok(identity)
@@ -174,8 +194,11 @@ pub(super) async fn renew(
         tokio::time::sleep(identity.renews_in(SystemTime::now())).await;
         match renewed(&identity, &link).await {
             Ok(new) => {
-                let kept = identity.replace(&new).map_err(|error| error.to_string());
-                match kept.and_then(|()| identity.store(&path).map_err(|error| error.to_string())) {
+                match identity
+                    .replace(&new)
+                    .map_err(wrong)
+                    .and_then(|()| identity.store(&path).map_err(wrong))
+                {
                     Ok(()) => {
                         info!("renewed the agent's certificate");
                         continue;
@@ -189,13 +212,11 @@ pub(super) async fn renew(
     }
 }
 
-async fn renewed(identity: &Identity, link: &Link) -> Result<Identity, String> {
-    let asked = KeyAndRequest::new().map_err(|error| error.to_string())?;
+async fn renewed(identity: &Identity, link: &Link) -> Result<Identity, Error> {
+    let asked = KeyAndRequest::new().map_err(wrong)?;
     let mut request = tonic::Request::new(wire::RenewRequest { csr: asked.request().to_vec() });
     request.set_timeout(JOIN_WITHIN);
-    let reply = link.trust().renew(request).await.map_err(|status| explain(&status))?;
+    let reply = link.trust().renew(request).await.map_err(Error::Renewal)?;
     let certificate = reply.into_inner().certificate;
-    asked
-        .certified(&certificate, identity.ca(), identity.cluster())
-        .map_err(|error| error.to_string())
+    asked.certified(&certificate, identity.ca(), identity.cluster()).map_err(wrong)
 }

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use muster_environments::{
-    BuildContext, EnvironmentStore, Error as BuildError, Gpu, ImageMap, MapError, Phase, PruneRule,
-    Target, Version, Wishes,
+    BuildContext, EnvironmentStore, Error as BuildError, Gpu, ImageMap, MapError, Phase, Target,
+    Version, Wishes,
 };
 use muster_model::{LaunchSpec, VIRTUAL_ENVIRONMENT};
 use thiserror::Error;
-use tracing::{info, warn};
+use tracing::warn;
 
+use super::caches::NodeCaches;
 use super::containers::{Containers, Wish};
-use super::own_images::limit;
 use super::sent_folders::SentFolders;
 use crate::machine::Machine;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Images, Source};
@@ -72,6 +72,7 @@ pub struct MappedImages {
     gpu: Gpu,
     containers: Containers,
     folders: Option<SentFolders>,
+    caches: Option<NodeCaches>,
 }
 
 impl MappedImages {
@@ -85,22 +86,13 @@ impl MappedImages {
             None => ImageMap::builtin(),
         };
         let store = EnvironmentStore::open(&options.root)?;
-        Ok(Self { map, store, gpu, containers: Containers::none(), folders: None })
+        Ok(Self { map, store, gpu, containers: Containers::none(), folders: None, caches: None })
     }
 
-    /// Lets jobs run in folders that were sent.
+    /// Lets jobs run in folders that were sent, and keeps the caches within the node's budget.
     #[must_use]
-    pub(super) fn with_folders(self, folders: SentFolders) -> Self {
-        Self { folders: Some(folders), ..self }
-    }
-
-    /// Ends and removes what an agent that was killed had begun to build. Blocks.
-    pub fn clear_leftovers(&self) {
-        match self.store.clear_leftovers(false) {
-            Ok(cleared) if cleared.is_empty() => {}
-            Ok(cleared) => info!(?cleared, "removed environments that were not finished"),
-            Err(error) => warn!(%error, "environments that were not finished cannot be removed"),
-        }
+    pub(super) fn on_node(self, folders: SentFolders, caches: NodeCaches) -> Self {
+        Self { folders: Some(folders), caches: Some(caches), ..self }
     }
 
     /// Lets a container engine run images.
@@ -119,12 +111,33 @@ impl Images for MappedImages {
         to: &Path,
     ) -> Result<(), ImageError> {
         match &self.folders {
-            Some(folders) => folders.bring(spec, folder, before, to),
+            Some(folders) => folders.materialize(spec, folder, before, to).map_err(|error| {
+                ImageError { why: error.to_string(), permanent: error.is_permanent() }
+            }),
             None => Err(ImageError { why: "this agent has no cluster".into(), permanent: true }),
         }
     }
 
     fn environment_for(
+        &self,
+        request: &ImageRequest<'_>,
+        progress: &mut dyn FnMut(String),
+    ) -> Result<ExecutionEnvironment, ImageError> {
+        // Only builds and downloads report progress, and only they make a cache grow.
+        let mut may_have_grown = false;
+        let environment = self.resolve(request, &mut |text| {
+            may_have_grown = true;
+            progress(text);
+        })?;
+        if may_have_grown && let Some(caches) = &self.caches {
+            caches.enforce_budget(&[]);
+        }
+        Ok(environment)
+    }
+}
+
+impl MappedImages {
+    fn resolve(
         &self,
         request: &ImageRequest<'_>,
         progress: &mut dyn FnMut(String),
@@ -180,24 +193,16 @@ impl Images for MappedImages {
                     gpu: self.gpu.clone(),
                     cancel: request.cancel.cloned().unwrap_or_default(),
                 };
-                let mut is_new = false;
                 let mut tell = |news: muster_environments::Progress| {
                     if !matches!(news.phase, Phase::Done) {
-                        is_new = true;
                         progress(format!("environment of {image}: {}", news.phase));
                     }
                 };
                 let built = self.store.ensure(&spec, &context, &mut tell).map_err(|error| {
                     let why =
                         format!("the environment of image {image} could not be built: {error}");
-                    ImageError { why, permanent: !error.is_transient() }
+                    ImageError { why, permanent: error.is_permanent() }
                 })?;
-                if is_new {
-                    let rule = PruneRule::Within(limit(self.store.root()));
-                    if let Err(error) = self.store.prune(rule, false) {
-                        warn!(%error, "old environments cannot be removed");
-                    }
-                }
                 if warning.is_none() {
                     warning = built.notices.first().cloned();
                 }

@@ -5,11 +5,11 @@
 //! running replicas cleared as unknown.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::Promise;
+use muster_disk::{Durability, write_atomic_private};
 use muster_model::Millis;
 use serde::{Deserialize, Serialize};
 
@@ -142,16 +142,7 @@ impl Identity {
     }
 
     fn store(&self) -> io::Result<()> {
-        let new = self.path.with_extension("new");
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&new)?;
-        file.write_all(&serde_json::to_vec(&self.stored)?)?;
-        file.sync_all()?;
-        fs::rename(&new, &self.path)
+        write_atomic_private(&self.path, &serde_json::to_vec(&self.stored)?, Durability::Synced)
     }
 }
 

@@ -93,13 +93,16 @@ impl Members {
     }
 }
 
-fn endpoint(pass: &Credentials, address: &str) -> Result<Endpoint, String> {
-    let wrong = || {
-        format!(
-            "{address} is no address of a coordinator; write it as {}://HOST:PORT",
-            pass.scheme()
-        )
-    };
+/// The address of a coordinator is not a URL with the scheme that the agent's credentials need.
+#[derive(Debug, thiserror::Error)]
+#[error("{address} is no address of a coordinator; write it as {scheme}://HOST:PORT")]
+pub struct InvalidAddress {
+    address: String,
+    scheme: &'static str,
+}
+
+fn endpoint(pass: &Credentials, address: &str) -> Result<Endpoint, InvalidAddress> {
+    let wrong = || InvalidAddress { address: address.to_owned(), scheme: pass.scheme() };
     let (scheme, authority) = address.split_once("://").ok_or_else(wrong)?;
     if scheme != pass.scheme() {
         return Err(wrong());
@@ -116,7 +119,7 @@ fn endpoint(pass: &Credentials, address: &str) -> Result<Endpoint, String> {
 
 impl Link {
     /// A link to the members at these addresses, separated by commas.
-    pub(super) fn new(addresses: &str, pass: Credentials) -> Result<Self, String> {
+    pub(super) fn new(addresses: &str, pass: Credentials) -> Result<Self, InvalidAddress> {
         let named: Vec<String> =
             addresses.split(',').map(|one| one.trim().trim_end_matches('/').to_owned()).collect();
         for address in &named {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_engine::login;
-use muster_images::{Error, Image, Login, Patience, Progress, Registries, Source, Store};
+use muster_images::{Error, Image, Login, Patience, Progress, Registries, Sharing, Source, Store};
 use muster_model::PullPolicy;
 use muster_trust::Credentials;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::image_parts;
+use super::blobs::other_agent;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source as Programs};
 
 /// How often progress is told.
@@ -67,7 +67,8 @@ impl OwnImages {
         Self { pass: Some(pass.clone()), ..self }
     }
 
-    /// Fetches an image before a job needs it, with the logins that `variables` lead to. Blocks.
+    /// Fetches an image before a job needs it, with the logins that `variables` lead to. The image is held as long as the
+    /// result. Blocks.
     ///
     /// # Errors
     /// When it cannot be fetched.
@@ -76,7 +77,7 @@ impl OwnImages {
         image: &str,
         variables: &[(String, String)],
         progress: &mut dyn FnMut(String),
-    ) -> Result<(), ImageError> {
+    ) -> Result<Option<ExecutionEnvironment>, ImageError> {
         let annotations = BTreeMap::new();
         let here = std::env::current_dir().ok().map(|here| here.to_string_lossy().into_owned());
         let request = ImageRequest {
@@ -85,7 +86,7 @@ impl OwnImages {
             ..ImageRequest::new(image, &annotations)
         };
         let logins = login::all(request.image, request.logins.0, login::file(variables).as_deref());
-        self.fetch(&request, &logins, true, progress).map(drop)
+        self.fetch(&request, &logins, true, progress)
     }
 
     /// Finds an image, and pulls it if its policy says so. `logins` are texts of [`login`]. `None`: it is not needed, and its
@@ -123,7 +124,7 @@ impl OwnImages {
                  muster.dev/environment: host on the pod template",
                 request.image
             ),
-            permanent: !error.is_transient(),
+            permanent: error.is_permanent(),
         })?;
         found.map(Some).ok_or_else(|| ImageError {
             why: format!(
@@ -142,7 +143,7 @@ impl OwnImages {
         is_patient: bool,
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, Error> {
-        let store = Store::open(&self.root, Some(limit(&self.root)))?;
+        let store = Store::open(&self.root)?;
         let source = request.image.parse::<Source>()?.within(request.directory.map(Path::new))?;
         let here = store.find(&source)?;
         let asked = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
@@ -162,7 +163,10 @@ impl OwnImages {
             false => Patience { tries: 2, silence: Duration::from_secs(5), ..Patience::default() },
         };
         let sharing = request.gang.zip(self.pass.as_ref());
-        let sharing = sharing.map(|(gang, pass)| image_parts::sharing(gang, pass));
+        let sharing = sharing.map(|(gang, pass)| Sharing {
+            group: gang.id.to_owned(),
+            neighbour: gang.image_from.map(|address| other_agent(address, pass)),
+        });
         let registries = Registries { patience, sharing, ..self.registries.clone() };
         match (ask(request, &store, &source, &registries, login.as_ref(), progress), here) {
             (Ok(image), _) => Ok(Some(environment(image, None))),
@@ -226,12 +230,6 @@ fn ask(
     // Looking for the address of a registry may take longer than anybody waits for it.
     runtime.shutdown_background();
     pulled
-}
-
-/// What images may take, and environments likewise: a quarter of the file system, in bytes.
-pub(super) fn limit(root: &Path) -> u64 {
-    let there = root.ancestors().find_map(|path| rustix::fs::statvfs(path).ok());
-    there.map_or(u64::MAX, |stat| stat.f_blocks.saturating_mul(stat.f_frsize) / 4)
 }
 
 fn environment(image: Image, warning: Option<String>) -> ExecutionEnvironment {

@@ -1,100 +1,107 @@
-//! Folders that were sent for jobs: from the agent that has them earlier, from the members, or from any other agent of the gang.
+//! Fetches the folders that were sent with jobs: from the agent that gets them earlier, then from the members, and then from
+//! any other agent of the gang.
 
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 
-use muster_folders::{Arrivals, Digest, Error, List, Parts, Store, fetch};
+use muster_blobs::{Digest, Peer, Source};
+use muster_folders::{Arrivals, FetchError, List, Parts, Store, fetch};
 use muster_model::LaunchSpec;
-use muster_proto::v1::folder_parts_client::FolderPartsClient;
-use muster_proto::v1::folder_parts_server::FolderPartsServer;
-use tonic::codegen::InterceptedService;
-use tonic::{Request, Status};
 
-use super::image_parts::channel;
-use super::link::{Connection, Link};
-use super::own_images::limit;
-use super::witness::check_peer;
-use crate::runtime::ImageError;
+use super::blobs::other_agent;
+use super::caches::{CacheKind, NodeCaches};
+use super::link::Link;
 
-/// What is kept for the next job: so small a part of what images may take.
-const SHARE: u64 = 5;
+/// Why a job's folder could not be written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(
+        "the annotation {}: a folder is named by sha256: and 64 hexadecimal digits",
+        muster_model::FOLDER
+    )]
+    InvalidName,
+    #[error("the folder that the job runs in cannot be fetched: {0}")]
+    Fetch(#[from] FetchError),
+    #[error("the folder that the job runs in cannot be fetched: {0}")]
+    Runtime(io::Error),
+    #[error("the folder that the job runs in cannot be written: {0}")]
+    Store(#[from] muster_folders::Error),
+}
 
-/// What answers other agents, and nobody else.
-pub(super) type FolderService =
-    InterceptedService<FolderPartsServer<Parts>, fn(Request<()>) -> Result<Request<()>, Status>>;
+impl Error {
+    /// Whether a retry would fail in the same way.
+    pub(super) fn is_permanent(&self) -> bool {
+        matches!(self, Self::InvalidName)
+    }
+}
 
-/// The parts that this agent has, and whom it asks for others.
+/// This agent's store of folders, and its way to other machines.
 #[derive(Debug, Clone)]
 pub(super) struct SentFolders {
-    root: PathBuf,
+    caches: NodeCaches,
     arrivals: Arrivals,
     link: Link,
 }
 
 impl SentFolders {
-    pub(super) fn new(data: &Path, link: Link) -> Self {
-        Self { root: data.join("parts"), arrivals: Arrivals::default(), link }
+    pub(super) fn new(caches: NodeCaches, link: Link) -> Self {
+        Self { caches, arrivals: Arrivals::default(), link }
     }
 
-    /// A service for the agents of the cluster.
-    pub(super) fn service(&self) -> Result<FolderService, Error> {
-        let parts = Parts::new(Store::open(&self.root)?, self.arrivals.clone());
-        let server = FolderPartsServer::new(parts)
-            .max_decoding_message_size(muster_proto::MAX_MESSAGE_BYTES);
-        Ok(InterceptedService::new(server, |request| check_peer(&request).map(|()| request)))
+    /// The store as a source for other agents.
+    pub(super) fn source(&self) -> Result<Arc<dyn Source>, muster_folders::Error> {
+        Ok(Arc::new(Parts::new(self.store()?, self.arrivals.clone())))
     }
 
-    /// Writes the folder of a replica's job to a directory, which has another one already if `before` names it. Blocks.
-    pub(super) fn bring(
+    /// Writes the folder of a replica's job to `target`, which already holds the folder `previous` if that is given. Blocks.
+    pub(super) fn materialize(
         &self,
         spec: &LaunchSpec,
         folder: &str,
-        before: Option<&str>,
-        to: &Path,
-    ) -> Result<(), ImageError> {
-        let folder: Digest = folder.parse().map_err(|why| ImageError {
-            why: format!("the annotation {}: {why}", muster_model::FOLDER),
-            permanent: true,
-        })?;
-        let failed = |why: String| ImageError {
-            why: format!("the folder that the job runs in cannot be had: {why}"),
-            permanent: false,
+        previous: Option<&str>,
+        target: &Path,
+    ) -> Result<(), Error> {
+        let Ok(folder @ Digest::Sha256(_)) = folder.parse::<Digest>() else {
+            return Err(Error::InvalidName);
         };
-        let store = Store::open(&self.root).map_err(|error| failed(error.to_string()))?;
-        muster_service::block_on(async {
-            let sources = self.sources(spec).into_iter().map(FolderPartsClient::new).collect();
-            fetch(&store, &self.arrivals, folder, sources).await.map_err(failed)
-        })
-        .map_err(|error| failed(error.to_string()))??;
-        let written = match before.and_then(|before| before.parse().ok()) {
-            Some(before) => store.update(before, folder, to),
-            None => store.unpack(folder, to),
-        };
-        written.map_err(|error| failed(error.to_string()))?;
-        let limit = limit(&self.root) / SHARE;
+        let store = self.store()?;
+        // The parts must not be evicted between their arrival and the copy.
+        let lease = store.lease()?;
+        let fetching = async { fetch(&store, &self.arrivals, folder, &self.sources(spec)).await };
+        muster_service::block_on(fetching).map_err(Error::Runtime)??;
+        match previous.and_then(|previous| previous.parse().ok()) {
+            Some(previous) => store.update(previous, folder, target)?,
+            None => store.unpack(folder, target)?,
+        }
+        drop(lease);
+        let caches = self.caches.clone();
         thread::spawn(move || {
-            // The job comes first. On Linux this is about the thread.
+            // The job has priority. On Linux this call affects only the current thread.
             let _ = rustix::process::setpriority_process(None, 19);
-            // What cannot be deleted or made ahead now can be later.
-            let _ = store.make_room(limit, &[folder].into());
-            let _ = store.prepare(folder, limit);
+            caches.enforce_budget(&[folder]);
+            // Without this copy, the next job only takes longer to start.
+            let _ = store.prepare(folder, caches.share(CacheKind::Folders));
         });
         Ok(())
     }
 
-    /// The list of a folder, if its parts are still here.
+    /// The list of a folder, if it is still in the store.
     pub(super) fn list(&self, folder: &str) -> Option<List> {
-        Store::open(&self.root).ok()?.list(folder.parse().ok()?).ok()?
+        self.store().ok()?.list(folder.parse().ok()?).ok()?
     }
 
-    fn sources(&self, spec: &LaunchSpec) -> Vec<Connection> {
-        let pass = self.link.pass();
-        let agent = |address: &String| {
-            let channel = channel(address, pass)?;
-            Some(InterceptedService::new(channel, pass.clone()))
-        };
-        let first = spec.image_from.iter().filter_map(agent);
-        let last = spec.witnesses.iter().filter(|one| !one.is_empty()).filter_map(agent);
-        first.chain(self.link.connections()).chain(last).collect()
+    fn store(&self) -> Result<Store, muster_folders::Error> {
+        Store::open(&self.caches.path(CacheKind::Folders))
+    }
+
+    fn sources(&self, spec: &LaunchSpec) -> Vec<Arc<dyn Source>> {
+        let agent = |address: &String| other_agent(address, self.link.pass());
+        let members = self.link.connections().into_iter();
+        let members =
+            members.map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) });
+        let gang = spec.witnesses.iter().filter(|address| !address.is_empty()).map(agent);
+        spec.image_from.iter().map(agent).chain(members).chain(gang).collect()
     }
 }

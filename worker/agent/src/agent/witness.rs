@@ -1,22 +1,26 @@
 //! The listener for other agents, and how they are told whether a leader is heard.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use muster_agent_core::{Answer, Standing};
+use muster_blobs::BlobService;
+use muster_proto::MAX_MESSAGE_BYTES;
 use muster_proto::v1 as wire;
+use muster_proto::v1::blobs_server::BlobsServer;
+use muster_proto::v1::folder_parts_server::FolderPartsServer;
+use muster_proto::v1::image_parts_server::ImagePartsServer;
 use muster_proto::v1::witness_server::{Witness, WitnessServer};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
 use muster_trust::{Identity, Listener, ListenerLimits, Peer, Subject};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
+use tonic::service::InterceptorLayer;
 use tonic::{Request, Response, Status};
 use tracing::warn;
 
-use super::image_parts::Parts;
-use super::sent_folders::FolderService;
+use super::daemon::Error;
 
 const WITNESS: TaskKind = TaskKind { name: "witness", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
@@ -28,11 +32,7 @@ struct Service(SharedStanding);
 
 #[tonic::async_trait]
 impl Witness for Service {
-    async fn ask(
-        &self,
-        request: Request<wire::AskRequest>,
-    ) -> Result<Response<wire::AskReply>, Status> {
-        check_peer(&request)?;
+    async fn ask(&self, _: Request<wire::AskRequest>) -> Result<Response<wire::AskReply>, Status> {
         let standing = self.0.lock();
         let leader = standing.witness(since_boot()) == Answer::Leader;
         Ok(Response::new(wire::AskReply { leader }))
@@ -40,7 +40,7 @@ impl Witness for Service {
 }
 
 /// Refuses everybody but the agents of this cluster.
-pub(super) fn check_peer<T>(request: &Request<T>) -> Result<(), Status> {
+fn check_peer(request: Request<()>) -> Result<Request<()>, Status> {
     let peer = request.extensions().get::<Peer>();
     let is_of_us = peer.is_some_and(|peer| match &peer.subject {
         Some(subject) => matches!(subject, Subject::Agent { .. }),
@@ -48,14 +48,14 @@ pub(super) fn check_peer<T>(request: &Request<T>) -> Result<(), Status> {
         None => !peer.is_tls,
     });
     if is_of_us {
-        return Ok(());
+        return Ok(request);
     }
     Err(Status::permission_denied("only agents of this cluster are told"))
 }
 
 /// A listener that is not served yet.
 #[derive(Debug)]
-pub(super) struct WitnessListener {
+pub(super) struct PeerListener {
     listener: TcpListener,
     identity: Option<Identity>,
     /// HOST:PORT, for others.
@@ -64,7 +64,7 @@ pub(super) struct WitnessListener {
     pub(super) port: u16,
 }
 
-impl WitnessListener {
+impl PeerListener {
     /// A listener at the node's address, or none: without TLS there is only one on loopback. `wanted` is a port that must be
     /// had; `last` is the one of before, by which others know it.
     ///
@@ -75,7 +75,7 @@ impl WitnessListener {
         wanted: Option<u16>,
         last: Option<u16>,
         identity: Option<&Identity>,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, Error> {
         let Ok(ip) = host.parse::<IpAddr>() else { return Ok(None) };
         if identity.is_none() && !ip.is_loopback() {
             return Ok(None);
@@ -93,8 +93,8 @@ impl WitnessListener {
                 address: address.to_string(),
                 port: address.port(),
             })),
-            (Err(error), _) if wanted.is_some() => {
-                Err(format!("--witness-port {first} at {ip}: {error}"))
+            (Err(source), _) if wanted.is_some() => {
+                Err(Error::PeerPort { ip, port: first, source })
             }
             (listener, _) => {
                 let error = listener.err();
@@ -104,14 +104,8 @@ impl WitnessListener {
         }
     }
 
-    /// Opens it. `images` is the folder of the machine's images.
-    pub(super) fn open(
-        self,
-        standing: &SharedStanding,
-        images: &Path,
-        folders: FolderService,
-        tasks: &Tasks,
-    ) {
+    /// Starts serving. Every service on this listener is for the agents of the cluster only.
+    pub(super) fn open(self, standing: &SharedStanding, blobs: BlobService, tasks: &Tasks) {
         let limits =
             ListenerLimits { authenticated: 4_096, anonymous: 64, ..ListenerLimits::grpc() };
         let listener = match &self.identity {
@@ -119,14 +113,20 @@ impl WitnessListener {
             None => Listener::plain(self.listener, limits),
         };
         let service = WitnessServer::new(Service(Arc::clone(standing)));
-        let parts = Parts::service(images, tasks);
         tasks.spawn(WITNESS, async move {
             let (incoming, driven) = listener.open();
             let served = tonic::transport::Server::builder()
                 .max_concurrent_streams(8)
+                .layer(InterceptorLayer::new(check_peer))
                 .add_service(service)
-                .add_service(parts)
-                .add_service(folders)
+                .add_service(
+                    BlobsServer::new(blobs.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
+                )
+                .add_service(
+                    FolderPartsServer::new(blobs.clone())
+                        .max_decoding_message_size(MAX_MESSAGE_BYTES),
+                )
+                .add_service(ImagePartsServer::new(blobs))
                 .serve_with_incoming(incoming);
             tokio::select! {
                 served = served => served,

@@ -164,7 +164,7 @@ fn an_index_that_cannot_be_reached_is_told() {
     let Some(site) = Site::with(&nowhere) else { return };
     let error = site.ensure("muster-never-cached").expect_err("no index");
     assert!(matches!(error, Error::NoNetwork { .. }), "{error}");
-    assert!(error.is_transient());
+    assert!(!error.is_permanent());
     assert!(error.to_string().contains("PIP_INDEX_URL"), "{error}");
 }
 

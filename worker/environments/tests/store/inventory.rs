@@ -111,7 +111,7 @@ fn a_note_is_taken_back_with_its_guard_and_refused_once_the_environment_is_gone(
     assert_eq!((pruned.removed.len(), pruned.in_use.len()), (1, 0));
     let late = users.note(this).expect_err("it is gone");
     assert!(matches!(late, Error::Gone { .. }), "{late}");
-    assert!(late.is_transient(), "the next start builds it again");
+    assert!(!late.is_permanent(), "the next start builds it again");
 }
 
 #[test]
@@ -127,12 +127,12 @@ fn a_prune_goes_by_age_or_by_size() {
     };
     let old = site.store.prune(PruneRule::UnusedFor(DAY * 7), true).expect("a dry run");
     assert_eq!(names(&old), ["iniconfig", "six"]);
-    let sizes: Vec<u64> = site.store.list().expect("a list").iter().map(|one| one.size).collect();
-    let larger = PruneRule::Within(sizes[0] + sizes[1]);
-    assert_eq!(names(&site.store.prune(larger, true).expect("a dry run")), ["six"]);
     let pruned = site.store.prune(PruneRule::UnusedFor(DAY * 20), false).expect("a prune");
     assert_eq!(names(&pruned), ["six"]);
-    assert_eq!(site.store.list().expect("a list").len(), 2);
+    let remaining = site.store.list().expect("a list");
+    assert_eq!(remaining.len(), 2);
+    muster_disk::shrink(&site.store, remaining[0].size).expect("an eviction");
+    assert_eq!(site.store.list().expect("a list"), remaining[..1]);
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn what_killed_processes_left_is_cleared_by_a_prune() {
     let mut process = site.process(PACKAGES);
     kill_at(&mut process, "PHASE checking");
     assert_eq!(folders(&site).len(), 1, "a folder without a marker");
-    let rule = muster_environments::PruneRule::Within(u64::MAX);
+    let rule = muster_environments::PruneRule::AllUnused;
     let dry = site.store.prune(rule, true).expect("a dry run");
     assert_eq!((dry.leftovers.len(), folders(&site).len()), (1, 1), "{dry:?}");
     // The last tool of the killed process may still run, and is ended.

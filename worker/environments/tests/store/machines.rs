@@ -37,7 +37,7 @@ fn a_machine_without_python_says_what_to_install() {
         "no Python 3.9 or newer was found (PATH is empty); install one (Debian, Ubuntu: apt install \
          python3 python3-venv; Fedora: dnf install python3) or put it in the PATH of the agent"
     );
-    assert!(!error.is_transient());
+    assert!(error.is_permanent());
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_python_that_must_be_another_one_is_not_replaced() {
     };
     let error = site.store.ensure(&spec, &BuildContext::default(), &mut |_| {});
     let error = error.expect_err("there is no Python 3.99");
-    assert!(!error.is_transient(), "{error}");
+    assert!(error.is_permanent(), "{error}");
     assert!(error.to_string().starts_with("Python 3.99 is not on this machine"), "{error}");
 }
 

@@ -93,7 +93,7 @@ fn those_who_waited_for_a_build_that_failed_get_its_error() {
     });
     let mut tried = 0;
     for error in &errors {
-        assert!(!error.is_transient(), "{error}");
+        assert!(error.is_permanent(), "{error}");
         assert!(error.to_string().contains("six==99"), "{error}");
         match error {
             Error::Unsatisfiable { .. } => tried += 1,

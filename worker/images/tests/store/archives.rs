@@ -57,7 +57,7 @@ async fn an_oci_layout_is_read_as_a_folder_and_packed() {
         assert!(several.contains("(one, r.example/two:1)"), "{several}");
         let other = pull(&store, &format!("{place}:three")).await.expect_err("there is none");
         assert!(matches!(other, Error::Archive { .. }), "{other}");
-        store.prune(0, Duration::ZERO).expect("a store");
+        store.prune(Duration::ZERO).expect("a store");
     }
 }
 
@@ -91,5 +91,5 @@ async fn what_docker_saves_is_read_also_when_it_is_compressed() {
         assert!(matches!(refused, Error::Archive { .. }), "{refused}");
     }
     let missing = pull(&store, "/nowhere.tar").await.expect_err("no file");
-    assert!(!missing.is_transient() && missing.to_string().contains("no such file"), "{missing}");
+    assert!(missing.is_permanent() && missing.to_string().contains("no such file"), "{missing}");
 }

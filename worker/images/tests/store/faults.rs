@@ -48,7 +48,7 @@ async fn errors_that_stay_are_told_in_a_sentence() {
     let name = server.put("1", &made);
     server.fail("manifests/1", vec![Fault::Status("429 Wait"); 4]);
     let busy = pull(&store, &name).await.expect_err("it is busy");
-    assert!(busy.is_transient() && busy.to_string().contains("too many requests"), "{busy}");
+    assert!(!busy.is_permanent() && busy.to_string().contains("too many requests"), "{busy}");
     // Nobody waits an hour.
     server.fail("manifests/1", [Fault::Status("429 Wait\r\nRetry-After: 3600")]);
     let busy = pull(&store, &name).await.expect_err("it is busy");
@@ -68,7 +68,7 @@ async fn errors_that_stay_are_told_in_a_sentence() {
     let other = || Fault::Other(b"something else".to_vec());
     server.fail(&made.layers[0], [other()]);
     drop(pull(&store, &name).await.expect("an image"));
-    store.prune(0, Duration::ZERO).expect("a store");
+    store.prune(Duration::ZERO).expect("a store");
     server.fail(&made.layers[0], [other(), other(), other(), other()]);
     let damaged = pull(&store, &name).await.expect_err("it is damaged");
     assert!(matches!(damaged, Error::Damaged { .. }), "{damaged}");
@@ -196,6 +196,6 @@ async fn a_token_may_come_in_either_field_or_in_both() {
 async fn an_unreadable_token_response_is_not_reported_as_a_missing_login() {
     for response in ["<html>Bad gateway</html>", "{}", r#"{"token": 7}"#] {
         let error = pull_with_token_response(response).await.1.expect_err(response);
-        assert!(error.is_transient() && error.to_string().contains("token server"), "{error}");
+        assert!(!error.is_permanent() && error.to_string().contains("token server"), "{error}");
     }
 }

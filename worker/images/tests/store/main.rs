@@ -33,7 +33,7 @@ fn registries() -> Registries {
 }
 
 fn open(folder: &Path) -> Store {
-    Store::open(&folder.join("store"), None).expect("a store")
+    Store::open(&folder.join("store")).expect("a store")
 }
 
 fn is_root() -> bool {

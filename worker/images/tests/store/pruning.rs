@@ -34,8 +34,7 @@ fn layers(folder: &Path) -> usize {
 async fn the_least_recently_used_goes_first_and_never_what_is_used() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    // Room for the shared layer and two others.
-    let store = Store::open(folder.path(), Some(3_500_000)).expect("a store");
+    let store = Store::open(folder.path()).expect("a store");
     let mut held: Vec<Image> = Vec::new();
     for name in ["a", "b"] {
         held.push(pull(&store, &put(&server, name)).await.expect("an image"));
@@ -48,6 +47,8 @@ async fn the_least_recently_used_goes_first_and_never_what_is_used() {
     assert_eq!(in_use, [true, false]);
 
     drop(pull(&store, &put(&server, "c")).await.expect("an image"));
+    // Room for the shared layer and two others.
+    muster_disk::shrink(&store, 3_500_000).expect("a store");
     assert_eq!(names(&store), ["a", "c"], "a is older, but in use");
     assert_eq!(layers(folder.path()), 3);
 
@@ -56,12 +57,12 @@ async fn the_least_recently_used_goes_first_and_never_what_is_used() {
     lock.lock_shared().expect("it is shared");
     let files = used.layers.clone();
     drop(used);
-    let pruned = store.prune(0, Duration::ZERO).expect("a store");
+    let pruned = store.prune(Duration::ZERO).expect("a store");
     assert_eq!(pruned.images.len(), 1);
     assert!((1_000_000..1_100_000).contains(&pruned.bytes), "{pruned:?}");
     assert!(files[0].join("base").exists() && files[1].join("a").exists());
     drop(lock);
-    store.prune(0, Duration::ZERO).expect("a store");
+    store.prune(Duration::ZERO).expect("a store");
     assert_eq!((names(&store).len(), layers(folder.path())), (0, 0));
     assert_eq!(fs::read_dir(folder.path().join("trash")).expect("a store").count(), 0);
 }

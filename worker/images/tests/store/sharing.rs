@@ -3,35 +3,27 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use muster_images::{Error, Image, Neighbour, Progress, Registries, Sharing, Source, Store};
+use futures_util::stream::{self, StreamExt as _};
+use muster_blobs::{BlobChunk, BlobRequest, Chunks, Selection, Source as Neighbour};
+use muster_images::{Error, Image, Progress, Registries, Sharing, Source, Store};
 use serde_json::json;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
+use tonic::Status;
 
 use super::image::{Layer, Made, Packed, image};
 use super::server::Server;
 use super::{open, registries};
 
-/// Another machine, in the same process.
-#[derive(Debug)]
-struct Other(Store);
-
-impl Neighbour for Other {
-    fn ask(&self, pull: &str, path: &str, from: u64) -> mpsc::Receiver<Bytes> {
-        self.0.share(pull.to_owned(), path.to_owned(), from)
-    }
-}
-
 /// One whose blobs are all these bytes.
 #[derive(Debug)]
 struct Broken(&'static [u8]);
 
+#[tonic::async_trait]
 impl Neighbour for Broken {
-    fn ask(&self, _: &str, path: &str, _: u64) -> mpsc::Receiver<Bytes> {
-        let (sender, receiver) = mpsc::channel(1);
-        if path.starts_with("blobs/") {
-            let _ = sender.try_send(Bytes::from_static(self.0));
-        }
-        receiver
+    async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
+        let chunk = BlobChunk { data: Bytes::from_static(self.0), ..BlobChunk::default() };
+        let is_blob = matches!(request.selection, Selection::Digests(_));
+        Ok(stream::iter(is_blob.then_some(Ok(chunk))).boxed())
     }
 }
 
@@ -65,7 +57,7 @@ async fn a_group_asks_the_registry_once() {
     // The last begin first.
     let pulls = stores.iter().enumerate().rev().map(|(number, store)| {
         let neighbour = number.checked_sub(1).map(|_| stores[number / 4].clone());
-        let neighbour = neighbour.map(|store| Arc::new(Other(store)) as Arc<dyn Neighbour>);
+        let neighbour = neighbour.map(|store| Arc::new(store) as Arc<dyn Neighbour>);
         pull(store, &name, neighbour)
     });
     let images = futures_util::future::join_all(pulls).await;
@@ -76,7 +68,7 @@ async fn a_group_asks_the_registry_once() {
     }
     // Another group asks again, and what is there already is nobody's to wait for.
     let late = open(&folder.path().join("late"));
-    pull(&late, &name, Some(Arc::new(Other(stores[0].clone())))).await.expect("an image");
+    pull(&late, &name, Some(Arc::new(stores[0].clone()))).await.expect("an image");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,44 @@
+//! The gRPC service that serves local stores to other machines.
+
+use std::sync::Arc;
+
+use muster_proto::v1::GetBlobsRequest;
+use muster_proto::v1::blobs_server::Blobs;
+use tonic::{Request, Response, Status};
+
+use crate::request::{BlobRequest, Chunks, Collection, Source};
+
+/// Routes each request to the store for its collection.
+///
+/// It implements `Blobs` and the older `FolderParts` and `ImageParts`. It does not check who is calling: the server that
+/// registers it must do that.
+#[derive(Debug, Clone, Default)]
+pub struct BlobService {
+    pub folders: Option<Arc<dyn Source>>,
+    pub images: Option<Arc<dyn Source>>,
+}
+
+impl BlobService {
+    pub(crate) async fn route(&self, request: BlobRequest) -> Result<Chunks, Status> {
+        let source = match request.collection {
+            Collection::Folder(_) => &self.folders,
+            Collection::ImagePull(_) => &self.images,
+        };
+        match source {
+            Some(source) => source.get(request).await,
+            None => Err(Status::not_found("this machine does not serve that kind of collection")),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Blobs for BlobService {
+    type GetBlobsStream = Chunks;
+
+    async fn get_blobs(
+        &self,
+        request: Request<GetBlobsRequest>,
+    ) -> Result<Response<Chunks>, Status> {
+        self.route(request.into_inner().try_into()?).await.map(Response::new)
+    }
+}

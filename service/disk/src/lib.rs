@@ -1,0 +1,18 @@
+//! L2: atomic writes, disk usage, and eviction from caches that share a budget.
+//!
+//! A directory that grows implements [`Cache`] and joins a [`Pool`], which keeps its members within one limit. All
+//! functions block.
+
+mod atomic;
+mod cache;
+mod pool;
+mod report;
+mod space;
+mod trash;
+
+pub use atomic::{Durability, write_atomic, write_atomic_private};
+pub use cache::{Cache, Entry, assign_shared_sizes};
+pub use pool::{Member, Pool, shrink};
+pub use report::{BudgetUsage, CacheUsage};
+pub use space::{FileSystem, human_size, sync_file_system, usage};
+pub use trash::{Discarded, Trash};

@@ -1,0 +1,97 @@
+//! A store as a cache whose entries are folders.
+
+use std::collections::HashSet;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use muster_blobs::Digest;
+use muster_disk::{Cache, Entry, assign_shared_sizes};
+
+use crate::store::{Store, files_below};
+
+/// The folders of a store. Nothing is evicted while any process holds a [`Lease`](crate::Lease) on it.
+#[derive(Debug)]
+pub struct FolderCache {
+    pub store: Store,
+    /// The folders that must be kept, including those that have not arrived completely.
+    pub in_use: HashSet<Digest>,
+}
+
+impl FolderCache {
+    /// Takes the store's lock exclusively. Returns `None` while somebody reads or writes parts.
+    fn try_lock(&self) -> io::Result<Option<File>> {
+        let file = self.store.lock().map_err(io::Error::other)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    /// The folders that are complete or in use.
+    fn folders(&self) -> HashSet<Digest> {
+        let marks = fs::read_dir(self.store.root().join("folders")).into_iter().flatten().flatten();
+        let marked =
+            marks.filter_map(|mark| format!("sha256:{}", mark.file_name().to_str()?).parse().ok());
+        marked.chain(self.in_use.iter().copied()).collect()
+    }
+
+    /// The paths and sizes of a folder's list and parts.
+    fn files(&self, folder: Digest) -> Vec<(PathBuf, u64)> {
+        let Ok(Some(list)) = self.store.list(folder) else { return Vec::new() };
+        let list_size = fs::metadata(self.store.place(folder)).map_or(0, |file| file.len());
+        let parts = list.parts().chain([(folder, list_size)]);
+        parts.map(|(part, size)| (self.store.place(part), size)).collect()
+    }
+}
+
+impl Cache for FolderCache {
+    fn usage(&self) -> u64 {
+        let files = ["parts", "ready"].map(|name| files_below(&self.store.root().join(name)));
+        files.iter().flatten().map(|(_, size)| size).sum()
+    }
+
+    fn entries(&self) -> io::Result<Vec<Entry>> {
+        let entries = self.folders().into_iter().map(|folder| {
+            let last_used = fs::metadata(self.store.mark(folder)).and_then(|mark| mark.modified());
+            Entry {
+                id: folder.to_string(),
+                size: 0,
+                last_used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
+                is_held: self.in_use.contains(&folder),
+            }
+        });
+        let mut entries: Vec<Entry> = entries.collect();
+        assign_shared_sizes(&mut entries, |entry| {
+            entry.id.parse().map(|folder| self.files(folder)).unwrap_or_default()
+        });
+        Ok(entries)
+    }
+
+    fn evict(&self, ids: &[String]) -> io::Result<()> {
+        let Some(_lock) = self.try_lock()? else { return Ok(()) };
+        self.store.drop_copies();
+        for folder in ids.iter().filter_map(|id| id.parse().ok()) {
+            let _ = fs::remove_file(self.store.mark(folder));
+        }
+        let needed = self.folders().into_iter().flat_map(|folder| self.files(folder));
+        let needed: HashSet<PathBuf> = needed.map(|(path, _)| path).collect();
+        for (path, _) in files_below(&self.store.root().join("parts")) {
+            if !needed.contains(&path) {
+                let _ = fs::remove_file(path);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_leftovers(&self) {
+        let Ok(Some(_lock)) = self.try_lock() else { return };
+        for leftover in fs::read_dir(self.store.root().join("new")).into_iter().flatten().flatten()
+        {
+            let path = leftover.path();
+            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+        }
+    }
+}

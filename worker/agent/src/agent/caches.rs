@@ -1,0 +1,202 @@
+//! The node's caches and their disk budget.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use muster_blobs::Digest;
+use muster_disk::{
+    BudgetUsage, Cache, CacheUsage, Durability, FileSystem, Member, Pool, write_atomic_private,
+};
+use muster_environments::EnvironmentStore;
+use muster_folders::FolderCache;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::own_images::images_folder;
+
+/// The file in the agent's data directory from which commands learn the agent's settings.
+const SETTINGS_FILE: &str = "caches.json";
+
+/// Where the caches of a node are, and how large they may grow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCaches {
+    /// The agent's data directory.
+    #[serde(skip)]
+    pub data: PathBuf,
+    /// The directory of the environments. Images are stored next to it.
+    pub environments: PathBuf,
+    /// The limit for all caches together, in bytes. By default, each cache adds its percentage to the budget of the file
+    /// system that it is on.
+    pub budget: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CacheKind {
+    Environments,
+    Images,
+    Folders,
+}
+
+impl CacheKind {
+    const ALL: [Self; 3] = [Self::Environments, Self::Images, Self::Folders];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Environments => "environments",
+            Self::Images => "images",
+            Self::Folders => "folders",
+        }
+    }
+
+    /// The default share, in percent of the file system. An explicit budget is divided in the same proportions.
+    fn percent(self) -> u64 {
+        match self {
+            Self::Environments | Self::Images => 25,
+            Self::Folders => 5,
+        }
+    }
+}
+
+impl NodeCaches {
+    /// The settings that the agent with this data directory last ran with, if it has saved any.
+    ///
+    /// # Errors
+    /// When the data directory cannot be read.
+    pub fn load(data: &Path) -> io::Result<Option<Self>> {
+        match fs::read(data.join(SETTINGS_FILE)) {
+            Ok(json) => {
+                let saved = serde_json::from_slice::<Self>(&json).ok();
+                Ok(saved.map(|saved| Self { data: data.to_owned(), ..saved }))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Saves the settings for [`NodeCaches::load`]. A failure is only logged, so that an agent starts on a full disk.
+    pub(super) fn save(&self) {
+        let save = || {
+            let absolute =
+                Self { environments: std::path::absolute(&self.environments)?, ..self.clone() };
+            write_atomic_private(
+                &self.data.join(SETTINGS_FILE),
+                &serde_json::to_vec(&absolute)?,
+                Durability::Buffered,
+            )
+        };
+        if let Err(error) = save() {
+            warn!(%error, "cannot save the cache settings; `muster disk` may show outdated ones");
+        }
+    }
+
+    /// Evicts unused entries until the caches are within their budget. Failures are logged. Blocks.
+    pub fn enforce_budget(&self, folders_in_use: &[Digest]) {
+        for kinds in self.pools() {
+            let open = |kind: &CacheKind| Some((*kind, self.open(*kind, folders_in_use)?));
+            let caches: Vec<_> = kinds.iter().filter_map(open).collect();
+            let members = caches
+                .iter()
+                .map(|(kind, cache)| Member { cache: &**cache, share: self.share(*kind) });
+            let pool = Pool { limit: self.limit(&kinds), members: members.collect() };
+            if let Err(error) = pool.enforce() {
+                warn!(%error, "cannot keep the caches within the disk budget");
+            }
+        }
+    }
+
+    /// Measures the caches. Blocks.
+    #[must_use]
+    pub fn usage(&self) -> Vec<BudgetUsage> {
+        let measure = |kind: &CacheKind| CacheUsage {
+            name: kind.name(),
+            path: self.path(*kind),
+            size: self.open(*kind, &[]).map_or(0, |cache| cache.usage()),
+        };
+        let pools = self.pools().into_iter().map(|kinds| BudgetUsage {
+            limit: Some(self.limit(&kinds)).filter(|limit| *limit < u64::MAX),
+            caches: kinds.iter().map(measure).collect(),
+        });
+        pools.collect()
+    }
+
+    pub(super) fn path(&self, kind: CacheKind) -> PathBuf {
+        match kind {
+            CacheKind::Environments => self.environments.clone(),
+            CacheKind::Images => images_folder(&self.environments),
+            CacheKind::Folders => self.data.join("parts"),
+        }
+    }
+
+    /// The bytes that a cache keeps as long as other caches can give up space.
+    pub(super) fn share(&self, kind: CacheKind) -> u64 {
+        match self.budget {
+            Some(budget) => {
+                budget / CacheKind::ALL.map(CacheKind::percent).iter().sum::<u64>() * kind.percent()
+            }
+            None => {
+                self.file_system(kind).map_or(u64::MAX, |disk| disk.capacity / 100 * kind.percent())
+            }
+        }
+    }
+
+    /// Groups the caches that share a limit.
+    fn pools(&self) -> Vec<Vec<CacheKind>> {
+        let mut pools: BTreeMap<Option<u64>, Vec<CacheKind>> = BTreeMap::new();
+        for kind in CacheKind::ALL {
+            let disk = self.file_system(kind).filter(|_| self.budget.is_none());
+            pools.entry(disk.map(|disk| disk.device)).or_default().push(kind);
+        }
+        pools.into_values().collect()
+    }
+
+    fn limit(&self, pool: &[CacheKind]) -> u64 {
+        self.budget.unwrap_or_else(|| {
+            pool.iter().map(|kind| self.share(*kind)).fold(0, u64::saturating_add)
+        })
+    }
+
+    fn file_system(&self, kind: CacheKind) -> Option<FileSystem> {
+        FileSystem::of(&self.path(kind)).ok()
+    }
+
+    /// Opens a cache if it exists. Whoever fills a cache reports why it cannot be opened.
+    fn open(&self, kind: CacheKind, folders_in_use: &[Digest]) -> Option<Box<dyn Cache>> {
+        let path = Some(self.path(kind)).filter(|path| path.exists())?;
+        Some(match kind {
+            CacheKind::Environments => Box::new(EnvironmentStore::open(&path).ok()?),
+            CacheKind::Images => Box::new(muster_images::Store::open(&path).ok()?),
+            CacheKind::Folders => Box::new(FolderCache {
+                store: muster_folders::Store::open(&path).ok()?,
+                in_use: folders_in_use.iter().copied().collect(),
+            }),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_budget_is_a_part_of_the_file_system_and_an_explicit_one_is_saved() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().to_owned();
+        let default = NodeCaches {
+            environments: data.join("environments"),
+            data: data.clone(),
+            budget: None,
+        };
+        let limits =
+            |caches: &NodeCaches| caches.usage().iter().map(|pool| pool.limit).collect::<Vec<_>>();
+        assert_eq!(limits(&default), [Some(FileSystem::of(&data).unwrap().capacity / 100 * 55)]);
+        assert_eq!(NodeCaches::load(&data).unwrap(), None);
+
+        let explicit = NodeCaches { budget: Some(1_100), ..default };
+        assert_eq!(limits(&explicit), [Some(1_100)]);
+        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100]);
+        explicit.save();
+        assert_eq!(NodeCaches::load(&data).unwrap(), Some(explicit));
+    }
+}
