@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::artifact::{Artifact, Inputs, Outputs};
+use crate::error::TaskError;
 use crate::run::Run;
 use crate::spec::{Component, ParameterSpec};
 use crate::values;
@@ -192,10 +193,9 @@ impl Contract<'_> {
     pub(crate) fn values(
         wanted: &BTreeMap<String, ParameterSpec>,
         files: &BTreeMap<String, String>,
-    ) -> Result<(Outputs, ExecutorOutput), String> {
+    ) -> Result<(Outputs, ExecutorOutput), TaskError> {
         let said: ExecutorOutput = match files.get("") {
-            Some(text) => ExecutorOutput::read(text)
-                .map_err(|error| format!("its {OUTPUT_FILE} cannot be read: {error}"))?,
+            Some(text) => ExecutorOutput::read(text).map_err(TaskError::InvalidOutputFile)?,
             None => ExecutorOutput::default(),
         };
         let mut outputs = Outputs::default();
@@ -204,16 +204,17 @@ impl Contract<'_> {
                 (Some(value), _) => values::fit(values::plain(value.clone()), spec.kind()),
                 (None, Some(text)) => values::read(text, spec.kind()),
                 (None, None) if spec.is_optional => continue,
-                (None, None) => Err("the step wrote none".to_owned()),
+                (None, None) => return Err(TaskError::MissingOutput { name: name.clone() }),
             };
-            let value = value.map_err(|why| format!("output {name}: {why}"))?;
+            let value =
+                value.map_err(|source| TaskError::OutputType { name: name.clone(), source })?;
             outputs.parameters.insert(name.clone(), value);
         }
         Ok((outputs, said))
     }
 
     /// All that the step gave.
-    pub(crate) fn outputs(&self, files: &BTreeMap<String, String>) -> Result<Outputs, String> {
+    pub(crate) fn outputs(&self, files: &BTreeMap<String, String>) -> Result<Outputs, TaskError> {
         let (mut outputs, said) =
             Self::values(&self.component.output_definitions.parameters, files)?;
         for (name, spec) in &self.component.output_definitions.artifacts {

@@ -11,17 +11,35 @@ use crate::values;
 
 static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
+/// Why an expression has no usable result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExpressionError {
+    #[error("{expression:?} is not a valid CEL expression: {message}")]
+    Syntax { expression: String, message: String },
+    #[error("{expression:?} cannot be evaluated: {message}")]
+    Evaluation { expression: String, message: String },
+    #[error("{condition:?} is {}, not true or false", values::shortened(value))]
+    NotBoolean { condition: String, value: Value },
+    #[error("{} has no fields", values::shortened(.0))]
+    NotAnObject(Value),
+    #[error("{} has no {field}", values::shortened(value))]
+    MissingField { value: Value, field: String },
+}
+
 /// Whether an expression can be read.
-pub(crate) fn check(text: &str) -> Result<(), String> {
+pub(crate) fn check(text: &str) -> Result<(), ExpressionError> {
     if text.is_empty() { Ok(()) } else { compile(text).map(drop) }
 }
 
-fn compile(text: &str) -> Result<Program, String> {
-    ENV.compile(text).map_err(|error| format!("{text:?} is no CEL expression: {error}"))
+fn compile(text: &str) -> Result<Program, ExpressionError> {
+    ENV.compile(text).map_err(|error| ExpressionError::Syntax {
+        expression: text.into(),
+        message: error.to_string(),
+    })
 }
 
 /// Whether a task may run.
-pub(crate) fn holds(condition: &str, inputs: &Inputs) -> Result<bool, String> {
+pub(crate) fn holds(condition: &str, inputs: &Inputs) -> Result<bool, ExpressionError> {
     let artifacts = inputs.artifacts.iter();
     let artifacts: BTreeMap<&str, Value> = artifacts
         .map(|(name, all)| {
@@ -32,12 +50,12 @@ pub(crate) fn holds(condition: &str, inputs: &Inputs) -> Result<bool, String> {
     let inputs = json!({"parameter_values": inputs.parameters, "artifacts": artifacts});
     match evaluate(condition, "inputs", &inputs)? {
         Value::Bool(holds) => Ok(holds),
-        other => Err(format!("{condition:?} is {}, not true or false", values::shortened(&other))),
+        value => Err(ExpressionError::NotBoolean { condition: condition.into(), value }),
     }
 }
 
 /// What an expression selects of a value.
-pub(crate) fn select(selector: &str, value: &Value) -> Result<Value, String> {
+pub(crate) fn select(selector: &str, value: &Value) -> Result<Value, ExpressionError> {
     let text = match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -46,18 +64,22 @@ pub(crate) fn select(selector: &str, value: &Value) -> Result<Value, String> {
     let key =
         selector.strip_prefix("parseJson(string_value)[").and_then(|key| key.strip_suffix(']'));
     if let Some(key) = key.and_then(|key| serde_json::from_str::<String>(key).ok()) {
-        let object: Value = serde_json::from_str(&text)
-            .map_err(|_| format!("{} has no fields", values::shortened(value)))?;
+        let object: Value =
+            serde_json::from_str(&text).map_err(|_| ExpressionError::NotAnObject(value.clone()))?;
         let found = object.get(&key).cloned();
-        return found.ok_or_else(|| format!("{} has no {key}", values::shortened(value)));
+        return found
+            .ok_or_else(|| ExpressionError::MissingField { value: value.clone(), field: key });
     }
     evaluate(selector, "string_value", &Value::String(text))
 }
 
-fn evaluate(expression: &str, variable: &str, value: &Value) -> Result<Value, String> {
+fn evaluate(expression: &str, variable: &str, value: &Value) -> Result<Value, ExpressionError> {
     let program = compile(expression)?;
     let mut context = Context::with_env(Arc::clone(&ENV));
-    let failed = |error: &dyn std::fmt::Display| format!("{expression:?} fails: {error}");
+    let failed = |error: &dyn std::fmt::Display| ExpressionError::Evaluation {
+        expression: expression.into(),
+        message: error.to_string(),
+    };
     context.add_variable(variable, value).map_err(|error| failed(&error))?;
     let declared = context.add_function("parseJson", |text: Arc<String>| {
         let value: Value = serde_json::from_str(&text)
@@ -102,7 +124,7 @@ mod tests {
             assert_eq!(holds(&condition, &inputs()), Ok(expected), "{condition}");
         }
         for condition in [of("missing"), of("n"), "int('x') == 1".into(), "1 +".into()] {
-            let why = holds(&condition, &inputs()).unwrap_err();
+            let why = holds(&condition, &inputs()).unwrap_err().to_string();
             assert!(why.contains(&format!("{condition:?}")), "{why}");
         }
     }
@@ -117,6 +139,11 @@ mod tests {
         );
         assert_eq!(select(r#"parseJson(string_value)["k\"q"]"#), Ok(json!(3)));
         assert_eq!(select(r#"parseJson(string_value).a.b"#), Ok(json!(2)));
-        assert!(select(r#"parseJson(string_value)["c"]"#).unwrap_err().ends_with("has no c"));
+        assert!(
+            select(r#"parseJson(string_value)["c"]"#)
+                .unwrap_err()
+                .to_string()
+                .ends_with("has no c")
+        );
     }
 }

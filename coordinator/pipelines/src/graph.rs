@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::artifact::{Inputs, Outputs};
 use crate::contract::Attempt;
+use crate::error::TaskError;
 use crate::expression;
 use crate::pipeline::Pipeline;
 use crate::run::{Progress, Record, Run, Step, TaskProgress, TaskState};
@@ -66,6 +67,10 @@ impl Done {
         Self { error: Some(why.into()), ..Self::new(state) }
     }
 
+    fn failed(error: &TaskError) -> Self {
+        Self::because(TaskState::Failed, error.to_string())
+    }
+
     /// What several come to together. `named` are those that can be blamed.
     fn together<'d>(named: impl Iterator<Item = (&'d str, &'d Done)>) -> Self {
         let mut all = Self::new(TaskState::Succeeded);
@@ -107,9 +112,9 @@ impl Walk<'_> {
         }
         let mut all = Done::together(done.iter().map(|(name, one)| (*name, one)));
         if all.state == TaskState::Succeeded
-            && let Err(why) = give(dag, &done, &mut all)
+            && let Err(error) = give(dag, &done, &mut all)
         {
-            all = Done { has_begun: all.has_begun, ..Done::because(TaskState::Failed, why) };
+            all = Done { has_begun: all.has_begun, ..Done::failed(&error) };
         }
         for name in &dag.order {
             if let Some(one) = done.remove(&**name) {
@@ -166,7 +171,7 @@ impl Walk<'_> {
                 match result {
                     Ok(true) => self.run(task, &inputs, &place),
                     Ok(false) => Done::because(TaskState::Skipped, "its condition does not hold"),
-                    Err(why) => Done::because(TaskState::Failed, why),
+                    Err(error) => Done::failed(&error),
                 }
             }
         };
@@ -175,12 +180,12 @@ impl Walk<'_> {
 
     fn run(&self, task: &Task, inputs: &Inputs, place: &str) -> Done {
         let Some(component) = self.pipeline.component(task) else {
-            return Done::because(TaskState::Failed, "its component is not there");
+            return Done::failed(&TaskError::MissingComponent);
         };
         match iterations::of(task, component, inputs) {
             Ok(None) => self.component(task, component, inputs, place),
             Ok(Some(iterations)) => self.iterate(task, component, iterations, place),
-            Err(why) => Done::because(TaskState::Failed, why),
+            Err(error) => Done::failed(&error),
         }
     }
 }
@@ -228,7 +233,7 @@ fn wait(task: &Task, siblings: &Siblings<'_>) -> Option<Done> {
 }
 
 /// Collects what a graph gives.
-fn give(dag: &Dag, done: &Siblings<'_>, to: &mut Done) -> Result<(), String> {
+fn give(dag: &Dag, done: &Siblings<'_>, to: &mut Done) -> Result<(), TaskError> {
     for (name, source) in &dag.outputs.parameters {
         let one_of = source.value_from_oneof.as_ref().map(|one| &one.parameter_selectors[..]);
         let selectors = one_of.or(source.value_from_parameter.as_ref().map(std::slice::from_ref));
@@ -238,7 +243,7 @@ fn give(dag: &Dag, done: &Siblings<'_>, to: &mut Done) -> Result<(), String> {
         });
         let Some(value) = found else {
             if one_of.is_some() {
-                return Err(format!("output {name}: none of the tasks that could give it has run"));
+                return Err(TaskError::NoProducerRan { name: name.clone() });
             }
             continue;
         };

@@ -6,6 +6,7 @@
 mod artifact;
 mod cache;
 mod contract;
+mod error;
 mod expression;
 mod graph;
 mod lineage;
@@ -28,9 +29,9 @@ pub use pipeline::{Parameters, Pipeline};
 pub use platform::{CREATE_CLAIM, Platform, PodSettings, WORKSPACE};
 pub use problem::{Problem, Problems};
 pub use run::{Program, Progress, Record, Run, Step, TaskProgress, TaskState};
-pub use schedule::{Macros, Schedule};
+pub use schedule::{Macros, Schedule, ScheduleError};
 pub use spec::{ParameterSpec, ParameterType, PipelineSpec};
-pub use values::read as read_value;
+pub use values::{TypeError, read as read_value};
 
 #[cfg(test)]
 mod tests;

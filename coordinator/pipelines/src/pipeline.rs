@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::expression;
 use crate::problem::{Problem, Problems};
-use crate::spec::{Component, Dag, ParameterSpec, PipelineSpec, Task};
+use crate::spec::{Component, Dag, ParameterSpec, ParameterType, PipelineSpec, Task};
 use crate::values;
 
 /// The version of the format that is understood.
@@ -28,7 +28,7 @@ impl Pipeline {
     /// Everything that is wrong with it.
     pub fn read(spec: &Value) -> Result<Self, Problems> {
         let mut spec: PipelineSpec = serde_path_to_error::deserialize(spec)
-            .map_err(|error| Problem::new(error.path(), error.inner().to_string()))?;
+            .map_err(|error| Problem::new(error.path(), error.inner()))?;
         let mut problems = Vec::new();
         if spec.schema_version != SCHEMA {
             let message = match &*spec.schema_version {
@@ -160,7 +160,7 @@ impl Pipeline {
             match given.get(name).filter(|value| !value.is_null()) {
                 Some(value) => match checked(value, spec) {
                     Ok(value) => drop(parameters.insert(name.clone(), value)),
-                    Err(why) => problem(name, why),
+                    Err(error) => problem(name, error.to_string()),
                 },
                 None => match &spec.default_value {
                     Some(value) => {
@@ -180,15 +180,24 @@ impl Pipeline {
 /// Values by name. What is not there is null.
 pub type Parameters = BTreeMap<String, Value>;
 
-fn checked(value: &Value, spec: &ParameterSpec) -> Result<Value, String> {
+/// Why a run cannot have a value for a parameter. The message is shown after the name of the parameter.
+#[derive(Debug, thiserror::Error)]
+enum ParameterError {
+    #[error("is {}, not {}", values::shortened(value), values::name(*expected))]
+    WrongType { value: Value, expected: ParameterType },
+    #[error("is {}; the allowed values are {}", values::shortened(value), allowed.join(", "))]
+    NotAllowed { value: Value, allowed: Vec<String> },
+}
+
+fn checked(value: &Value, spec: &ParameterSpec) -> Result<Value, ParameterError> {
     if !values::is_a(value, spec.kind()) {
-        return Err(format!("is {}, not {}", values::shortened(value), values::name(spec.kind())));
+        return Err(ParameterError::WrongType { value: value.clone(), expected: spec.kind() });
     }
     let value = values::plain(value.clone());
     let allowed: Vec<Value> = spec.literals.iter().cloned().map(values::plain).collect();
     if !allowed.is_empty() && !allowed.contains(&value) {
         let allowed: Vec<String> = allowed.iter().map(ToString::to_string).collect();
-        return Err(format!("is {}; it can be {}", values::shortened(&value), allowed.join(", ")));
+        return Err(ParameterError::NotAllowed { value, allowed });
     }
     Ok(value)
 }

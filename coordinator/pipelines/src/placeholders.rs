@@ -8,6 +8,22 @@ use crate::artifact::Artifact;
 use crate::contract::{Contract, local_path};
 use crate::values;
 
+/// A KFP placeholder that cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+#[error("{placeholder}: {source}")]
+pub(crate) struct PlaceholderError {
+    placeholder: String,
+    source: Unsupported,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Unsupported {
+    #[error("this placeholder belongs to Google Cloud's own components, which Muster cannot run")]
+    GoogleCloud,
+    #[error("an artifact has only the fields uri, path, name and metadata")]
+    ArtifactField,
+}
+
 /// What placeholders stand for.
 pub(crate) struct Placeholders<'p> {
     /// The step.
@@ -16,7 +32,7 @@ pub(crate) struct Placeholders<'p> {
 
 impl Placeholders<'_> {
     /// The arguments that stand for one of a component: several, or none, where it depends on what is there.
-    pub(crate) fn arguments(&self, text: &str) -> Result<Vec<String>, String> {
+    pub(crate) fn arguments(&self, text: &str) -> Result<Vec<String>, PlaceholderError> {
         let is_structure =
             ["{\"Concat\"", "{\"IfPresent\""].iter().any(|one| text.starts_with(one));
         match serde_json::from_str(text) {
@@ -25,7 +41,7 @@ impl Placeholders<'_> {
         }
     }
 
-    fn structure(&self, value: &Value) -> Result<Vec<String>, String> {
+    fn structure(&self, value: &Value) -> Result<Vec<String>, PlaceholderError> {
         let inputs = self.contract.inputs;
         if let Value::Array(all) = value {
             let all: Result<Vec<_>, _> = all.iter().map(|one| self.structure(one)).collect();
@@ -47,29 +63,29 @@ impl Placeholders<'_> {
     }
 
     /// A value of a specification, with every text in it resolved.
-    pub(crate) fn value(&self, value: &Value) -> Result<Value, String> {
+    pub(crate) fn value(&self, value: &Value) -> Result<Value, PlaceholderError> {
         Ok(match value {
             Value::String(text) => Value::String(self.text(text)?),
             Value::Array(all) => all.iter().map(|one| self.value(one)).collect::<Result<_, _>>()?,
             Value::Object(all) => {
                 let all = all.iter().map(|(name, one)| Ok((name.clone(), self.value(one)?)));
-                Value::Object(all.collect::<Result<_, String>>()?)
+                Value::Object(all.collect::<Result<_, PlaceholderError>>()?)
             }
             other => other.clone(),
         })
     }
 
     /// A text with everything put in.
-    pub(crate) fn text(&self, text: &str) -> Result<String, String> {
+    pub(crate) fn text(&self, text: &str) -> Result<String, PlaceholderError> {
         self.fill(text, |value| value)
     }
 
     /// The same for an argument or a variable, in which `$(NAME)` is expanded later: not within values.
-    pub(crate) fn word(&self, text: &str) -> Result<String, String> {
+    pub(crate) fn word(&self, text: &str) -> Result<String, PlaceholderError> {
         self.fill(text, |value| value.replace('$', "$$"))
     }
 
-    fn fill(&self, text: &str, quote: fn(String) -> String) -> Result<String, String> {
+    fn fill(&self, text: &str, quote: fn(String) -> String) -> Result<String, PlaceholderError> {
         let mut resolved = String::with_capacity(text.len());
         let mut rest = text;
         while let Some(start) = rest.find("{{$") {
@@ -82,7 +98,9 @@ impl Placeholders<'_> {
             let whole = &from[..end + 2];
             match steps(&from[3..end]).map(|steps| self.find(&steps)) {
                 Some(Ok(Some(value))) => resolved.push_str(&quote(value)),
-                Some(Err(why)) => return Err(format!("{whole}: {why}")),
+                Some(Err(source)) => {
+                    return Err(PlaceholderError { placeholder: whole.into(), source });
+                }
                 // It means something to somebody else.
                 _ => resolved.push_str(whole),
             }
@@ -93,7 +111,7 @@ impl Placeholders<'_> {
     }
 
     /// What a path leads to; `None`: this is none of KFP's.
-    fn find(&self, steps: &[&str]) -> Result<Option<String>, String> {
+    fn find(&self, steps: &[&str]) -> Result<Option<String>, Unsupported> {
         let contract = self.contract;
         let run = contract.run;
         Ok(Some(match steps {
@@ -121,9 +139,7 @@ impl Placeholders<'_> {
             ["pipeline_root"] => run.root.clone(),
             ["workspace_path"] => crate::WORKSPACE.to_owned(),
             [first, ..] if first.starts_with("json_escape") => {
-                return Err(
-                    "this is of Google Cloud's own components, which do not run here".into()
-                );
+                return Err(Unsupported::GoogleCloud);
             }
             _ => return Ok(None),
         }))
@@ -131,7 +147,7 @@ impl Placeholders<'_> {
 }
 
 /// A part of artifacts, which is mostly one.
-fn part(artifacts: &[Artifact], path: &[&str]) -> Result<String, String> {
+fn part(artifacts: &[Artifact], path: &[&str]) -> Result<String, Unsupported> {
     let all = || artifacts.iter().map(Artifact::runtime).collect::<Value>().to_string();
     let Some(first) = artifacts.first() else { return Ok(String::new()) };
     Ok(match path {
@@ -141,7 +157,7 @@ fn part(artifacts: &[Artifact], path: &[&str]) -> Result<String, String> {
         ["name"] => first.name.clone(),
         ["metadata"] => serde_json::to_string(&first.metadata).unwrap_or_default(),
         ["metadata", key] => first.metadata.get(*key).map(values::text).unwrap_or_default(),
-        _ => return Err("an artifact has uri, path, name and metadata".into()),
+        _ => return Err(Unsupported::ArtifactField),
     })
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
+use crate::error::TaskError;
 use crate::run::Program;
 use crate::spec::{ParameterInput, Passthrough, number};
 
@@ -35,7 +36,7 @@ pub struct PodSettings {
 }
 
 /// Finds the value of a parameter. `None`: it is optional and has none.
-pub(crate) type Find<'f> = &'f dyn Fn(&ParameterInput) -> Result<Option<Value>, String>;
+pub(crate) type Find<'f> = &'f dyn Fn(&ParameterInput) -> Result<Option<Value>, TaskError>;
 
 impl Platform {
     /// Reads a `PlatformSpec`; null says nothing.
@@ -62,7 +63,11 @@ impl Platform {
     }
 
     /// What it says of an executor, with the values of parameters put in.
-    pub(crate) fn settings(&self, executor: &str, find: Find<'_>) -> Result<PodSettings, String> {
+    pub(crate) fn settings(
+        &self,
+        executor: &str,
+        find: Find<'_>,
+    ) -> Result<PodSettings, TaskError> {
         let Some(config) = self.executors.get(executor) else { return Ok(PodSettings::default()) };
         let mut to = PodSettings {
             metadata: pick(&config["podMetadata"], &["labels", "annotations"]),
@@ -139,7 +144,7 @@ struct Reader<'r> {
 
 impl Reader<'_> {
     /// Where the step may run, or would rather run.
-    fn nodes(&self, pod: &mut Map<String, Value>) -> Result<(), String> {
+    fn nodes(&self, pod: &mut Map<String, Value>) -> Result<(), TaskError> {
         let selector = &self.config["nodeSelector"];
         let labels = self.given(&selector["nodeSelectorJson"])?.or(selector.get("labels").cloned());
         pod.extend(labels.map(|labels| ("nodeSelector".into(), labels)));
@@ -174,7 +179,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn variables(&self, container: &mut Map<String, Value>) -> Result<(), String> {
+    fn variables(&self, container: &mut Map<String, Value>) -> Result<(), TaskError> {
         for kind in ["secret", "configMap"] {
             for source in items(&self.config[format!("{kind}AsEnv")]) {
                 let Some(name) = self.name(source, &format!("{kind}Name"))? else { continue };
@@ -195,7 +200,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn volumes(&self, to: &mut PodSettings) -> Result<(), String> {
+    fn volumes(&self, to: &mut PodSettings) -> Result<(), TaskError> {
         let mut count = 0;
         let mut mount = |source: &Value, mut volume: Value| {
             count += 1;
@@ -236,21 +241,25 @@ impl Reader<'_> {
     }
 
     /// The value of an `InputParameterSpec`.
-    fn given(&self, source: &Value) -> Result<Option<Value>, String> {
+    fn given(&self, source: &Value) -> Result<Option<Value>, TaskError> {
         if source.is_null() {
             return Ok(None);
         }
-        let input = ParameterInput::deserialize(source)
-            .map_err(|error| format!("{source} of its platform names no parameter: {error}"))?;
+        let input = ParameterInput::deserialize(source).map_err(|error| {
+            TaskError::InvalidPlatformParameter { setting: source.clone(), source: error }
+        })?;
         Ok((self.find)(&input)?.filter(|value| !value.is_null()))
     }
 
     /// The name of a Secret or the like. `None`: it comes from an optional parameter that has no value.
-    fn name(&self, source: &Value, field: &str) -> Result<Option<Value>, String> {
+    fn name(&self, source: &Value, field: &str) -> Result<Option<Value>, TaskError> {
         match (source.get(format!("{field}Parameter")), source.get(field)) {
             (Some(parameter), _) => self.given(parameter),
             (None, Some(name)) => Ok(Some(name.clone())),
-            (None, None) => Err(format!("{source} of its platform lacks {field}")),
+            (None, None) => Err(TaskError::MissingPlatformField {
+                setting: source.clone(),
+                field: field.into(),
+            }),
         }
     }
 }

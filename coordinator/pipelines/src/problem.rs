@@ -16,8 +16,8 @@ pub struct Problem {
 pub struct Problems(pub Vec<Problem>);
 
 impl Problem {
-    pub(crate) fn new(field: impl ToString, message: impl Into<String>) -> Self {
-        Self { field: field.to_string(), message: message.into() }
+    pub(crate) fn new(field: impl ToString, message: impl ToString) -> Self {
+        Self { field: field.to_string(), message: message.to_string() }
     }
 }
 

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use crate::contract::Contract;
-use crate::placeholders::Placeholders;
+use crate::placeholders::{PlaceholderError, Placeholders};
 use crate::run::Program;
 use crate::spec::{Container, Resources};
 
 /// Puts everything in.
-pub(crate) fn resolve(container: &Container, contract: &Contract<'_>) -> Result<Program, String> {
+pub(crate) fn resolve(
+    container: &Container,
+    contract: &Contract<'_>,
+) -> Result<Program, PlaceholderError> {
     let placeholders = Placeholders { contract };
-    let all = |texts: &[String]| -> Result<Vec<String>, String> {
+    let all = |texts: &[String]| -> Result<Vec<String>, PlaceholderError> {
         let all: Result<Vec<_>, _> =
             texts.iter().map(|text| placeholders.arguments(text)).collect();
         Ok(all?.into_iter().flatten().collect())
@@ -21,7 +24,7 @@ pub(crate) fn resolve(container: &Container, contract: &Contract<'_>) -> Result<
         image: placeholders.text(&container.image)?,
         command: all(&container.command)?,
         args: all(&container.args)?,
-        env: env.collect::<Result<_, String>>()?,
+        env: env.collect::<Result<_, PlaceholderError>>()?,
         ..Program::default()
     };
     let Resources { accelerator, .. } = &container.resources;

@@ -26,20 +26,38 @@ pub enum Schedule {
     Interval(i64),
 }
 
+/// Why a cron expression is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ScheduleError {
+    /// The text after `@every` is not a duration.
+    #[error("{0:?} is not a duration; write it as 90s, 30m or 1h30m")]
+    InvalidInterval(String),
+    /// The duration after `@every` is less than a second.
+    #[error("the interval must be at least one second")]
+    IntervalTooShort,
+    /// The expression has this many fields, instead of five or six.
+    #[error(
+        "it has {0} fields, but needs six: second, minute, hour, day, month and day of the week, as in \
+         \"0 30 2 * * *\" for 2:30 each day"
+    )]
+    FieldCount(usize),
+    /// A field is invalid.
+    #[error(transparent)]
+    InvalidField(#[from] croner::errors::CronError),
+}
+
 impl Schedule {
     /// Reads a cron expression as Kubeflow's scheduler does: it begins with the seconds, and the day of the week may be missing.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn cron(text: &str) -> Result<Self, String> {
+    pub fn cron(text: &str) -> Result<Self, ScheduleError> {
         let text = text.trim();
         if let Some(span) = text.strip_prefix("@every ") {
-            let span: SignedDuration = span
-                .trim()
-                .parse()
-                .map_err(|_| format!("{span:?} is no duration; write it as 90s, 30m or 1h30m"))?;
+            let span: SignedDuration =
+                span.trim().parse().map_err(|_| ScheduleError::InvalidInterval(span.into()))?;
             return match span.as_secs() {
-                ..1 => Err("it has to be at least a second".into()),
+                ..1 => Err(ScheduleError::IntervalTooShort),
                 seconds => Ok(Self::Interval(seconds)),
             };
         }
@@ -49,18 +67,13 @@ impl Schedule {
         match fields.len() {
             5 => fields.push("*"),
             6 => {}
-            number => {
-                return Err(format!(
-                    "it has {number} fields; there are six: second, minute, hour, day, month and day of the week, as in \
-                     \"0 30 2 * * *\" for 2:30 each day"
-                ));
-            }
+            count => return Err(ScheduleError::FieldCount(count)),
         }
         let fields: Vec<&str> =
             fields.into_iter().map(|field| if field == "?" { "*" } else { field }).collect();
         let parser =
             CronParser::builder().seconds(Seconds::Required).year(Year::Disallowed).build();
-        let cron = parser.parse(&fields.join(" ")).map_err(|error| error.to_string())?;
+        let cron = parser.parse(&fields.join(" "))?;
         Ok(Self::Clock(Box::new(cron)))
     }
 

@@ -7,6 +7,14 @@ use crate::spec::ParameterType;
 /// Beyond this, a number with a point may not be the whole number that it looks like.
 const EXACT: f64 = 9_007_199_254_740_992.0;
 
+/// A value that is not of the type of its parameter.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{} is not {}", shortened(value), name(*expected))]
+pub struct TypeError {
+    value: Value,
+    expected: ParameterType,
+}
+
 /// A value as protojson writes it: whole numbers without a point, also within lists and objects.
 #[must_use]
 pub(crate) fn plain(value: Value) -> Value {
@@ -69,7 +77,7 @@ pub(crate) fn is_a(value: &Value, kind: ParameterType) -> bool {
 }
 
 /// A value for an input of a type. Whatever has to be text becomes text.
-pub(crate) fn fit(value: Value, kind: ParameterType) -> Result<Value, String> {
+pub(crate) fn fit(value: Value, kind: ParameterType) -> Result<Value, TypeError> {
     if is_a(&value, kind) {
         return Ok(value);
     }
@@ -79,7 +87,7 @@ pub(crate) fn fit(value: Value, kind: ParameterType) -> Result<Value, String> {
     // What a loop runs over has become text on its way here, because nobody knows its type.
     match &value {
         Value::String(text) => read(text, kind),
-        _ => Err(format!("{} is not {}", shortened(&value), name(kind))),
+        _ => Err(TypeError { value, expected: kind }),
     }
 }
 
@@ -87,7 +95,7 @@ pub(crate) fn fit(value: Value, kind: ParameterType) -> Result<Value, String> {
 ///
 /// # Errors
 /// What it had to be.
-pub fn read(text: &str, kind: ParameterType) -> Result<Value, String> {
+pub fn read(text: &str, kind: ParameterType) -> Result<Value, TypeError> {
     let trimmed = text.trim();
     let value = match kind {
         ParameterType::String => return Ok(Value::String(text.to_owned())),
@@ -109,9 +117,7 @@ pub fn read(text: &str, kind: ParameterType) -> Result<Value, String> {
         _ => serde_json::from_str(trimmed).ok().map(plain),
     };
     let value = value.filter(|value| is_a(value, kind));
-    value.ok_or_else(|| {
-        format!("{} is not {}", shortened(&Value::String(trimmed.to_owned())), name(kind))
-    })
+    value.ok_or_else(|| TypeError { value: trimmed.into(), expected: kind })
 }
 
 /// A value for a message.
@@ -149,7 +155,8 @@ mod tests {
             ("yes", ParameterType::Boolean, Err("\"yes\" is not true or false")),
             ("{}", ParameterType::List, Err("\"{}\" is not a list")),
         ] {
-            assert_eq!(read(text, kind), expected.map_err(str::to_owned), "{text}");
+            let result = read(text, kind).map_err(|error| error.to_string());
+            assert_eq!(result, expected.map_err(str::to_owned), "{text}");
         }
     }
 

@@ -4,7 +4,7 @@ mod package;
 
 use std::collections::BTreeMap;
 
-use muster_pipelines::Schedule;
+use muster_pipelines::{Schedule, ScheduleError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -114,7 +114,7 @@ impl RecurringSpec {
     ///
     /// # Errors
     /// What is wrong with the cron expression.
-    pub fn schedule(&self) -> Result<Schedule, String> {
+    pub fn schedule(&self) -> Result<Schedule, ScheduleError> {
         match &*self.cron {
             "" => Ok(Schedule::Interval(self.interval_seconds.max(1))),
             cron => Schedule::cron(cron),

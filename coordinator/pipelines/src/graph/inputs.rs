@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{Siblings, Walk};
 use crate::artifact::Inputs;
 use crate::contract::{Attempt, Contract, StepId};
+use crate::error::TaskError;
 use crate::expression;
 use crate::placeholders::Placeholders;
 use crate::run::TaskState;
@@ -20,7 +21,7 @@ impl Walk<'_> {
         outer: &Inputs,
         place: &str,
         siblings: &Siblings<'_>,
-    ) -> Result<Inputs, String> {
+    ) -> Result<Inputs, TaskError> {
         let Some(component) = self.pipeline.component(task) else { return Ok(Inputs::default()) };
         let mut inputs = Inputs::default();
         for (name, source) in &task.inputs.artifacts {
@@ -70,7 +71,7 @@ impl Walk<'_> {
         source: &ParameterInput,
         outer: &Inputs,
         siblings: &Siblings<'_>,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Value>, TaskError> {
         let handed_down = |name: &str| outer.parameters.get(&format!("pipelinechannel--{name}"));
         let mut found = self.parameter(source, outer, siblings);
         if let (None, Some(name)) = (&found, &source.component_input_parameter) {
@@ -79,15 +80,13 @@ impl Walk<'_> {
         if let (None, Some(output)) = (&found, &source.task_output_parameter) {
             let (task, name) = (&output.producer_task, &output.output_parameter_key);
             let value = handed_down(&format!("{task}-{name}")).ok_or_else(|| {
-                format!(
-                    "its platform needs the output {name} of {task}; let it run after that task"
-                )
+                TaskError::MissingPlatformInput { task: task.clone(), output: name.clone() }
             })?;
             found = Some(value.clone());
         }
         match (found, &*source.parameter_expression_selector) {
             (found @ None, _) | (found, "") => Ok(found),
-            (Some(value), selector) => expression::select(selector, &value).map(Some),
+            (Some(value), selector) => Ok(Some(expression::select(selector, &value)?)),
         }
     }
 
@@ -142,12 +141,11 @@ fn insert(
     name: &str,
     source: &ParameterInput,
     value: Value,
-) -> Result<(), String> {
+) -> Result<(), TaskError> {
     let value = match &*source.parameter_expression_selector {
         "" => value,
-        selector => {
-            expression::select(selector, &value).map_err(|why| format!("input {name}: {why}"))?
-        }
+        selector => expression::select(selector, &value)
+            .map_err(|source| TaskError::InputSelector { name: name.into(), source })?,
     };
     if value.is_null() {
         return Ok(());
@@ -157,7 +155,7 @@ fn insert(
         Ok(value) => value,
         // For what it hands into a loop, the SDK guesses a type.
         Err(_) if component.is_dag() => value,
-        Err(why) => return Err(format!("input {name}: {why}")),
+        Err(source) => return Err(TaskError::InputType { name: name.into(), source }),
     };
     inputs.parameters.insert(name.to_owned(), value);
     Ok(())

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::{Done, Walk};
 use crate::artifact::Inputs;
+use crate::error::TaskError;
 use crate::run::{TaskProgress, TaskState};
 use crate::spec::{Component, Task};
 use crate::values;
@@ -13,7 +14,7 @@ pub(super) fn of(
     task: &Task,
     component: &Component,
     inputs: &Inputs,
-) -> Result<Option<Vec<Inputs>>, String> {
+) -> Result<Option<Vec<Inputs>>, TaskError> {
     if let Some(iterator) = &task.parameter_iterator {
         let (items, used) = match (&iterator.items.raw, &iterator.items.input_parameter) {
             (Some(raw), _) => (Value::String(raw.clone()), None),
@@ -21,8 +22,7 @@ pub(super) fn of(
                 let name = name.as_deref().unwrap_or_default();
                 let value = inputs.parameters.get(name).cloned();
                 (
-                    value
-                        .ok_or_else(|| format!("the values of the loop, {name}, are not there"))?,
+                    value.ok_or_else(|| TaskError::MissingLoopInput { name: name.into() })?,
                     Some(name),
                 )
             }
@@ -32,7 +32,7 @@ pub(super) fn of(
             other => Some(other.clone()),
         };
         let Some(Value::Array(list)) = list else {
-            return Err(format!("the loop needs a list, not {}", values::shortened(&items)));
+            return Err(TaskError::LoopInputNotAList(items));
         };
         let kind = component.input_definitions.parameters.get(&iterator.item_input);
         let kind = kind.map(crate::ParameterSpec::kind).unwrap_or_default();
@@ -47,8 +47,7 @@ pub(super) fn of(
         }
         let iterations = list.into_iter().map(|item| {
             let mut inputs = shared.clone();
-            let item =
-                values::fit(item, kind).map_err(|why| format!("an item of the loop: {why}"))?;
+            let item = values::fit(item, kind).map_err(TaskError::LoopItemType)?;
             inputs.parameters.insert(iterator.item_input.clone(), item);
             Ok(inputs)
         });
@@ -57,7 +56,7 @@ pub(super) fn of(
     let Some(iterator) = &task.artifact_iterator else { return Ok(None) };
     let name = &iterator.items.input_artifact;
     let Some(list) = inputs.artifacts.get(name) else {
-        return Err(format!("the artifacts of the loop, {name}, are not there"));
+        return Err(TaskError::MissingLoopInput { name: name.clone() });
     };
     let mut shared = inputs.clone();
     let tasks = component.dag.iter().flat_map(|dag| dag.tasks.values());

@@ -7,6 +7,7 @@ use super::{Done, Walk};
 use crate::artifact::{Artifact, Inputs, Outputs};
 use crate::cache;
 use crate::contract::{Attempt, Contract, StepId};
+use crate::error::TaskError;
 use crate::placeholders::Placeholders;
 use crate::platform::{CREATE_CLAIM, WORKSPACE};
 use crate::program;
@@ -25,10 +26,10 @@ impl Walk<'_> {
         let label = component.executor_label.as_deref().unwrap_or_default();
         let executors = &self.pipeline.spec().deployment_spec.executors;
         let Some(executor) = executors.get(label) else {
-            return Done::because(TaskState::Failed, format!("its executor {label} is not there"));
+            return Done::failed(&TaskError::MissingExecutor { label: label.into() });
         };
-        if let Some(missing) = missing(component, inputs) {
-            return Done::because(TaskState::Failed, missing);
+        if let Err(error) = check_required_inputs(component, inputs) {
+            return Done::failed(&error);
         }
         let mut whole = inputs.clone();
         fill_in(component, &mut whole);
@@ -72,9 +73,9 @@ impl Walk<'_> {
                 })
             }
             (None, Some(_), Some(record)) => take(record, &contract),
-            (None, None, _) => Err(format!("its executor {label} has no container")),
+            (None, None, _) => Err(TaskError::MissingContainer { label: label.into() }),
         }
-        .unwrap_or_else(|why| Done { has_begun: true, ..Done::because(TaskState::Failed, why) });
+        .unwrap_or_else(|error| Done { has_begun: true, ..Done::failed(&error) });
         done.tasks.push(TaskProgress {
             path: path.to_owned(),
             name: name.to_owned(),
@@ -88,8 +89,7 @@ impl Walk<'_> {
     }
 }
 
-/// What a step needs and does not get.
-fn missing(component: &Component, inputs: &Inputs) -> Option<String> {
+fn check_required_inputs(component: &Component, inputs: &Inputs) -> Result<(), TaskError> {
     let parameters = component.input_definitions.parameters.iter().filter(|(name, spec)| {
         !spec.is_optional
             && spec.default_value.is_none()
@@ -99,9 +99,9 @@ fn missing(component: &Component, inputs: &Inputs) -> Option<String> {
     let artifacts = component.input_definitions.artifacts.iter();
     let artifacts =
         artifacts.filter(|(name, spec)| !spec.is_optional && !inputs.artifacts.contains_key(*name));
-    let missing: Vec<&str> =
-        parameters.map(|(name, _)| &**name).chain(artifacts.map(|(name, _)| &**name)).collect();
-    (!missing.is_empty()).then(|| format!("it needs {}, which nothing gives", missing.join(", ")))
+    let names = parameters.map(|(name, _)| name).chain(artifacts.map(|(name, _)| name));
+    let names: Vec<String> = names.cloned().collect();
+    if names.is_empty() { Ok(()) } else { Err(TaskError::MissingInputs { names }) }
 }
 
 fn begin(
@@ -111,7 +111,7 @@ fn begin(
     contract: &Contract<'_>,
     inputs: &Inputs,
     makes_claims: bool,
-) -> Result<Step, String> {
+) -> Result<Step, TaskError> {
     let pipeline = &contract.run.pipeline;
     let component = contract.component;
     let mut settings = inputs.settings.clone();
@@ -149,7 +149,7 @@ fn begin(
     })
 }
 
-fn take(record: Record, contract: &Contract<'_>) -> Result<Done, String> {
+fn take(record: Record, contract: &Contract<'_>) -> Result<Done, TaskError> {
     let done = match record {
         Record::Running => Done::new(TaskState::Running),
         Record::Succeeded { files } => {
@@ -165,7 +165,7 @@ fn take(record: Record, contract: &Contract<'_>) -> Result<Done, String> {
 }
 
 /// Names an artifact that is there: the same one as long as nothing about it changes.
-fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Done, String> {
+fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Done, TaskError> {
     let placeholders = Placeholders { contract };
     let uri = match (&importer.artifact_uri.constant, &importer.artifact_uri.runtime_parameter) {
         (Some(uri), _) => placeholders.value(uri)?,
@@ -173,7 +173,7 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Done, String> 
         (None, None) => Value::Null,
     };
     let Some(uri) = uri.as_str().filter(|uri| !uri.is_empty()) else {
-        return Err("the importer has no URI".into());
+        return Err(TaskError::MissingImporterUri);
     };
     let metadata = placeholders.value(&Value::Object(importer.metadata.clone()))?;
     let mut outputs = Outputs::default();

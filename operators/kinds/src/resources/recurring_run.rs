@@ -76,7 +76,7 @@ impl Definition for RecurringRun {
         if let Some(text) = cron.nonempty()
             && let Err(why) = Schedule::cron(text)
         {
-            to.invalid(cron.path(), text, why);
+            to.invalid(cron.path(), text, why.to_string());
         }
         for time in ["startTime", "endTime"].map(|name| spec.field(name)) {
             if let Some(text) = time.nonempty().filter(|text| parse_time(text).is_none()) {
