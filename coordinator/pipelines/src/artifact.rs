@@ -1,4 +1,4 @@
-//! Artifacts, and what a task takes and gives.
+//! Artifacts, and the inputs and outputs of a task.
 
 use std::collections::BTreeMap;
 
@@ -8,28 +8,28 @@ use serde_json::{Map, Value, json};
 use crate::pipeline::Parameters;
 use crate::platform::PodSettings;
 
-/// A file or folder that a step made, or that was there.
+/// A file or folder that a step produced or that an importer named.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Artifact {
-    /// Which it is, however many have the same content.
+    /// The identity of the artifact. Artifacts with equal content can have different ids.
     pub id: String,
-    /// The output that it was.
+    /// The name of the output that produced it.
     pub name: String,
-    /// Its type, as it stands in the specification.
+    /// The artifact type, as written in the pipeline spec.
     pub r#type: Value,
-    /// Where it is.
+    /// The location: an absolute path or a URI.
     pub uri: String,
-    /// What is known of it.
+    /// Metadata from the spec or from the step.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub metadata: Map<String, Value>,
-    /// Its step wrote no file: all of it is in the metadata, as with metrics.
+    /// Whether the step wrote no file, so that the metadata is all there is, as with metrics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_file: bool,
 }
 
 impl Artifact {
-    /// `RuntimeArtifact`, as steps see it.
-    pub(crate) fn runtime(&self) -> Value {
+    /// Returns the `RuntimeArtifact` message that steps receive.
+    pub(crate) fn to_runtime(&self) -> Value {
         json!({
             "name": self.id,
             "type": self.r#type,
@@ -39,27 +39,27 @@ impl Artifact {
     }
 }
 
-/// What a task takes. What is not there is null.
+/// The resolved inputs of a task. A missing input counts as null.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Inputs {
-    /// Values.
+    /// Parameter values by input name.
     pub parameters: Parameters,
-    /// Files and folders.
+    /// Artifacts by input name.
     pub artifacts: Artifacts,
-    /// What the platform's part of the pipeline says of it.
+    /// The task's settings from the platform spec.
     pub settings: PodSettings,
 }
 
 /// Artifacts by the name of the input or output.
 pub type Artifacts = BTreeMap<String, Vec<Artifact>>;
 
-/// What a task gave.
+/// The outputs that a task produced.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Outputs {
-    /// Values.
+    /// Parameter values by output name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: Parameters,
-    /// Files and folders.
+    /// Artifacts by output name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub artifacts: Artifacts,
 }

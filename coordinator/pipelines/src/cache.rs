@@ -1,4 +1,4 @@
-//! When two steps give the same.
+//! The cache key of a step.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,19 @@ use sha2::{Digest as _, Sha256};
 use crate::artifact::{Artifact, Inputs};
 use crate::spec::{Component, Container, Task};
 
-/// What makes a step the same as another: what it takes, what it gives, and the program before anything is put in. Artifacts
-/// count by which they are, not by their content. `only_in` is the run, if the step has volumes that come and go
-/// with that: what it has written there is not in those of the next.
+/// Returns the cache key of a step, or `None` if caching is disabled for it.
+///
+/// The key covers the inputs, the output definitions and the program before its placeholders are
+/// resolved. Artifacts count by id, not by content. `run_scope` is the id of the run if the step
+/// uses volumes that exist only for that run, because another run would not see what the step wrote
+/// there.
 pub(crate) fn fingerprint(
     pipeline: &str,
     task: &Task,
     component: &Component,
     container: &Container,
     inputs: &Inputs,
-    only_in: Option<&str>,
+    run_scope: Option<&str>,
 ) -> Option<String> {
     let options = &task.caching_options;
     if !options.enable_cache {
@@ -32,7 +35,9 @@ pub(crate) fn fingerprint(
     if options.cache_key.is_empty() {
         let artifacts = inputs.artifacts.iter();
         let artifacts: BTreeMap<&str, Vec<&str>> = artifacts
-            .map(|(name, all)| (&**name, all.iter().map(|one: &Artifact| &*one.id).collect()))
+            .map(|(name, list)| {
+                (&**name, list.iter().map(|artifact: &Artifact| &*artifact.id).collect())
+            })
             .collect();
         let outputs = &component.output_definitions;
         let values = outputs.parameters.iter();
@@ -45,8 +50,8 @@ pub(crate) fn fingerprint(
         let mut key = json!({
             "parameters": inputs.parameters,
             "artifacts": artifacts,
-            "run": only_in,
-            "env": container.env.iter().map(|one| [&one.name, &one.value]).collect::<Vec<_>>(),
+            "run": run_scope,
+            "env": container.env.iter().map(|var| [&var.name, &var.value]).collect::<Vec<_>>(),
             "platform": [settings.container.get("env"), settings.pod.get("volumes"), settings.metadata.get("annotations")],
             "outputs": [values, files],
             "program": [[&container.image], &container.command, &container.args],

@@ -1,4 +1,5 @@
-//! What is agreed with the program of a step: `ExecutorInput` before, files and `ExecutorOutput` after.
+//! The contract with a step's program: it receives an `ExecutorInput`, and writes files and an
+//! `ExecutorOutput`.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +13,30 @@ use crate::run::Run;
 use crate::spec::{Component, ParameterSpec};
 use crate::values;
 
-/// The file in the folder of a step in which it may say all of what it gives.
+/// The file in a step's folder to which it may write an `ExecutorOutput`.
 pub const OUTPUT_FILE: &str = "executor_output.json";
-/// What the names in the folder of a step are read as. No parameter is called so.
-const LISTING: &str = "/";
-/// How the URIs of buckets begin, and the folders in which the SDK expects them.
+/// The key under which the listing of a step's folder is reported. No parameter can have this name.
+const LISTING_KEY: &str = "/";
+/// The URI prefixes of buckets, each with the folder in which the SDK expects their files.
 pub const BUCKETS: [(&str, &str); 3] =
     [("gs://", "/gcs"), ("s3://", "/s3"), ("minio://", "/minio")];
 
-/// Which attempt of a step. Each has a job and a folder of its own.
+/// Identifies an attempt of a step. Each attempt has its own job and folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Attempt {
-    /// How often somebody had the run tried again.
+    /// The number of times that a user had retried the run.
     pub of_run: u32,
-    /// How often the step was tried again since then, by its own policy.
+    /// The number of times that the step's retry policy had retried it since then.
     pub of_step: u32,
 }
 
-/// One attempt of a step of a run: the same wherever it is reckoned.
+/// The id of an attempt of a step. It is deterministic, so every leader computes the same one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StepId(pub String);
 
 impl StepId {
-    /// `path` is the step's place in the run.
+    /// Derives the id from the id of the run, the path of the step in the run, and the attempt.
     #[must_use]
     pub fn new(run: &str, path: &str, attempt: Attempt) -> Self {
         let seed = u64::from(attempt.of_step) << 32 | u64::from(attempt.of_run);
@@ -55,30 +56,30 @@ fn uuid(text: &str, seed: u64) -> String {
     )
 }
 
-/// One step.
+/// The context of one attempt of a step, which determines its files and its `ExecutorInput`.
 pub(crate) struct Contract<'c> {
     pub(crate) run: &'c Run,
     pub(crate) id: &'c StepId,
-    /// The task's name in its graph.
+    /// The name of the task in its DAG.
     pub(crate) task: &'c str,
     pub(crate) component: &'c Component,
     pub(crate) inputs: &'c Inputs,
-    /// The folder for what the step makes.
+    /// The folder for the step's outputs.
     pub(crate) folder: String,
 }
 
-/// `ExecutorOutput`: what a step says of what it gives.
+/// The `ExecutorOutput` message, in which a step reports its outputs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ExecutorOutput {
     #[serde(alias = "parameter_values")]
     parameter_values: BTreeMap<String, Value>,
-    artifacts: BTreeMap<String, Written>,
+    artifacts: BTreeMap<String, WrittenArtifacts>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Written {
+struct WrittenArtifacts {
     artifacts: Vec<WrittenArtifact>,
 }
 
@@ -92,10 +93,11 @@ struct WrittenArtifact {
 }
 
 impl ExecutorOutput {
-    /// Reads JSON as Python writes it: `NaN` and `Infinity`, as a training that has diverged logs them, become texts.
+    /// Parses JSON as Python writes it. `NaN` and `Infinity`, which a diverged training logs,
+    /// become strings.
     ///
     /// # Errors
-    /// Where it is no such JSON.
+    /// If the text is not such JSON.
     pub fn read(mut text: &str) -> serde_json::Result<Self> {
         let (mut strict, mut is_quoted, mut is_escaped) = (String::new(), false, false);
         while let Some(next) = text.chars().next() {
@@ -113,20 +115,20 @@ impl ExecutorOutput {
         serde_json::from_str(&strict)
     }
 
-    /// The URIs of its artifacts, each with the path at which the step has written it.
+    /// Maps the URI of each artifact to the local path at which the step wrote it.
     #[must_use]
     pub fn paths(&self) -> BTreeMap<String, String> {
-        let path = |one: &WrittenArtifact| {
-            let uri = one.uri.as_ref()?;
-            let own = one.custom_path.clone().filter(|path| !path.is_empty());
-            Some((uri.clone(), own.unwrap_or_else(|| local_path(uri))))
+        let path = |artifact: &WrittenArtifact| {
+            let uri = artifact.uri.as_ref()?;
+            let custom = artifact.custom_path.clone().filter(|path| !path.is_empty());
+            Some((uri.clone(), custom.unwrap_or_else(|| local_path(uri))))
         };
-        self.artifacts.values().flat_map(|all| &all.artifacts).filter_map(path).collect()
+        self.artifacts.values().flat_map(|list| &list.artifacts).filter_map(path).collect()
     }
 }
 
 impl Contract<'_> {
-    /// The folder for what a step makes.
+    /// Returns the folder for a step's outputs.
     pub(crate) fn folder_of(run: &Run, task: &str, id: &StepId) -> String {
         format!("{}/{task}/{}", run.folder(), id.0)
     }
@@ -135,12 +137,13 @@ impl Contract<'_> {
         format!("{}/{OUTPUT_FILE}", local_path(&self.folder))
     }
 
-    /// The file in which the step writes a value. No artifact has such a name.
+    /// Returns the file to which the step writes an output parameter. No artifact has such a name.
     pub(crate) fn value_file(&self, name: &str) -> String {
         format!("{}/parameter.{}", local_path(&self.folder), name.replace('/', "_"))
     }
 
-    /// An artifact that the step is to make.
+    /// Returns the artifact that the step is expected to write for an output, or none for an
+    /// unknown output.
     pub(crate) fn output(&self, name: &str) -> Vec<Artifact> {
         let Some(spec) = self.component.output_definitions.artifacts.get(name) else {
             return Vec::new();
@@ -155,53 +158,55 @@ impl Contract<'_> {
         }]
     }
 
-    /// `ExecutorInput`.
+    /// Returns the `ExecutorInput` message.
     pub(crate) fn executor_input(&self) -> Value {
-        let artifacts = |all: &[Artifact]| json!({"artifacts": all.iter().map(Artifact::runtime).collect::<Value>()});
+        let artifacts = |list: &[Artifact]| json!({"artifacts": list.iter().map(Artifact::to_runtime).collect::<Value>()});
         let inputs = self.inputs.artifacts.iter();
-        let inputs: Map<_, _> = inputs.map(|(name, all)| (name.clone(), artifacts(all))).collect();
+        let inputs: Map<_, _> =
+            inputs.map(|(name, list)| (name.clone(), artifacts(list))).collect();
         let outputs = &self.component.output_definitions;
         let files = outputs.parameters.keys();
         let files = files.map(|name| (name.clone(), json!({"outputFile": self.value_file(name)})));
-        let made = outputs.artifacts.keys().map(|name| {
-            let mut made = self.output(name);
-            for one in &mut made {
-                // Programs look for their output by its name.
-                one.id.clone_from(name);
+        let planned = outputs.artifacts.keys().map(|name| {
+            let mut planned = self.output(name);
+            for artifact in &mut planned {
+                // Programs find their output by its name.
+                artifact.id.clone_from(name);
             }
-            (name.clone(), artifacts(&made))
+            (name.clone(), artifacts(&planned))
         });
         json!({
             "inputs": {"parameterValues": self.inputs.parameters, "artifacts": inputs},
             "outputs": {
                 "parameters": files.collect::<Map<_, _>>(),
-                "artifacts": made.collect::<Map<_, _>>(),
+                "artifacts": planned.collect::<Map<_, _>>(),
                 "outputFile": self.output_file(),
             },
         })
     }
 
-    /// The files that have what the step gives, by what they are read as.
+    /// Returns the files to read after the step has ended, keyed by the name under which their
+    /// contents are reported.
     pub(crate) fn files(&self) -> BTreeMap<String, String> {
         let names = self.component.output_definitions.parameters.keys();
         let values = names.map(|name| (name.clone(), self.value_file(name)));
-        let listing = (LISTING.to_owned(), local_path(&self.folder));
+        let listing = (LISTING_KEY.to_owned(), local_path(&self.folder));
         values.chain([(String::new(), self.output_file()), listing]).collect()
     }
 
-    /// The values that a step gave, from the contents of its files.
+    /// Parses the output parameters of a step from the contents of its files.
     pub(crate) fn values(
-        wanted: &BTreeMap<String, ParameterSpec>,
+        definitions: &BTreeMap<String, ParameterSpec>,
         files: &BTreeMap<String, String>,
     ) -> Result<(Outputs, ExecutorOutput), TaskError> {
-        let said: ExecutorOutput = match files.get("") {
+        let reported: ExecutorOutput = match files.get("") {
             Some(text) => ExecutorOutput::read(text).map_err(TaskError::InvalidOutputFile)?,
             None => ExecutorOutput::default(),
         };
         let mut outputs = Outputs::default();
-        for (name, spec) in wanted {
-            let value = match (said.parameter_values.get(name), files.get(name)) {
-                (Some(value), _) => values::fit(values::plain(value.clone()), spec.kind()),
+        for (name, spec) in definitions {
+            let value = match (reported.parameter_values.get(name), files.get(name)) {
+                (Some(value), _) => values::convert(values::normalize(value.clone()), spec.kind()),
                 (None, Some(text)) => values::read(text, spec.kind()),
                 (None, None) if spec.is_optional => continue,
                 (None, None) => return Err(TaskError::MissingOutput { name: name.clone() }),
@@ -210,43 +215,44 @@ impl Contract<'_> {
                 value.map_err(|source| TaskError::OutputType { name: name.clone(), source })?;
             outputs.parameters.insert(name.clone(), value);
         }
-        Ok((outputs, said))
+        Ok((outputs, reported))
     }
 
-    /// All that the step gave.
+    /// Parses all outputs of a step from the contents of its files.
     pub(crate) fn outputs(&self, files: &BTreeMap<String, String>) -> Result<Outputs, TaskError> {
-        let (mut outputs, said) =
+        let (mut outputs, reported) =
             Self::values(&self.component.output_definitions.parameters, files)?;
         for (name, spec) in &self.component.output_definitions.artifacts {
             let planned = self.output(name);
-            let written = said.artifacts.get(name).map_or(&[][..], |all| &all.artifacts);
-            let made = written.iter().enumerate().flat_map(|(index, one)| {
+            let written = reported.artifacts.get(name).map_or(&[][..], |list| &list.artifacts);
+            let produced = written.iter().enumerate().flat_map(|(index, artifact)| {
                 planned.iter().map(move |planned| Artifact {
                     id: match index {
                         0 => planned.id.clone(),
                         index => uuid(&planned.id, index as u64),
                     },
-                    uri: one.uri.clone().unwrap_or_else(|| planned.uri.clone()),
-                    metadata: one.metadata.clone(),
+                    uri: artifact.uri.clone().unwrap_or_else(|| planned.uri.clone()),
+                    metadata: artifact.metadata.clone(),
                     ..planned.clone()
                 })
             });
-            let made: Vec<_> = made.collect();
-            let mut made = if made.is_empty() && !spec.is_artifact_list { planned } else { made };
-            for one in &mut made {
+            let produced: Vec<_> = produced.collect();
+            let mut produced =
+                if produced.is_empty() && !spec.is_artifact_list { planned } else { produced };
+            for artifact in &mut produced {
                 let entry =
-                    one.uri.strip_prefix(&self.folder).and_then(|rest| rest.split('/').nth(1));
-                if let (Some(entry), Some(listing)) = (entry, files.get(LISTING)) {
-                    one.no_file = listing.split('/').all(|there| there != entry);
+                    artifact.uri.strip_prefix(&self.folder).and_then(|rest| rest.split('/').nth(1));
+                if let (Some(entry), Some(listing)) = (entry, files.get(LISTING_KEY)) {
+                    artifact.no_file = listing.split('/').all(|listed| listed != entry);
                 }
             }
-            outputs.artifacts.insert(name.clone(), made);
+            outputs.artifacts.insert(name.clone(), produced);
         }
         Ok(outputs)
     }
 }
 
-/// Where programs see an artifact.
+/// Returns the path at which a program sees an artifact.
 #[must_use]
 pub fn local_path(uri: &str) -> String {
     for (scheme, folder) in BUCKETS {
@@ -260,14 +266,15 @@ pub fn local_path(uri: &str) -> String {
     }
 }
 
-/// Whether an artifact has to be fetched from a bucket, or brought there.
+/// Returns whether a URI points into a bucket.
 #[must_use]
 pub fn in_bucket(uri: &str) -> bool {
     BUCKETS.iter().any(|(scheme, _)| uri.starts_with(scheme))
 }
 
-/// The names of what a step has put in its folder besides its values, from the contents of its files.
+/// Returns the names in a step's folder other than its parameter files, given the contents of its
+/// reported files.
 pub fn written(files: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
-    let names = files.get(LISTING).into_iter().flat_map(|listing| listing.split('/'));
+    let names = files.get(LISTING_KEY).into_iter().flat_map(|listing| listing.split('/'));
     names.filter(|name| !["", OUTPUT_FILE].contains(name) && !name.starts_with("parameter."))
 }

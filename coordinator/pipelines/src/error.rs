@@ -24,7 +24,7 @@ pub(crate) enum TaskError {
 
     #[error("the loop's input {name} has no value")]
     MissingLoopInput { name: String },
-    #[error("the loop needs a list, not {}", values::shortened(.0))]
+    #[error("the loop needs a list, not {}", values::abbreviate(.0))]
     LoopInputNotAList(Value),
     #[error("an item of the loop: {0}")]
     LoopItemType(#[source] TypeError),

@@ -1,4 +1,4 @@
-//! Conditions, and what is selected of a value: CEL, with what KFP adds to it.
+//! Evaluates conditions and parameter selectors, which are CEL with KFP's `parseJson` function.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::artifact::{Artifact, Inputs};
 use crate::values;
 
-static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
+static CEL_ENV: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
 /// Why an expression has no usable result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,49 +18,52 @@ pub(crate) enum ExpressionError {
     Syntax { expression: String, message: String },
     #[error("{expression:?} cannot be evaluated: {message}")]
     Evaluation { expression: String, message: String },
-    #[error("{condition:?} is {}, not true or false", values::shortened(value))]
+    #[error("{condition:?} is {}, not true or false", values::abbreviate(value))]
     NotBoolean { condition: String, value: Value },
-    #[error("{} has no fields", values::shortened(.0))]
+    #[error("{} has no fields", values::abbreviate(.0))]
     NotAnObject(Value),
-    #[error("{} has no {field}", values::shortened(value))]
+    #[error("{} has no {field}", values::abbreviate(value))]
     MissingField { value: Value, field: String },
 }
 
-/// Whether an expression can be read.
+/// Checks the syntax of an expression. The empty expression is valid.
 pub(crate) fn check(text: &str) -> Result<(), ExpressionError> {
     if text.is_empty() { Ok(()) } else { compile(text).map(drop) }
 }
 
 fn compile(text: &str) -> Result<Program, ExpressionError> {
-    ENV.compile(text).map_err(|error| ExpressionError::Syntax {
+    CEL_ENV.compile(text).map_err(|error| ExpressionError::Syntax {
         expression: text.into(),
         message: error.to_string(),
     })
 }
 
-/// Whether a task may run.
-pub(crate) fn holds(condition: &str, inputs: &Inputs) -> Result<bool, ExpressionError> {
+/// Evaluates the trigger condition of a task.
+pub(crate) fn evaluate_condition(
+    condition: &str,
+    inputs: &Inputs,
+) -> Result<bool, ExpressionError> {
     let artifacts = inputs.artifacts.iter();
     let artifacts: BTreeMap<&str, Value> = artifacts
-        .map(|(name, all)| {
-            let all: Vec<Value> = all.iter().map(Artifact::runtime).collect();
-            (&**name, json!({"artifacts": all}))
+        .map(|(name, list)| {
+            let list: Vec<Value> = list.iter().map(Artifact::to_runtime).collect();
+            (&**name, json!({"artifacts": list}))
         })
         .collect();
     let inputs = json!({"parameter_values": inputs.parameters, "artifacts": artifacts});
     match evaluate(condition, "inputs", &inputs)? {
-        Value::Bool(holds) => Ok(holds),
+        Value::Bool(is_true) => Ok(is_true),
         value => Err(ExpressionError::NotBoolean { condition: condition.into(), value }),
     }
 }
 
-/// What an expression selects of a value.
+/// Applies a selector expression to a value.
 pub(crate) fn select(selector: &str, value: &Value) -> Result<Value, ExpressionError> {
     let text = match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    // The only one that the SDK writes, with everything in its order.
+    // This is the only form that the SDK writes. Bypassing CEL preserves the order of fields.
     let key =
         selector.strip_prefix("parseJson(string_value)[").and_then(|key| key.strip_suffix(']'));
     if let Some(key) = key.and_then(|key| serde_json::from_str::<String>(key).ok()) {
@@ -75,7 +78,7 @@ pub(crate) fn select(selector: &str, value: &Value) -> Result<Value, ExpressionE
 
 fn evaluate(expression: &str, variable: &str, value: &Value) -> Result<Value, ExpressionError> {
     let program = compile(expression)?;
-    let mut context = Context::with_env(Arc::clone(&ENV));
+    let mut context = Context::with_env(Arc::clone(&CEL_ENV));
     let failed = |error: &dyn std::fmt::Display| ExpressionError::Evaluation {
         expression: expression.into(),
         message: error.to_string(),
@@ -89,9 +92,9 @@ fn evaluate(expression: &str, variable: &str, value: &Value) -> Result<Value, Ex
     declared.map_err(|error| failed(&error))?;
     let result = program.execute(&context).map_err(|error| failed(&error))?;
     let mut result = result.json().map_err(|error| failed(&error))?;
-    // Its own order is another one each time.
+    // CEL returns the fields of an object in random order.
     result.sort_all_objects();
-    Ok(values::plain(result))
+    Ok(values::normalize(result))
 }
 
 #[cfg(test)]
@@ -121,11 +124,11 @@ mod tests {
             (format!("'heads' in [{}]", of("side")), true),
             (format!("parseJson('{{\"a\": [1]}}').a[0] == int({}) - 2", of("n")), true),
         ] {
-            assert_eq!(holds(&condition, &inputs()), Ok(expected), "{condition}");
+            assert_eq!(evaluate_condition(&condition, &inputs()), Ok(expected), "{condition}");
         }
         for condition in [of("missing"), of("n"), "int('x') == 1".into(), "1 +".into()] {
-            let why = holds(&condition, &inputs()).unwrap_err().to_string();
-            assert!(why.contains(&format!("{condition:?}")), "{why}");
+            let message = evaluate_condition(&condition, &inputs()).unwrap_err().to_string();
+            assert!(message.contains(&format!("{condition:?}")), "{message}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! How far a run is: every task in turn, from what is known of the steps that have begun.
+//! Computes the progress of a run by evaluating its tasks in order against the recorded attempts of
+//! its steps.
 
 mod inputs;
 mod iterations;
@@ -16,138 +17,153 @@ use crate::pipeline::Pipeline;
 use crate::run::{Progress, Record, Run, Step, TaskProgress, TaskState};
 use crate::spec::{Component, Dag, Task, TriggerStrategy};
 
-/// An attempt of a step, and what is known of it.
-type Known<'k> = &'k dyn Fn(&str) -> Option<(Attempt, Record)>;
+/// Looks up the latest attempt of a step by the step's path.
+type AttemptLookup<'k> = &'k dyn Fn(&str) -> Option<(Attempt, Record)>;
 
-struct Walk<'w> {
+struct Evaluator<'w> {
     pipeline: &'w Pipeline,
     run: &'w Run,
-    known: Known<'w>,
+    latest_attempt: AttemptLookup<'w>,
 }
 
-/// What a task, an iteration or a graph has come to.
-struct Done {
+/// The result of evaluating a task, an iteration or a DAG.
+struct Evaluation {
     state: TaskState,
     error: Option<String>,
     outputs: Outputs,
-    /// Whether a step of it has begun.
-    has_begun: bool,
+    /// Whether any of its steps has started.
+    has_started: bool,
     start: Vec<Step>,
     tasks: Vec<TaskProgress>,
 }
 
-/// The tasks before one in its graph.
-type Siblings<'s> = BTreeMap<&'s str, Done>;
+/// The evaluations of the tasks that precede a task in its DAG, by name.
+type Siblings<'s> = BTreeMap<&'s str, Evaluation>;
 
 impl Pipeline {
-    /// Says how far a run is. `known` has, by its place in the run, the newest attempt of a step that has begun.
+    /// Computes the progress of a run. `latest_attempt` returns the latest attempt of the step at a
+    /// path, if that step has started.
     #[must_use]
-    pub fn progress(&self, run: &Run, known: Known<'_>) -> Progress {
-        let walk = Walk { pipeline: self, run, known };
+    pub fn progress(&self, run: &Run, latest_attempt: AttemptLookup<'_>) -> Progress {
+        let evaluator = Evaluator { pipeline: self, run, latest_attempt };
         let inputs = Inputs { parameters: run.parameters.clone(), ..Inputs::default() };
-        let Done { state, error, outputs, start, tasks, .. } =
-            walk.component(&Task::default(), self.root(), &inputs, "");
+        let Evaluation { state, error, outputs, start, tasks, .. } =
+            evaluator.component(&Task::default(), self.root(), &inputs, "");
         Progress { state, error, outputs, start, tasks }
     }
 }
 
-impl Done {
+impl Evaluation {
     fn new(state: TaskState) -> Self {
         Self {
             state,
             error: None,
             outputs: Outputs::default(),
-            has_begun: false,
+            has_started: false,
             start: Vec::new(),
             tasks: Vec::new(),
         }
     }
 
-    fn because(state: TaskState, why: impl Into<String>) -> Self {
-        Self { error: Some(why.into()), ..Self::new(state) }
+    fn with_reason(state: TaskState, reason: impl Into<String>) -> Self {
+        Self { error: Some(reason.into()), ..Self::new(state) }
     }
 
     fn failed(error: &TaskError) -> Self {
-        Self::because(TaskState::Failed, error.to_string())
+        Self::with_reason(TaskState::Failed, error.to_string())
     }
 
-    /// What several come to together. `named` are those that can be blamed.
-    fn together<'d>(named: impl Iterator<Item = (&'d str, &'d Done)>) -> Self {
-        let mut all = Self::new(TaskState::Succeeded);
-        let mut is_open = false;
-        for (name, one) in named {
-            all.has_begun |= one.has_begun;
-            is_open |= !one.state.is_final();
-            if all.state == TaskState::Succeeded
-                && matches!(one.state, TaskState::Failed | TaskState::Canceled)
+    /// Combines the evaluations of the parts of a DAG or loop. The error names the first part that
+    /// did not succeed.
+    fn combine<'d>(parts: impl Iterator<Item = (&'d str, &'d Evaluation)>) -> Self {
+        let mut combined = Self::new(TaskState::Succeeded);
+        let mut is_active = false;
+        for (name, part) in parts {
+            combined.has_started |= part.has_started;
+            is_active |= !part.state.is_final();
+            if combined.state == TaskState::Succeeded
+                && matches!(part.state, TaskState::Failed | TaskState::Canceled)
             {
-                all.state = one.state;
-                all.error = one.error.as_ref().map(|why| format!("{name}: {why}"));
+                combined.state = part.state;
+                combined.error = part.error.as_ref().map(|reason| format!("{name}: {reason}"));
             }
         }
-        if is_open {
-            all.state = if all.has_begun { TaskState::Running } else { TaskState::Pending };
-            all.error = None;
+        if is_active {
+            combined.state =
+                if combined.has_started { TaskState::Running } else { TaskState::Pending };
+            combined.error = None;
         }
-        all
+        combined
     }
 }
 
-impl Walk<'_> {
-    fn component(&self, task: &Task, component: &Component, inputs: &Inputs, path: &str) -> Done {
+impl Evaluator<'_> {
+    fn component(
+        &self,
+        task: &Task,
+        component: &Component,
+        inputs: &Inputs,
+        path: &str,
+    ) -> Evaluation {
         match &component.dag {
             Some(dag) => self.dag(dag, inputs, path),
             None => self.step(task, component, inputs, path),
         }
     }
 
-    fn dag(&self, dag: &Dag, inputs: &Inputs, path: &str) -> Done {
-        let mut done = Siblings::new();
+    fn dag(&self, dag: &Dag, inputs: &Inputs, path: &str) -> Evaluation {
+        let mut siblings = Siblings::new();
         for name in &dag.order {
-            let one = self.task(name, &dag.tasks[name], inputs, path, &done);
-            done.insert(name, one);
+            let evaluation = self.task(name, &dag.tasks[name], inputs, path, &siblings);
+            siblings.insert(name, evaluation);
         }
-        if done.values().any(|one| one.state == TaskState::Failed) {
-            done = self.wind_up(dag, inputs, path, done);
+        if siblings.values().any(|evaluation| evaluation.state == TaskState::Failed) {
+            siblings = self.skip_after_failure(dag, inputs, path, siblings);
         }
-        let mut all = Done::together(done.iter().map(|(name, one)| (*name, one)));
-        if all.state == TaskState::Succeeded
-            && let Err(error) = give(dag, &done, &mut all)
+        let mut combined =
+            Evaluation::combine(siblings.iter().map(|(name, evaluation)| (*name, evaluation)));
+        if combined.state == TaskState::Succeeded
+            && let Err(error) = collect_dag_outputs(dag, &siblings, &mut combined)
         {
-            all = Done { has_begun: all.has_begun, ..Done::failed(&error) };
+            combined =
+                Evaluation { has_started: combined.has_started, ..Evaluation::failed(&error) };
         }
         for name in &dag.order {
-            if let Some(one) = done.remove(&**name) {
-                all.start.extend(one.start);
-                all.tasks.extend(one.tasks);
+            if let Some(evaluation) = siblings.remove(&**name) {
+                combined.start.extend(evaluation.start);
+                combined.tasks.extend(evaluation.tasks);
             }
         }
-        all
+        combined
     }
 
-    /// Something has failed: what has begun goes on, and nothing new begins but what runs whatever the others have come to.
-    fn wind_up<'d>(
+    /// Applies a failure to a DAG: started tasks continue, and only tasks that run regardless of
+    /// upstream results may still start.
+    fn skip_after_failure<'d>(
         &self,
         dag: &'d Dag,
         inputs: &Inputs,
         path: &str,
-        mut done: Siblings<'d>,
+        mut previous: Siblings<'d>,
     ) -> Siblings<'d> {
-        let mut now = Siblings::new();
+        let mut updated = Siblings::new();
         for name in &dag.order {
             let task = &dag.tasks[name];
-            let Some(one) = done.remove(&**name) else { continue };
-            let one = if one.has_begun || one.state.is_final() {
-                one
+            let Some(evaluation) = previous.remove(&**name) else { continue };
+            let evaluation = if evaluation.has_started || evaluation.state.is_final() {
+                evaluation
             } else if task.trigger_policy.strategy == TriggerStrategy::Completed {
-                self.task(name, task, inputs, path, &now)
+                self.task(name, task, inputs, path, &updated)
             } else {
-                let skipped = Done::because(TaskState::Skipped, "another task has failed before");
-                with_entry(skipped, name, task, &place(path, name), &Inputs::default())
+                let skipped = Evaluation::with_reason(
+                    TaskState::Skipped,
+                    "another task failed before it started",
+                );
+                prepend_entry(skipped, name, task, &child_path(path, name), &Inputs::default())
             };
-            now.insert(name, one);
+            updated.insert(name, evaluation);
         }
-        now
+        updated
     }
 
     fn task(
@@ -157,88 +173,103 @@ impl Walk<'_> {
         outer: &Inputs,
         path: &str,
         siblings: &Siblings<'_>,
-    ) -> Done {
-        let place = place(path, name);
+    ) -> Evaluation {
+        let task_path = child_path(path, name);
         let mut inputs = Inputs::default();
-        let done = match wait(task, siblings) {
-            Some(done) => done,
+        let evaluation = match blocked_by_upstream(task, siblings) {
+            Some(evaluation) => evaluation,
             None => {
-                let result = self.inputs(name, task, outer, &place, siblings).and_then(|found| {
-                    inputs = found;
-                    let condition = &task.trigger_policy.condition;
-                    Ok(condition.is_empty() || expression::holds(condition, &inputs)?)
-                });
+                let result =
+                    self.inputs(name, task, outer, &task_path, siblings).and_then(|found| {
+                        inputs = found;
+                        let condition = &task.trigger_policy.condition;
+                        Ok(condition.is_empty()
+                            || expression::evaluate_condition(condition, &inputs)?)
+                    });
                 match result {
-                    Ok(true) => self.run(task, &inputs, &place),
-                    Ok(false) => Done::because(TaskState::Skipped, "its condition does not hold"),
-                    Err(error) => Done::failed(&error),
+                    Ok(true) => self.run(task, &inputs, &task_path),
+                    Ok(false) => {
+                        Evaluation::with_reason(TaskState::Skipped, "its condition is false")
+                    }
+                    Err(error) => Evaluation::failed(&error),
                 }
             }
         };
-        with_entry(done, name, task, &place, &inputs)
+        prepend_entry(evaluation, name, task, &task_path, &inputs)
     }
 
-    fn run(&self, task: &Task, inputs: &Inputs, place: &str) -> Done {
+    fn run(&self, task: &Task, inputs: &Inputs, task_path: &str) -> Evaluation {
         let Some(component) = self.pipeline.component(task) else {
-            return Done::failed(&TaskError::MissingComponent);
+            return Evaluation::failed(&TaskError::MissingComponent);
         };
-        match iterations::of(task, component, inputs) {
-            Ok(None) => self.component(task, component, inputs, place),
-            Ok(Some(iterations)) => self.iterate(task, component, iterations, place),
-            Err(error) => Done::failed(&error),
+        match iterations::inputs_per_iteration(task, component, inputs) {
+            Ok(None) => self.component(task, component, inputs, task_path),
+            Ok(Some(iterations)) => self.iterate(task, component, iterations, task_path),
+            Err(error) => Evaluation::failed(&error),
         }
     }
 }
 
-/// A place in the run.
-fn place(path: &str, name: &str) -> String {
+/// Returns the path of a task inside the DAG at `path`.
+fn child_path(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}/{name}") }
 }
 
-/// Puts the entry of a task before those within it.
-fn with_entry(mut done: Done, name: &str, task: &Task, place: &str, inputs: &Inputs) -> Done {
-    let shown = Some(&task.task_info.name).filter(|shown| !shown.is_empty());
-    // A step has made its own.
-    if let Some(first) = done.tasks.first_mut().filter(|first| first.path == place) {
-        first.name = shown.map_or(name, |shown| shown).to_owned();
-        return done;
+/// Puts the progress entry of a task before the entries of the tasks inside it.
+fn prepend_entry(
+    mut evaluation: Evaluation,
+    name: &str,
+    task: &Task,
+    task_path: &str,
+    inputs: &Inputs,
+) -> Evaluation {
+    let display_name = Some(&task.task_info.name).filter(|display_name| !display_name.is_empty());
+    // A step has already added its own entry.
+    if let Some(first) = evaluation.tasks.first_mut().filter(|first| first.path == task_path) {
+        first.name = display_name.map_or(name, |display_name| display_name).to_owned();
+        return evaluation;
     }
     let entry = TaskProgress {
-        path: place.to_owned(),
-        name: shown.map_or(name, |shown| shown).to_owned(),
-        state: done.state,
-        error: done.error.clone(),
+        path: task_path.to_owned(),
+        name: display_name.map_or(name, |display_name| display_name).to_owned(),
+        state: evaluation.state,
+        error: evaluation.error.clone(),
         step: None,
         inputs: json!({"parameters": inputs.parameters, "artifacts": inputs.artifacts}),
-        outputs: done.outputs.clone(),
+        outputs: evaluation.outputs.clone(),
     };
-    done.tasks.insert(0, entry);
-    done
+    evaluation.tasks.insert(0, entry);
+    evaluation
 }
 
-/// What a task has come to because of those before it; `None`: it can go on.
-fn wait(task: &Task, siblings: &Siblings<'_>) -> Option<Done> {
-    let takes_any = task.trigger_policy.strategy == TriggerStrategy::Completed;
-    let mut waits = false;
+/// Returns the evaluation of a task that is pending or skipped because of its upstream tasks, or
+/// `None` if it may run.
+fn blocked_by_upstream(task: &Task, siblings: &Siblings<'_>) -> Option<Evaluation> {
+    let ignores_failures = task.trigger_policy.strategy == TriggerStrategy::Completed;
+    let mut is_waiting = false;
     for name in task.upstream() {
-        let state = siblings.get(name).map_or(TaskState::Skipped, |one| one.state);
+        let state = siblings.get(name).map_or(TaskState::Skipped, |upstream| upstream.state);
         if !state.is_final() {
-            waits = true;
-        } else if !takes_any && !state.is_success() {
-            let why = format!("it comes after {name}, which did not succeed");
-            return Some(Done::because(TaskState::Skipped, why));
+            is_waiting = true;
+        } else if !ignores_failures && !state.is_success() {
+            let reason = format!("it depends on {name}, which did not succeed");
+            return Some(Evaluation::with_reason(TaskState::Skipped, reason));
         }
     }
-    waits.then(|| Done::new(TaskState::Pending))
+    is_waiting.then(|| Evaluation::new(TaskState::Pending))
 }
 
-/// Collects what a graph gives.
-fn give(dag: &Dag, done: &Siblings<'_>, to: &mut Done) -> Result<(), TaskError> {
+/// Collects the outputs of a DAG from its tasks.
+fn collect_dag_outputs(
+    dag: &Dag,
+    siblings: &Siblings<'_>,
+    combined: &mut Evaluation,
+) -> Result<(), TaskError> {
     for (name, source) in &dag.outputs.parameters {
-        let one_of = source.value_from_oneof.as_ref().map(|one| &one.parameter_selectors[..]);
+        let one_of = source.value_from_oneof.as_ref().map(|oneof| &oneof.parameter_selectors[..]);
         let selectors = one_of.or(source.value_from_parameter.as_ref().map(std::slice::from_ref));
         let found = selectors.into_iter().flatten().find_map(|selector| {
-            let task = done.get(&*selector.producer_subtask)?;
+            let task = siblings.get(&*selector.producer_subtask)?;
             task.outputs.parameters.get(&selector.output_parameter_key)
         });
         let Some(value) = found else {
@@ -247,15 +278,15 @@ fn give(dag: &Dag, done: &Siblings<'_>, to: &mut Done) -> Result<(), TaskError> 
             }
             continue;
         };
-        to.outputs.parameters.insert(name.clone(), value.clone());
+        combined.outputs.parameters.insert(name.clone(), value.clone());
     }
     for (name, source) in &dag.outputs.artifacts {
         let found = source.artifact_selectors.iter().find_map(|selector| {
-            let task = done.get(&*selector.producer_subtask)?;
+            let task = siblings.get(&*selector.producer_subtask)?;
             task.outputs.artifacts.get(&selector.output_artifact_key)
         });
         if let Some(artifacts) = found {
-            to.outputs.artifacts.insert(name.clone(), artifacts.clone());
+            combined.outputs.artifacts.insert(name.clone(), artifacts.clone());
         }
     }
     Ok(())

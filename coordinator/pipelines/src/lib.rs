@@ -1,7 +1,8 @@
 //! L1: compiled pipelines.
 //!
-//! A [`Pipeline`] is what the KFP SDK compiles. [`Pipeline::progress`] says how far a run of it is and which steps begin now,
-//! from what is known of those that have begun. It keeps nothing: whoever asks again gets the same answer.
+//! A [`Pipeline`] is the output of the KFP SDK's compiler. [`Pipeline::progress`] computes the
+//! state of a run and the steps to start next from the records of the steps that have started. It
+//! is a pure function.
 
 mod artifact;
 mod cache;

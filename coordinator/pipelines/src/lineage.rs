@@ -11,7 +11,7 @@ use crate::run::TaskProgress;
 /// The artifacts that one task consumed and produced.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskArtifacts {
-    /// The task's place in the run.
+    /// The path of the task in the run.
     pub path: String,
     pub inputs: Artifacts,
     pub outputs: Artifacts,

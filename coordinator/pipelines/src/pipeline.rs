@@ -1,4 +1,4 @@
-//! A pipeline that was read and checked.
+//! Parses and validates pipelines and the parameters of their runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,12 @@ use crate::problem::{Problem, Problems};
 use crate::spec::{Component, Dag, ParameterSpec, ParameterType, PipelineSpec, Task};
 use crate::values;
 
-/// The version of the format that is understood.
-const SCHEMA: &str = "2.1.0";
-/// Graphs may stand in graphs, so many levels deep.
-const LEVELS: usize = 50;
+/// The supported version of the pipeline spec.
+const SCHEMA_VERSION: &str = "2.1.0";
+/// The maximum nesting depth of DAGs.
+const MAX_DEPTH: usize = 50;
 
-/// See the module.
+/// A validated pipeline, with the tasks of each DAG in topological order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pipeline {
     spec: PipelineSpec,
@@ -22,33 +22,40 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Reads what a compiler wrote.
+    /// Parses and validates a compiled `PipelineSpec`.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// All problems that were found.
     pub fn read(spec: &Value) -> Result<Self, Problems> {
         let mut spec: PipelineSpec = serde_path_to_error::deserialize(spec)
             .map_err(|error| Problem::new(error.path(), error.inner()))?;
         let mut problems = Vec::new();
-        if spec.schema_version != SCHEMA {
+        if spec.schema_version != SCHEMA_VERSION {
             let message = match &*spec.schema_version {
-                "" => format!("is missing; this reads version {SCHEMA}, which kfp 2 compiles"),
-                other => format!("is {other}; this reads {SCHEMA}, which kfp 2 compiles"),
+                "" => format!(
+                    "is missing; the supported version is {SCHEMA_VERSION}, which kfp 2 writes"
+                ),
+                other => format!(
+                    "is {other}; the supported version is {SCHEMA_VERSION}, which kfp 2 writes"
+                ),
             };
             problems.push(Problem::new("schemaVersion", message));
         }
         let name = &spec.pipeline_info.name;
         if !name.bytes().any(|b| b.is_ascii_lowercase() || b.is_ascii_digit()) {
-            let message = "has to have a lower-case letter or a digit";
+            let message = "must contain a lower-case letter or a digit";
             problems.push(Problem::new("pipelineInfo.name", message));
         }
         let mut root = spec.root.take().unwrap_or_default();
         if root.dag.is_none() {
-            problems.push(Problem::new("root.dag", "is missing: it has the tasks of the pipeline"));
+            problems.push(Problem::new(
+                "root.dag",
+                "is missing; it must hold the tasks of the pipeline",
+            ));
         }
-        order(&mut root, "root", &mut problems);
+        sort_tasks(&mut root, "root", &mut problems);
         for (name, component) in &mut spec.components {
-            order(component, &format!("components.{name}"), &mut problems);
+            sort_tasks(component, &format!("components.{name}"), &mut problems);
         }
         let pipeline = Self { spec, root };
         pipeline.check(&mut problems);
@@ -62,9 +69,11 @@ impl Pipeline {
             if let Some(label) = component.executor_label.as_deref().filter(|_| !component.is_dag())
             {
                 let executor = self.spec.deployment_spec.executors.get(label);
-                if executor.is_none_or(|one| one.container.is_none() && one.importer.is_none()) {
+                if executor.is_none_or(|executor| {
+                    executor.container.is_none() && executor.importer.is_none()
+                }) {
                     let message = format!(
-                        "names {label}, and deploymentSpec.executors has no container or importer of this name"
+                        "names {label}, but deploymentSpec.executors has no container or importer of this name"
                     );
                     problems.push(Problem::new(format!("{path}.executorLabel"), message));
                 }
@@ -76,9 +85,9 @@ impl Pipeline {
                 self.check_task(&path, task, problems);
             }
         }
-        if problems.is_empty() && !self.is_finite(&self.root, LEVELS, &mut BTreeSet::new()) {
+        if problems.is_empty() && !self.is_finite(&self.root, MAX_DEPTH, &mut BTreeSet::new()) {
             let message =
-                format!("components that contain themselves, or more than {LEVELS} levels");
+                format!("contain themselves, or are nested more than {MAX_DEPTH} levels deep");
             problems.push(Problem::new("components", message));
         }
     }
@@ -90,85 +99,89 @@ impl Pipeline {
             problems.push(Problem::new(format!("{path}.componentRef.name"), message));
         }
         if task.parameter_iterator.is_some() && task.artifact_iterator.is_some() {
-            let message = "has a parameterIterator and an artifactIterator; only one can be";
+            let message = "has both a parameterIterator and an artifactIterator; remove one";
             problems.push(Problem::new(path, message));
         }
-        if let Err(why) = expression::check(&task.trigger_policy.condition) {
-            problems.push(Problem::new(format!("{path}.triggerPolicy.condition"), why));
+        if let Err(error) = expression::check(&task.trigger_policy.condition) {
+            problems.push(Problem::new(format!("{path}.triggerPolicy.condition"), error));
         }
     }
 
-    /// Whether the graph ends somewhere.
+    /// Returns whether the DAGs in a component nest at most `depth` levels deep, which rules out
+    /// recursion.
     fn is_finite<'p>(
         &'p self,
         component: &'p Component,
-        levels: usize,
-        known: &mut BTreeSet<&'p str>,
+        depth: usize,
+        checked_names: &mut BTreeSet<&'p str>,
     ) -> bool {
-        let Some(levels) = levels.checked_sub(1) else { return false };
+        let Some(depth) = depth.checked_sub(1) else { return false };
         let tasks = component.dag.iter().flat_map(|dag| dag.tasks.values());
         tasks.map(|task| &*task.component_ref.name).all(|name| {
-            known.contains(name)
+            checked_names.contains(name)
                 || self.spec.components.get(name).is_none_or(|component| {
-                    let is_finite = self.is_finite(component, levels, known);
-                    known.insert(name);
+                    let is_finite = self.is_finite(component, depth, checked_names);
+                    checked_names.insert(name);
                     is_finite
                 })
         })
     }
 
-    /// What it says.
+    /// Returns the parsed spec, without its root component.
     #[must_use]
     pub fn spec(&self) -> &PipelineSpec {
         &self.spec
     }
 
-    /// The pipeline as a component.
+    /// Returns the root component.
     #[must_use]
     pub fn root(&self) -> &Component {
         &self.root
     }
 
-    /// The component of a task. All there are were checked.
+    /// Returns the component of a task. Validation guarantees that it exists.
     pub(crate) fn component(&self, task: &Task) -> Option<&Component> {
         self.spec.components.get(&task.component_ref.name)
     }
 
-    /// The parameters that a run can have.
+    /// Returns the definitions of the parameters that a run accepts.
     #[must_use]
     pub fn inputs(&self) -> &BTreeMap<String, ParameterSpec> {
         &self.root.input_definitions.parameters
     }
 
-    /// The parameters of a run with the defaults of those that are not given.
+    /// Validates the parameters of a run and adds the defaults of those that are not given.
     ///
     /// # Errors
-    /// Everything that is wrong with them.
+    /// All problems that were found.
     pub fn parameters(&self, given: &Map<String, Value>) -> Result<Parameters, Problems> {
-        let known = &self.root.input_definitions.parameters;
+        let definitions = &self.root.input_definitions.parameters;
         let mut problems = Vec::new();
         let mut problem = |name: &str, message: String| {
             problems.push(Problem::new(format!("parameters.{name}"), message));
         };
-        for name in given.keys().filter(|name| !known.contains_key(*name)) {
-            let names: Vec<_> = known.keys().map(String::as_str).collect();
-            let all = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-            problem(name, format!("is no parameter of this pipeline; it has {all}"));
+        for name in given.keys().filter(|name| !definitions.contains_key(*name)) {
+            let names: Vec<_> = definitions.keys().map(String::as_str).collect();
+            let listed = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            problem(name, format!("is not a parameter of this pipeline, which has {listed}"));
         }
         let mut parameters = Parameters::new();
-        for (name, spec) in known {
+        for (name, spec) in definitions {
             match given.get(name).filter(|value| !value.is_null()) {
-                Some(value) => match checked(value, spec) {
+                Some(value) => match check_parameter(value, spec) {
                     Ok(value) => drop(parameters.insert(name.clone(), value)),
                     Err(error) => problem(name, error.to_string()),
                 },
                 None => match &spec.default_value {
                     Some(value) => {
-                        parameters.insert(name.clone(), values::plain(value.clone()));
+                        parameters.insert(name.clone(), values::normalize(value.clone()));
                     }
                     None if spec.is_optional => {}
                     None => {
-                        problem(name, format!("is missing; it is {}", values::name(spec.kind())));
+                        problem(
+                            name,
+                            format!("is missing; it must be {}", values::name(spec.kind())),
+                        );
                     }
                 },
             }
@@ -177,24 +190,24 @@ impl Pipeline {
     }
 }
 
-/// Values by name. What is not there is null.
+/// Parameter values by name. A missing parameter counts as null.
 pub type Parameters = BTreeMap<String, Value>;
 
 /// Why a run cannot have a value for a parameter. The message is shown after the name of the parameter.
 #[derive(Debug, thiserror::Error)]
 enum ParameterError {
-    #[error("is {}, not {}", values::shortened(value), values::name(*expected))]
+    #[error("is {}, not {}", values::abbreviate(value), values::name(*expected))]
     WrongType { value: Value, expected: ParameterType },
-    #[error("is {}; the allowed values are {}", values::shortened(value), allowed.join(", "))]
+    #[error("is {}; the allowed values are {}", values::abbreviate(value), allowed.join(", "))]
     NotAllowed { value: Value, allowed: Vec<String> },
 }
 
-fn checked(value: &Value, spec: &ParameterSpec) -> Result<Value, ParameterError> {
-    if !values::is_a(value, spec.kind()) {
+fn check_parameter(value: &Value, spec: &ParameterSpec) -> Result<Value, ParameterError> {
+    if !values::has_type(value, spec.kind()) {
         return Err(ParameterError::WrongType { value: value.clone(), expected: spec.kind() });
     }
-    let value = values::plain(value.clone());
-    let allowed: Vec<Value> = spec.literals.iter().cloned().map(values::plain).collect();
+    let value = values::normalize(value.clone());
+    let allowed: Vec<Value> = spec.literals.iter().cloned().map(values::normalize).collect();
     if !allowed.is_empty() && !allowed.contains(&value) {
         let allowed: Vec<String> = allowed.iter().map(ToString::to_string).collect();
         return Err(ParameterError::NotAllowed { value, allowed });
@@ -209,46 +222,47 @@ impl Component {
 }
 
 impl Task {
-    /// The tasks that come before it.
+    /// Returns the names of the tasks that this one depends on.
     pub(crate) fn upstream(&self) -> impl Iterator<Item = &str> {
         let parameters = self.inputs.parameters.values().filter_map(|input| {
-            let output = input.task_output_parameter.as_ref().map(|one| &one.producer_task);
-            output.or_else(|| input.task_final_status.as_ref().map(|one| &one.producer_task))
+            let output = input.task_output_parameter.as_ref().map(|source| &source.producer_task);
+            output.or_else(|| input.task_final_status.as_ref().map(|source| &source.producer_task))
         });
         let artifacts = self.inputs.artifacts.values();
-        let artifacts = artifacts
-            .filter_map(|input| input.task_output_artifact.as_ref().map(|one| &one.producer_task));
+        let artifacts = artifacts.filter_map(|input| {
+            input.task_output_artifact.as_ref().map(|source| &source.producer_task)
+        });
         self.dependent_tasks.iter().chain(parameters).chain(artifacts).map(String::as_str)
     }
 }
 
-/// Puts the tasks of a graph in an order in which they can run.
-fn order(component: &mut Component, path: &str, problems: &mut Vec<Problem>) {
+/// Sorts the tasks of a DAG topologically.
+fn sort_tasks(component: &mut Component, path: &str, problems: &mut Vec<Problem>) {
     let Some(dag) = &mut component.dag else { return };
     let Dag { tasks, order, .. } = dag;
-    let mut before: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut remaining: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, task) in &*tasks {
         let upstream: BTreeSet<&str> = task.upstream().collect();
         for missing in upstream.iter().filter(|name| !tasks.contains_key(**name)) {
-            let message = format!("comes after {missing}, which is not there");
+            let message = format!("depends on {missing}, which does not exist");
             problems.push(Problem::new(format!("{path}.dag.tasks.{name}"), message));
         }
-        before.insert(name, upstream);
+        remaining.insert(name, upstream);
     }
-    while !before.is_empty() {
-        let free = |(name, upstream): (&&str, &BTreeSet<&str>)| {
-            (!upstream.iter().any(|one| before.contains_key(one))).then(|| (*name).to_owned())
+    while !remaining.is_empty() {
+        let ready = |(name, upstream): (&&str, &BTreeSet<&str>)| {
+            (!upstream.iter().any(|task| remaining.contains_key(task))).then(|| (*name).to_owned())
         };
-        let free: Vec<String> = before.iter().filter_map(free).collect();
-        if free.is_empty() {
-            let all: Vec<&str> = before.into_keys().collect();
-            let message = format!("has a cycle: {} wait for each other", all.join(", "));
+        let ready: Vec<String> = remaining.iter().filter_map(ready).collect();
+        if ready.is_empty() {
+            let names: Vec<&str> = remaining.into_keys().collect();
+            let message = format!("has a cycle: {} wait for each other", names.join(", "));
             problems.push(Problem::new(format!("{path}.dag"), message));
             return;
         }
-        for name in &free {
-            before.remove(&**name);
+        for name in &ready {
+            remaining.remove(&**name);
         }
-        order.extend(free);
+        order.extend(ready);
     }
 }

@@ -1,6 +1,7 @@
-//! Placeholders such as `{{$.inputs.parameters['x']}}` in the texts of a step, and the structures that stand for arguments.
+//! Resolves placeholders such as `{{$.inputs.parameters['x']}}`, and the `Concat` and `IfPresent`
+//! structures in arguments.
 //!
-//! A value is put in once and never looked at again, so that text with braces and quotes stays what it is.
+//! A substituted value is never scanned again, so text with braces and quotes is preserved.
 
 use serde_json::Value;
 
@@ -24,34 +25,34 @@ enum Unsupported {
     ArtifactField,
 }
 
-/// What placeholders stand for.
+/// Resolves placeholders for one step.
 pub(crate) struct Placeholders<'p> {
-    /// The step.
     pub(crate) contract: &'p Contract<'p>,
 }
 
 impl Placeholders<'_> {
-    /// The arguments that stand for one of a component: several, or none, where it depends on what is there.
+    /// Resolves one argument of a component. `IfPresent` can turn it into several arguments, or
+    /// none.
     pub(crate) fn arguments(&self, text: &str) -> Result<Vec<String>, PlaceholderError> {
         let is_structure =
-            ["{\"Concat\"", "{\"IfPresent\""].iter().any(|one| text.starts_with(one));
+            ["{\"Concat\"", "{\"IfPresent\""].iter().any(|prefix| text.starts_with(prefix));
         match serde_json::from_str(text) {
             Ok(structure) if is_structure => self.structure(&structure),
-            _ => Ok(vec![self.word(text)?]),
+            _ => Ok(vec![self.expandable_text(text)?]),
         }
     }
 
     fn structure(&self, value: &Value) -> Result<Vec<String>, PlaceholderError> {
         let inputs = self.contract.inputs;
-        if let Value::Array(all) = value {
-            let all: Result<Vec<_>, _> = all.iter().map(|one| self.structure(one)).collect();
-            return Ok(all?.into_iter().flatten().collect());
+        if let Value::Array(items) = value {
+            let items: Result<Vec<_>, _> = items.iter().map(|item| self.structure(item)).collect();
+            return Ok(items?.into_iter().flatten().collect());
         }
         if let Some(parts) = value.get("Concat") {
             return Ok(vec![self.structure(parts)?.concat()]);
         }
         let Some(choice) = value.get("IfPresent") else {
-            return Ok(vec![self.word(&values::text(value))?]);
+            return Ok(vec![self.expandable_text(&values::text(value))?]);
         };
         let name = choice["InputName"].as_str().unwrap_or_default();
         let is_present =
@@ -62,30 +63,37 @@ impl Placeholders<'_> {
         }
     }
 
-    /// A value of a specification, with every text in it resolved.
+    /// Resolves every string inside a JSON value.
     pub(crate) fn value(&self, value: &Value) -> Result<Value, PlaceholderError> {
         Ok(match value {
             Value::String(text) => Value::String(self.text(text)?),
-            Value::Array(all) => all.iter().map(|one| self.value(one)).collect::<Result<_, _>>()?,
-            Value::Object(all) => {
-                let all = all.iter().map(|(name, one)| Ok((name.clone(), self.value(one)?)));
-                Value::Object(all.collect::<Result<_, PlaceholderError>>()?)
+            Value::Array(items) => {
+                items.iter().map(|item| self.value(item)).collect::<Result<_, _>>()?
+            }
+            Value::Object(items) => {
+                let items = items.iter().map(|(name, item)| Ok((name.clone(), self.value(item)?)));
+                Value::Object(items.collect::<Result<_, PlaceholderError>>()?)
             }
             other => other.clone(),
         })
     }
 
-    /// A text with everything put in.
+    /// Resolves the placeholders in a string.
     pub(crate) fn text(&self, text: &str) -> Result<String, PlaceholderError> {
-        self.fill(text, |value| value)
+        self.substitute(text, |value| value)
     }
 
-    /// The same for an argument or a variable, in which `$(NAME)` is expanded later: not within values.
-    pub(crate) fn word(&self, text: &str) -> Result<String, PlaceholderError> {
-        self.fill(text, |value| value.replace('$', "$$"))
+    /// Resolves an argument or environment variable. Each `$` in a substituted value is escaped,
+    /// because `$(NAME)` is expanded later.
+    pub(crate) fn expandable_text(&self, text: &str) -> Result<String, PlaceholderError> {
+        self.substitute(text, |value| value.replace('$', "$$"))
     }
 
-    fn fill(&self, text: &str, quote: fn(String) -> String) -> Result<String, PlaceholderError> {
+    fn substitute(
+        &self,
+        text: &str,
+        escape: fn(String) -> String,
+    ) -> Result<String, PlaceholderError> {
         let mut resolved = String::with_capacity(text.len());
         let mut rest = text;
         while let Some(start) = rest.find("{{$") {
@@ -95,14 +103,14 @@ impl Placeholders<'_> {
                 resolved.push_str(from);
                 return Ok(resolved);
             };
-            let whole = &from[..end + 2];
-            match steps(&from[3..end]).map(|steps| self.find(&steps)) {
-                Some(Ok(Some(value))) => resolved.push_str(&quote(value)),
+            let original = &from[..end + 2];
+            match parse_path(&from[3..end]).map(|segments| self.find(&segments)) {
+                Some(Ok(Some(value))) => resolved.push_str(&escape(value)),
                 Some(Err(source)) => {
-                    return Err(PlaceholderError { placeholder: whole.into(), source });
+                    return Err(PlaceholderError { placeholder: original.into(), source });
                 }
-                // It means something to somebody else.
-                _ => resolved.push_str(whole),
+                // This is not one of KFP's placeholders, so it is left for the program.
+                _ => resolved.push_str(original),
             }
             rest = &from[end + 2..];
         }
@@ -110,23 +118,23 @@ impl Placeholders<'_> {
         Ok(resolved)
     }
 
-    /// What a path leads to; `None`: this is none of KFP's.
-    fn find(&self, steps: &[&str]) -> Result<Option<String>, Unsupported> {
+    /// Returns the value at a placeholder's path, or `None` if KFP does not define that path.
+    fn find(&self, segments: &[&str]) -> Result<Option<String>, Unsupported> {
         let contract = self.contract;
         let run = contract.run;
-        Ok(Some(match steps {
+        Ok(Some(match segments {
             [] => contract.executor_input().to_string(),
             ["inputs", "parameters", name] => {
                 let value = contract.inputs.parameters.get(*name);
                 value.map(values::text).unwrap_or_default()
             }
             ["inputs", "artifacts", name, rest @ ..] => {
-                let artifacts = contract.inputs.artifacts.get(*name).map_or(&[][..], |all| all);
-                return part(artifacts, rest).map(Some);
+                let artifacts = contract.inputs.artifacts.get(*name).map_or(&[][..], |list| list);
+                return artifact_field(artifacts, rest).map(Some);
             }
             ["outputs", "parameters", name, "output_file"] => contract.value_file(name),
             ["outputs", "artifacts", name, rest @ ..] => {
-                return part(&contract.output(name), rest).map(Some);
+                return artifact_field(&contract.output(name), rest).map(Some);
             }
             ["outputs", "output_file"] | ["outputMetadataUri"] => contract.output_file(),
             ["pipeline_job_name"] => run.name.clone(),
@@ -146,12 +154,12 @@ impl Placeholders<'_> {
     }
 }
 
-/// A part of artifacts, which is mostly one.
-fn part(artifacts: &[Artifact], path: &[&str]) -> Result<String, Unsupported> {
-    let all = || artifacts.iter().map(Artifact::runtime).collect::<Value>().to_string();
+/// Returns a field of the first artifact or, for an empty path, the whole list as JSON.
+fn artifact_field(artifacts: &[Artifact], path: &[&str]) -> Result<String, Unsupported> {
+    let as_json = || artifacts.iter().map(Artifact::to_runtime).collect::<Value>().to_string();
     let Some(first) = artifacts.first() else { return Ok(String::new()) };
     Ok(match path {
-        [] => all(),
+        [] => as_json(),
         ["uri"] => first.uri.clone(),
         ["path"] => local_path(&first.uri),
         ["name"] => first.name.clone(),
@@ -161,21 +169,22 @@ fn part(artifacts: &[Artifact], path: &[&str]) -> Result<String, Unsupported> {
     })
 }
 
-/// The steps of a path such as `.inputs.parameters['x'].y`; `None` if it is none.
-fn steps(mut path: &str) -> Option<Vec<&str>> {
-    let mut steps = Vec::new();
+/// Splits a path such as `.inputs.parameters['x'].y` into its segments. Returns `None` if it is
+/// malformed.
+fn parse_path(mut path: &str) -> Option<Vec<&str>> {
+    let mut segments = Vec::new();
     while !path.is_empty() {
         if let Some(rest) = path.strip_prefix('.') {
             let end = rest.find(['.', '[']).unwrap_or(rest.len());
-            steps.push(&rest[..end]);
+            segments.push(&rest[..end]);
             path = &rest[end..];
         } else {
-            let quote = ["['", "[\""].into_iter().find(|quote| path.starts_with(quote))?;
-            let close = if quote == "['" { "']" } else { "\"]" };
+            let open = ["['", "[\""].into_iter().find(|open| path.starts_with(open))?;
+            let close = if open == "['" { "']" } else { "\"]" };
             let end = path.find(close)?;
-            steps.push(&path[2..end]);
+            segments.push(&path[2..end]);
             path = &path[end + 2..];
         }
     }
-    Some(steps)
+    Some(segments)
 }

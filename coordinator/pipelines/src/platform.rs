@@ -1,4 +1,5 @@
-//! `PlatformSpec`: what a pipeline says of Kubernetes. Most of it means the same here.
+//! Reads the `PlatformSpec`, the Kubernetes settings of a pipeline. Most of them have the same
+//! meaning in Muster.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +10,37 @@ use crate::error::TaskError;
 use crate::run::Program;
 use crate::spec::{ParameterInput, Passthrough, number};
 
-/// Where the steps of a run find its workspace.
+/// The path at which steps find the workspace of their run.
 pub const WORKSPACE: &str = "/kfp-workspace";
-/// The image of a step that makes a claim.
+/// The stub image of a `CreatePVC` step.
 pub const CREATE_CLAIM: &str = "argostub/createpvc";
 
-/// The platform's part of a pipeline.
+/// The Kubernetes part of a pipeline's platform spec.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Platform {
-    /// By the labels of executors.
+    /// Executor settings by executor label.
     executors: BTreeMap<String, Value>,
     config: Value,
 }
 
-/// What the platform's part says of one step, in the shapes of Kubernetes.
+/// The platform settings of one step, as fragments of a Kubernetes pod.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct PodSettings {
     /// Labels and annotations.
     pub metadata: Value,
-    /// Fields of the pod's specification.
+    /// Fields of the pod spec.
     pub pod: Map<String, Value>,
-    /// Fields of its container.
+    /// Fields of the container.
     pub container: Map<String, Value>,
-    /// How long it may take, in seconds.
+    /// The time limit of the step, in seconds.
     pub deadline: Option<u64>,
 }
 
-/// Finds the value of a parameter. `None`: it is optional and has none.
-pub(crate) type Find<'f> = &'f dyn Fn(&ParameterInput) -> Result<Option<Value>, TaskError>;
+/// Resolves a parameter. Returns `None` for an optional parameter without a value.
+pub(crate) type Resolver<'f> = &'f dyn Fn(&ParameterInput) -> Result<Option<Value>, TaskError>;
 
 impl Platform {
-    /// Reads a `PlatformSpec`; null says nothing.
+    /// Parses a `PlatformSpec`. Null gives no settings.
     #[must_use]
     pub fn read(spec: &Value) -> Self {
         let kubernetes = camel_case(&spec["platforms"]["kubernetes"]);
@@ -50,59 +51,64 @@ impl Platform {
         }
     }
 
-    /// Whether the steps of a run share a folder.
+    /// Returns whether the steps of a run share a workspace folder.
     #[must_use]
     pub fn has_workspace(&self) -> bool {
         self.config["workspace"].is_object()
     }
 
-    /// How long a run may take, in seconds.
+    /// Returns the time limit of a run, in seconds.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         seconds(&self.config["activeDeadlineSeconds"])
     }
 
-    /// What it says of an executor, with the values of parameters put in.
+    /// Returns the settings of an executor, with parameters resolved.
     pub(crate) fn settings(
         &self,
         executor: &str,
-        find: Find<'_>,
+        resolve: Resolver<'_>,
     ) -> Result<PodSettings, TaskError> {
         let Some(config) = self.executors.get(executor) else { return Ok(PodSettings::default()) };
-        let mut to = PodSettings {
+        let mut settings = PodSettings {
             metadata: pick(&config["podMetadata"], &["labels", "annotations"]),
             deadline: seconds(&config["activeDeadlineSeconds"]),
             ..PodSettings::default()
         };
-        let reader = Reader { config, find };
-        reader.nodes(&mut to.pod)?;
-        reader.variables(&mut to.container)?;
-        reader.volumes(&mut to)?;
+        let reader = Reader { config, resolve };
+        reader.read_placement(&mut settings.pod)?;
+        reader.read_env(&mut settings.container)?;
+        reader.read_volumes(&mut settings)?;
         for source in items(&config["imagePullSecret"]) {
             if let Some(name) = reader.name(source, "secretName")? {
-                push(&mut to.pod, "imagePullSecrets", json!({"name": name}));
+                push(&mut settings.pod, "imagePullSecrets", json!({"name": name}));
             }
         }
         let rest = pick(config, &["imagePullPolicy", "securityContext"]);
-        to.container.extend(rest.as_object().cloned().unwrap_or_default());
+        settings.container.extend(rest.as_object().cloned().unwrap_or_default());
         for source in items(&config["initContainers"]) {
-            push(&mut to.pod, "initContainers", source.clone());
+            push(&mut settings.pod, "initContainers", source.clone());
         }
-        Ok(to)
+        Ok(settings)
     }
 }
 
 impl PodSettings {
-    /// The PersistentVolumeClaims that it mounts.
+    /// Returns the names of the PersistentVolumeClaims that the step mounts.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         let volumes = self.pod.get("volumes").into_iter().flat_map(items);
         volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
     }
 
-    /// `TaskConfig`: what a step hands on to a job that it starts. What is meant for that job alone is taken from the step.
-    pub(crate) fn hand_on(&mut self, program: &mut Program, wanted: &[Passthrough]) -> Value {
+    /// Builds the `TaskConfig` that a step passes to a job it launches. Settings that apply only to
+    /// that job are removed from the step.
+    pub(crate) fn pass_through(
+        &mut self,
+        program: &mut Program,
+        passthroughs: &[Passthrough],
+    ) -> Value {
         let mut config = Map::new();
-        for Passthrough { field, apply_to_task } in wanted {
+        for Passthrough { field, apply_to_task } in passthroughs {
             let mut take = |from: &mut Map<String, Value>, name: &str| {
                 let value =
                     if *apply_to_task { from.get(name).cloned() } else { from.remove(name) };
@@ -139,28 +145,29 @@ impl PodSettings {
 /// Reads the `KubernetesExecutorConfig` of a step.
 struct Reader<'r> {
     config: &'r Value,
-    find: Find<'r>,
+    resolve: Resolver<'r>,
 }
 
 impl Reader<'_> {
-    /// Where the step may run, or would rather run.
-    fn nodes(&self, pod: &mut Map<String, Value>) -> Result<(), TaskError> {
+    /// Reads the node selector, tolerations and node affinity.
+    fn read_placement(&self, pod: &mut Map<String, Value>) -> Result<(), TaskError> {
         let selector = &self.config["nodeSelector"];
-        let labels = self.given(&selector["nodeSelectorJson"])?.or(selector.get("labels").cloned());
+        let labels =
+            self.parameter(&selector["nodeSelectorJson"])?.or(selector.get("labels").cloned());
         pod.extend(labels.map(|labels| ("nodeSelector".into(), labels)));
         for source in items(&self.config["tolerations"]) {
-            let tolerations = match self.given(&source["tolerationJson"])? {
+            let tolerations = match self.parameter(&source["tolerationJson"])? {
                 None if source["tolerationJson"].is_null() => vec![source.clone()],
                 Some(Value::Array(many)) => many,
-                one => Vec::from_iter(one),
+                single => Vec::from_iter(single),
             };
-            tolerations.iter().for_each(|one| push(pod, "tolerations", camel_case(one)));
+            tolerations.iter().for_each(|item| push(pod, "tolerations", camel_case(item)));
         }
         let (mut affinity, mut required) = (Map::new(), Vec::new());
         for source in items(&self.config["nodeAffinity"]) {
             let term = pick(source, &["matchExpressions", "matchFields"]);
             if let Some(whole) = source.get("nodeAffinityJson") {
-                let whole = camel_case(&self.given(whole)?.unwrap_or_default());
+                let whole = camel_case(&self.parameter(whole)?.unwrap_or_default());
                 affinity.extend(whole.as_object().cloned().unwrap_or_default());
             } else if let Some(weight) = source.get("weight") {
                 let preferred = json!({"weight": weight, "preference": term});
@@ -179,7 +186,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn variables(&self, container: &mut Map<String, Value>) -> Result<(), TaskError> {
+    fn read_env(&self, container: &mut Map<String, Value>) -> Result<(), TaskError> {
         for kind in ["secret", "configMap"] {
             for source in items(&self.config[format!("{kind}AsEnv")]) {
                 let Some(name) = self.name(source, &format!("{kind}Name"))? else { continue };
@@ -200,7 +207,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn volumes(&self, to: &mut PodSettings) -> Result<(), TaskError> {
+    fn read_volumes(&self, settings: &mut PodSettings) -> Result<(), TaskError> {
         let mut count = 0;
         let mut mount = |source: &Value, mut volume: Value| {
             count += 1;
@@ -208,8 +215,8 @@ impl Reader<'_> {
             volume["name"] = name.unwrap_or_else(|| format!("platform-{count}").into());
             let mut mount = pick(source, &["mountPath", "subPath"]);
             mount["name"] = volume["name"].clone();
-            push(&mut to.pod, "volumes", volume);
-            push(&mut to.container, "volumeMounts", mount);
+            push(&mut settings.pod, "volumes", volume);
+            push(&mut settings.container, "volumeMounts", mount);
         };
         for (kind, field) in [("secret", "secretName"), ("configMap", "name")] {
             for source in items(&self.config[format!("{kind}AsVolume")]) {
@@ -218,10 +225,10 @@ impl Reader<'_> {
             }
         }
         for source in items(&self.config["pvcMount"]) {
-            // Older compilers say in the mount itself where the name comes from.
+            // Older compilers put the source of the name into the mount itself.
             let name = match (source.get("pvcNameParameter"), source.get("constant")) {
                 (None, Some(name)) => Some(name.clone()),
-                (parameter, _) => self.given(parameter.unwrap_or(source))?,
+                (parameter, _) => self.parameter(parameter.unwrap_or(source))?,
             };
             if let Some(name) = name {
                 mount(source, json!({"persistentVolumeClaim": {"claimName": name}}));
@@ -240,21 +247,22 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The value of an `InputParameterSpec`.
-    fn given(&self, source: &Value) -> Result<Option<Value>, TaskError> {
+    /// Resolves an `InputParameterSpec`.
+    fn parameter(&self, source: &Value) -> Result<Option<Value>, TaskError> {
         if source.is_null() {
             return Ok(None);
         }
         let input = ParameterInput::deserialize(source).map_err(|error| {
             TaskError::InvalidPlatformParameter { setting: source.clone(), source: error }
         })?;
-        Ok((self.find)(&input)?.filter(|value| !value.is_null()))
+        Ok((self.resolve)(&input)?.filter(|value| !value.is_null()))
     }
 
-    /// The name of a Secret or the like. `None`: it comes from an optional parameter that has no value.
+    /// Returns the name of a Secret or ConfigMap, or `None` if it comes from an optional parameter
+    /// without a value.
     fn name(&self, source: &Value, field: &str) -> Result<Option<Value>, TaskError> {
         match (source.get(format!("{field}Parameter")), source.get(field)) {
-            (Some(parameter), _) => self.given(parameter),
+            (Some(parameter), _) => self.parameter(parameter),
             (None, Some(name)) => Ok(Some(name.clone())),
             (None, None) => Err(TaskError::MissingPlatformField {
                 setting: source.clone(),
@@ -264,7 +272,7 @@ impl Reader<'_> {
     }
 }
 
-/// protojson with one spelling of fields, and whole numbers as numbers.
+/// Normalizes protojson: field names become camelCase, and integer fields become numbers.
 fn camel_case(value: &Value) -> Value {
     let field = |(name, value): (&String, &Value)| {
         let mut words = name.split('_');
@@ -274,10 +282,10 @@ fn camel_case(value: &Value) -> Value {
             name.extend(letters);
         }
         let value = match (&*name, value) {
-            // The keys of these are the user's.
+            // These have user-defined keys.
             ("labels" | "annotations" | "constant", _) => value.clone(),
-            ("executors", Value::Object(all)) => {
-                all.iter().map(|(label, one)| (label.clone(), camel_case(one))).collect()
+            ("executors", Value::Object(items)) => {
+                items.iter().map(|(label, config)| (label.clone(), camel_case(config))).collect()
             }
             ("tolerationSeconds" | "runAsUser" | "runAsGroup" | "weight", _)
                 if !value.is_null() =>
@@ -290,7 +298,7 @@ fn camel_case(value: &Value) -> Value {
     };
     match value {
         Value::Object(fields) => fields.iter().map(field).collect(),
-        Value::Array(all) => all.iter().map(camel_case).collect(),
+        Value::Array(items) => items.iter().map(camel_case).collect(),
         other => other.clone(),
     }
 }
@@ -303,14 +311,14 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// An object with those of these fields that are set.
+/// Returns an object with those of the given fields that are set.
 fn pick(source: &Value, fields: &[&str]) -> Value {
     let set = fields.iter().filter(|field| !source[field].is_null() && source[field] != "");
     set.map(|field| (*field, source[field].clone())).collect()
 }
 
-fn push(to: &mut Map<String, Value>, list: &str, item: Value) {
-    if let Value::Array(all) = to.entry(list).or_insert_with(|| json!([])) {
-        all.push(item);
+fn push(object: &mut Map<String, Value>, list: &str, item: Value) {
+    if let Value::Array(items) = object.entry(list).or_insert_with(|| json!([])) {
+        items.push(item);
     }
 }

@@ -1,17 +1,17 @@
-//! What is wrong with a pipeline or with what a run of it was given.
+//! Validation errors of a pipeline or of the parameters of a run.
 
 use std::fmt;
 
-/// One thing.
+/// A problem with one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The field.
+    /// The path of the field.
     pub field: String,
-    /// What is wrong there, as the rest of a sentence that begins with the field.
+    /// The description, worded to follow the field's path in a sentence.
     pub message: String,
 }
 
-/// Everything that is wrong.
+/// All problems that validation found.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Problems(pub Vec<Problem>);
 
@@ -35,7 +35,7 @@ impl fmt::Display for Problem {
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        f.write_str(&all.join("; "))
+        let messages: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&messages.join("; "))
     }
 }

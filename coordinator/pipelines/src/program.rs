@@ -1,49 +1,63 @@
-//! The program of a step.
+//! Builds the program of a step from its container spec.
 
 use std::collections::BTreeMap;
 
 use crate::contract::Contract;
 use crate::placeholders::{PlaceholderError, Placeholders};
 use crate::run::Program;
-use crate::spec::{Container, Resources};
+use crate::spec::Container;
 
-/// Puts everything in.
+/// Resolves the placeholders and resources of a container.
 pub(crate) fn resolve(
     container: &Container,
     contract: &Contract<'_>,
 ) -> Result<Program, PlaceholderError> {
     let placeholders = Placeholders { contract };
-    let all = |texts: &[String]| -> Result<Vec<String>, PlaceholderError> {
-        let all: Result<Vec<_>, _> =
+    let resolve_all = |texts: &[String]| -> Result<Vec<String>, PlaceholderError> {
+        let resolved: Result<Vec<_>, _> =
             texts.iter().map(|text| placeholders.arguments(text)).collect();
-        Ok(all?.into_iter().flatten().collect())
+        Ok(resolved?.into_iter().flatten().collect())
     };
     let env = container.env.iter();
-    let env = env.map(|one| Ok((one.name.clone(), placeholders.word(&one.value)?)));
+    let env = env.map(|var| Ok((var.name.clone(), placeholders.expandable_text(&var.value)?)));
     let mut program = Program {
         image: placeholders.text(&container.image)?,
-        command: all(&container.command)?,
-        args: all(&container.args)?,
+        command: resolve_all(&container.command)?,
+        args: resolve_all(&container.args)?,
         env: env.collect::<Result<_, PlaceholderError>>()?,
         ..Program::default()
     };
-    let Resources { accelerator, .. } = &container.resources;
-    for (name, text, number, of) in [
-        ("cpu", &container.resources.resource_cpu_request, container.resources.cpu_request, 0),
-        ("cpu", &container.resources.resource_cpu_limit, container.resources.cpu_limit, 1),
-        (
-            "memory",
-            &container.resources.resource_memory_request,
-            container.resources.memory_request,
-            0,
-        ),
-        ("memory", &container.resources.resource_memory_limit, container.resources.memory_limit, 1),
-    ] {
-        let to = if of == 0 { &mut program.requests } else { &mut program.limits };
-        let unit = if name == "memory" { "G" } else { "" };
-        put(to, name, &placeholders.text(text)?, number, unit);
-    }
-    if let Some(accelerator) = accelerator {
+    let resources = &container.resources;
+    let (requests, limits) = (&mut program.requests, &mut program.limits);
+    set_quantity(
+        requests,
+        "cpu",
+        &placeholders.text(&resources.resource_cpu_request)?,
+        resources.cpu_request,
+        "",
+    );
+    set_quantity(
+        limits,
+        "cpu",
+        &placeholders.text(&resources.resource_cpu_limit)?,
+        resources.cpu_limit,
+        "",
+    );
+    set_quantity(
+        requests,
+        "memory",
+        &placeholders.text(&resources.resource_memory_request)?,
+        resources.memory_request,
+        "G",
+    );
+    set_quantity(
+        limits,
+        "memory",
+        &placeholders.text(&resources.resource_memory_limit)?,
+        resources.memory_limit,
+        "G",
+    );
+    if let Some(accelerator) = &resources.accelerator {
         let name = [&accelerator.resource_type, &accelerator.r#type];
         let name = name.into_iter().find(|name| !name.is_empty());
         let count = match &*accelerator.resource_count {
@@ -52,7 +66,7 @@ pub(crate) fn resolve(
         };
         if let Some(name) = name.filter(|_| count != "0") {
             let name = placeholders.text(name)?;
-            // Google Cloud's names, such as NVIDIA_TESLA_K80.
+            // Any other name is one of Google Cloud's, such as NVIDIA_TESLA_K80.
             let name = if name.contains('/') { name } else { "nvidia.com/gpu".to_owned() };
             program.limits.insert(name, count);
         }
@@ -60,7 +74,15 @@ pub(crate) fn resolve(
     Ok(program)
 }
 
-fn put(to: &mut BTreeMap<String, String>, name: &str, text: &str, number: f64, unit: &str) {
+/// Sets a resource to the quantity `text` or, if that is empty, to the number that older compilers
+/// write.
+fn set_quantity(
+    to: &mut BTreeMap<String, String>,
+    name: &str,
+    text: &str,
+    number: f64,
+    unit: &str,
+) {
     if !text.is_empty() {
         to.insert(name.to_owned(), text.to_owned());
     } else if number > 0.0 {

@@ -1,4 +1,4 @@
-//! A run of a pipeline.
+//! A run of a pipeline, its steps and its progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,191 +12,193 @@ use crate::pipeline::Parameters;
 use crate::platform::{Platform, PodSettings};
 use crate::spec::ParameterSpec;
 
-/// What is known of a run from its beginning.
+/// The properties of a run that do not depend on its steps.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Run {
-    /// Its id, a uid.
+    /// The uid of the run.
     pub id: String,
-    /// What people call it.
+    /// The display name.
     pub name: String,
-    /// What the API calls it: no other one has this.
+    /// The name of the PipelineRun object, which is unique in its namespace.
     pub resource_name: String,
-    /// The name of its pipeline.
+    /// The name of the pipeline.
     pub pipeline: String,
-    /// Where its artifacts go.
+    /// The pipeline root, under which artifacts are stored.
     pub root: String,
-    /// When it was created, in RFC 3339.
+    /// The creation time, in RFC 3339.
     pub created: String,
-    /// When it was to begin.
+    /// The scheduled start time, in RFC 3339.
     pub scheduled: String,
-    /// How often what had failed was run again.
+    /// The number of times that the run was retried.
     pub retries: u32,
-    /// All parameters ([`crate::Pipeline::parameters`]).
+    /// The parameters including defaults (see [`crate::Pipeline::parameters`]).
     pub parameters: Parameters,
-    /// What its pipeline says of the platform.
+    /// The platform spec of the pipeline.
     pub platform: Arc<Platform>,
 }
 
 impl Run {
-    /// The folder for all that it makes.
+    /// Returns the folder that holds all outputs of the run.
     #[must_use]
     pub fn folder(&self) -> String {
         let root = self.root.split('?').next().unwrap_or_default().trim_end_matches('/');
-        // The SDK would take the scheme for a part of the path.
+        // The SDK would treat the scheme as part of the path.
         format!("{}/{}/{}", root.trim_start_matches("file://"), self.pipeline, self.id)
     }
 }
 
-/// What is known of one attempt of a step that has begun.
+/// The recorded state of a started attempt of a step.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
-    /// It is on its way.
+    /// The attempt has not ended.
     Running,
-    /// It has ended well.
+    /// The attempt succeeded.
     Succeeded {
-        /// The contents of its files ([`Step::files`]), as far as they were there.
+        /// The contents of those of its [`Step::files`] that existed.
         files: BTreeMap<String, String>,
     },
-    /// An earlier run had the same step.
+    /// The result of an equal step in an earlier run is reused.
     Cached {
-        /// Which that was.
+        /// The id of the earlier step.
         id: crate::StepId,
-        /// The folder with what it has made.
+        /// The output folder of the earlier step.
         folder: String,
-        /// The contents of its files.
+        /// The contents of the earlier step's files.
         files: BTreeMap<String, String>,
     },
-    /// It has failed.
+    /// The attempt failed.
     Failed {
-        /// Why, in a sentence.
+        /// The reason, for users to read.
         why: String,
-        /// When, in milliseconds since 1970; `None`: it could not begin, and another try is of no use.
+        /// The time of the failure, in Unix milliseconds. `None` means that a retry would not help.
         at: Option<u64>,
     },
-    /// It was stopped.
+    /// The attempt was canceled.
     Canceled,
 }
 
-/// Where a task stands.
+/// The state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum TaskState {
-    /// It waits for others, or is to begin.
+    /// The task waits for others or is about to start.
     Pending,
-    /// It is on its way.
+    /// The task has started and not ended.
     Running,
-    /// It has ended well.
+    /// The task succeeded.
     Succeeded,
-    /// It did not run, because an earlier run has its result.
+    /// The task did not run, because the result of an earlier run is reused.
     Cached,
-    /// It does not run.
+    /// The task will not run.
     Skipped,
-    /// It has failed.
+    /// The task failed.
     Failed,
-    /// It was stopped.
+    /// The task was canceled.
     Canceled,
 }
 
 impl TaskState {
-    /// Whether it stays so.
+    /// Returns whether the state can no longer change.
     #[must_use]
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Pending | Self::Running)
     }
 
-    /// Whether others get what it gives.
+    /// Returns whether downstream tasks can use the task's outputs.
     #[must_use]
     pub fn is_success(self) -> bool {
         matches!(self, Self::Succeeded | Self::Cached)
     }
 }
 
-/// A step that is to begin.
+/// A step that is ready to start.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step {
-    /// Which it is.
+    /// The id of this attempt.
     pub id: crate::StepId,
-    /// Its place in the run, such as `for-loop-1.3/train`.
+    /// The path of the step in the run, such as `for-loop-1.3/train`.
     pub path: String,
-    /// Its name in its graph.
+    /// The name of the task in its DAG.
     pub task: String,
-    /// What the platform's part of the pipeline says of it.
+    /// The step's settings from the platform spec.
     pub settings: PodSettings,
-    /// The folder for what it makes.
+    /// The folder for the step's outputs.
     pub folder: String,
-    /// The files to read when it has ended, by what they are read as.
+    /// The files to read after the step has ended, keyed by the name under which their contents are
+    /// reported.
     pub files: BTreeMap<String, String>,
-    /// Its program.
+    /// The program to run.
     pub program: Program,
-    /// When its backoff is over, in milliseconds since 1970.
+    /// The end of the retry backoff, in Unix milliseconds.
     pub not_before: u64,
-    /// Whether it needs the workspace of its run.
+    /// Whether the step uses the workspace of its run.
     pub uses_workspace: bool,
-    /// What an earlier step must have to give the same; `None`: nothing is taken from one.
+    /// The cache key, or `None` if caching is disabled.
     pub fingerprint: Option<String>,
-    /// The values that it takes.
+    /// The input parameters.
     pub parameters: Parameters,
-    /// The artifacts that it takes.
+    /// The input artifacts.
     pub artifacts: Artifacts,
-    /// The values that it has to give.
+    /// The definitions of the output parameters.
     pub outputs: BTreeMap<String, ParameterSpec>,
 }
 
 impl Step {
-    /// Whether the files of an earlier step have all that this one has to give.
+    /// Returns whether the files of an earlier step hold all output parameters of this one.
     #[must_use]
     pub fn can_take(&self, files: &BTreeMap<String, String>) -> bool {
         Contract::values(&self.outputs, files).is_ok()
     }
 }
 
-/// The program of a step, with everything put in. As in a pod, `$(NAME)` stands for a variable and `$$` for `$`.
+/// The program of a step, with placeholders resolved. As in a pod, `$(NAME)` refers to a variable
+/// and `$$` is a literal `$`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Program {
-    /// Its image.
+    /// The container image.
     pub image: String,
-    /// The command.
+    /// The command. If it is empty, the image's entrypoint is used.
     pub command: Vec<String>,
-    /// Its arguments.
+    /// The arguments of the command.
     pub args: Vec<String>,
-    /// Its variables.
+    /// Environment variables, as names and values.
     pub env: Vec<(String, String)>,
-    /// What it needs, by Kubernetes' names and quantities.
+    /// Resource requests, with Kubernetes names and quantities.
     pub requests: BTreeMap<String, String>,
-    /// What it may use at most.
+    /// Resource limits, in the same form.
     pub limits: BTreeMap<String, String>,
 }
 
-/// How far a run is.
+/// The progress of a run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Progress {
-    /// Where it stands.
+    /// The state of the root DAG.
     pub state: TaskState,
-    /// Why it has failed.
+    /// The reason, if the run failed or was canceled.
     pub error: Option<String>,
-    /// What it gives.
+    /// The outputs of the pipeline.
     pub outputs: Outputs,
-    /// What is to begin now.
+    /// The steps that are ready to start.
     pub start: Vec<Step>,
-    /// Its tasks, each before those within it.
+    /// All tasks, each before the tasks nested in it.
     pub tasks: Vec<TaskProgress>,
 }
 
-/// How far a task is.
+/// The progress of a task.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskProgress {
-    /// Its place in the run.
+    /// The path of the task in the run.
     pub path: String,
-    /// What people call it.
+    /// The display name.
     pub name: String,
-    /// Where it stands.
+    /// The state of the task.
     pub state: TaskState,
-    /// Why it has failed, or does not run.
+    /// The reason, if the task failed, was skipped or was canceled.
     pub error: Option<String>,
-    /// The attempt that counts, of a step that has one.
+    /// The id of the current attempt, if the task runs a container.
     pub step: Option<crate::StepId>,
-    /// What it takes.
+    /// The resolved input parameters and artifacts.
     pub inputs: Value,
-    /// What it gives.
+    /// The outputs, once the task has succeeded.
     pub outputs: Outputs,
 }

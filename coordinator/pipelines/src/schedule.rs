@@ -1,4 +1,5 @@
-//! When a pipeline runs again: by the clock or after a while. Times are seconds of Unix time, and days are those of UTC.
+//! Schedules of recurring runs, and the macros in their parameters. Times are Unix seconds, and
+//! dates are in UTC.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
@@ -6,8 +7,8 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// The words for common schedules.
-const WORDS: [(&str, &str); 7] = [
+/// Shorthands for common cron expressions.
+const CRON_SHORTHANDS: [(&str, &str); 7] = [
     ("@yearly", "0 0 0 1 1 *"),
     ("@annually", "0 0 0 1 1 *"),
     ("@monthly", "0 0 0 1 * *"),
@@ -17,12 +18,12 @@ const WORDS: [(&str, &str); 7] = [
     ("@hourly", "0 0 * * * *"),
 ];
 
-/// See the module.
+/// The times at which a recurring run starts runs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Schedule {
-    /// At the times that an expression names.
-    Clock(Box<Cron>),
-    /// After so many seconds.
+    /// At the times that match a cron expression.
+    Cron(Box<Cron>),
+    /// At a fixed interval, in seconds.
     Interval(i64),
 }
 
@@ -47,10 +48,11 @@ pub enum ScheduleError {
 }
 
 impl Schedule {
-    /// Reads a cron expression as Kubeflow's scheduler does: it begins with the seconds, and the day of the week may be missing.
+    /// Parses a cron expression as Kubeflow's scheduler does: the first field is the seconds, and
+    /// the day of the week is optional.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the expression is invalid.
     pub fn cron(text: &str) -> Result<Self, ScheduleError> {
         let text = text.trim();
         if let Some(span) = text.strip_prefix("@every ") {
@@ -61,8 +63,9 @@ impl Schedule {
                 seconds => Ok(Self::Interval(seconds)),
             };
         }
-        let known = WORDS.into_iter().find(|(word, _)| *word == text);
-        let mut fields: Vec<&str> = known.map_or(text, |(_, fields)| fields).split(' ').collect();
+        let shorthand = CRON_SHORTHANDS.into_iter().find(|(word, _)| *word == text);
+        let mut fields: Vec<&str> =
+            shorthand.map_or(text, |(_, fields)| fields).split(' ').collect();
         fields.retain(|field| !field.is_empty());
         match fields.len() {
             5 => fields.push("*"),
@@ -74,27 +77,28 @@ impl Schedule {
         let parser =
             CronParser::builder().seconds(Seconds::Required).year(Year::Disallowed).build();
         let cron = parser.parse(&fields.join(" "))?;
-        Ok(Self::Clock(Box::new(cron)))
+        Ok(Self::Cron(Box::new(cron)))
     }
 
-    /// The first time after another one; `None`: there is none.
+    /// Returns the first scheduled time after `after`, if there is one.
     #[must_use]
     pub fn next(&self, after: i64) -> Option<i64> {
         match self {
             Self::Interval(seconds) => after.checked_add(*seconds),
-            Self::Clock(cron) => seconds(cron.find_next_occurrence(&civil(after)?, false).ok()?),
+            Self::Cron(cron) => seconds(cron.find_next_occurrence(&civil(after)?, false).ok()?),
         }
     }
 
-    /// The last time that is not after `now`, given one before.
+    /// Returns the latest scheduled time that is not after `now`. `earliest` is a scheduled time,
+    /// and the lower bound of the result.
     #[must_use]
-    pub fn latest(&self, before: i64, now: i64) -> i64 {
+    pub fn latest(&self, earliest: i64, now: i64) -> i64 {
         match self {
-            Self::Interval(seconds) => (now - (now - before).rem_euclid(*seconds)).max(before),
-            Self::Clock(cron) => {
+            Self::Interval(seconds) => (now - (now - earliest).rem_euclid(*seconds)).max(earliest),
+            Self::Cron(cron) => {
                 let found =
                     civil(now).and_then(|now| cron.find_previous_occurrence(&now, true).ok());
-                found.and_then(seconds).unwrap_or(before).max(before)
+                found.and_then(seconds).unwrap_or(earliest).max(earliest)
             }
         }
     }
@@ -108,8 +112,8 @@ fn seconds(at: DateTime) -> Option<i64> {
     Some(TimeZone::UTC.to_timestamp(at).ok()?.as_second())
 }
 
-/// How the parts of a date are written in Go, and otherwise.
-const GO: [(&str, &str); 13] = [
+/// The elements of a Go time layout, each with its `strftime` equivalent.
+const GO_LAYOUT_ELEMENTS: [(&str, &str); 13] = [
     ("2006", "%Y"),
     ("January", "%B"),
     ("Jan", "%b"),
@@ -125,22 +129,22 @@ const GO: [(&str, &str); 13] = [
     ("06", "%y"),
 ];
 
-/// What can stand in the parameters of a recurring run.
+/// The values of the macros in the parameters of a recurring run.
 #[derive(Debug, Clone, Copy)]
 pub struct Macros<'m> {
-    /// When the run was to begin.
+    /// The time for which the run was scheduled.
     pub scheduled: i64,
-    /// When it begins.
+    /// The time at which the run starts.
     pub now: i64,
-    /// Its id.
+    /// The id of the run.
     pub run: &'m str,
-    /// Its number.
+    /// The number of the run, counted from 1.
     pub index: u64,
 }
 
 impl Macros<'_> {
-    /// Puts them into a text: `[[ScheduledTime]]`, `[[ScheduledTime.2006-01-02]]`, `[[CurrentTime]]`, `[[RunUUID]]` and
-    /// `[[Index]]`.
+    /// Expands `[[ScheduledTime]]`, `[[ScheduledTime.2006-01-02]]`, `[[CurrentTime]]`,
+    /// `[[RunUUID]]` and `[[Index]]` in a text.
     #[must_use]
     pub fn apply(&self, text: &str) -> String {
         let mut result = String::with_capacity(text.len());
@@ -167,16 +171,16 @@ impl Macros<'_> {
             "CurrentTime" => self.now,
             _ => return None,
         };
-        Some(civil(at)?.strftime(&format_of(layout)).to_string())
+        Some(civil(at)?.strftime(&to_strftime_format(layout)).to_string())
     }
 }
 
-fn format_of(mut layout: &str) -> String {
+fn to_strftime_format(mut layout: &str) -> String {
     let mut format = String::new();
     while let Some(first) = layout.chars().next() {
-        match GO.into_iter().find(|(go, _)| layout.starts_with(go)) {
-            Some((go, ours)) => {
-                format.push_str(ours);
+        match GO_LAYOUT_ELEMENTS.into_iter().find(|(go, _)| layout.starts_with(go)) {
+            Some((go, specifier)) => {
+                format.push_str(specifier);
                 layout = &layout[go.len()..];
             }
             None => {
@@ -233,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn macros_are_put_in() {
+    fn macros_are_expanded() {
         let macros = Macros { scheduled: NEW_YEAR + 62, now: NEW_YEAR, run: "abc", index: 3 };
         for (text, expected) in [
             ("day [[ScheduledTime]]", "day 20260101000102"),

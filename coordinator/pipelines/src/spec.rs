@@ -1,28 +1,29 @@
-//! `PipelineSpec`, as the KFP SDK compiles it. Fields are those of `pipeline_spec.proto`, in either spelling of protojson.
+//! The `PipelineSpec` that the KFP SDK compiles. Fields follow `pipeline_spec.proto`, in both
+//! spellings that protojson allows.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-/// A pipeline: its components, how its steps are run, and the graph.
+/// A pipeline: its components, their executors and the root DAG.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PipelineSpec {
-    /// Its name.
+    /// The name and description of the pipeline.
     #[serde(alias = "pipeline_info")]
     pub pipeline_info: PipelineInfo,
-    /// How steps are run.
+    /// The executors of the components.
     #[serde(alias = "deployment_spec", alias = "deploymentConfig", alias = "deployment_config")]
     pub deployment_spec: DeploymentSpec,
-    /// All components but the root.
+    /// All components except the root, by name.
     pub components: BTreeMap<String, Component>,
-    /// The pipeline itself.
+    /// The root component.
     pub root: Option<Component>,
-    /// Where artifacts are, unless a run says otherwise.
+    /// The root for artifacts, unless a run sets its own.
     #[serde(alias = "default_pipeline_root")]
     pub default_pipeline_root: String,
-    /// What compiled it.
+    /// The version of the SDK that compiled the pipeline.
     #[serde(alias = "sdk_version")]
     pub sdk_version: String,
     /// The version of this format.
@@ -30,133 +31,134 @@ pub struct PipelineSpec {
     pub schema_version: String,
 }
 
-/// What a pipeline is called.
+/// The name and description of a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PipelineInfo {
-    /// Its name.
+    /// The name, which is part of artifact paths and cache keys.
     pub name: String,
-    /// As it is shown.
+    /// The name shown to users.
     #[serde(alias = "display_name")]
     pub display_name: String,
-    /// What it is for.
+    /// A description for users.
     pub description: String,
 }
 
-/// How steps are run.
+/// The executors of a pipeline.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct DeploymentSpec {
-    /// By the labels that components name.
+    /// Executors by the label that components refer to.
     pub executors: BTreeMap<String, Executor>,
 }
 
-/// How a step is run.
+/// The implementation of a step: a container or an importer.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct Executor {
-    /// As a program.
+    /// The container to run.
     pub container: Option<Container>,
-    /// It only names an artifact that is there.
+    /// An importer, which only refers to an existing artifact.
     pub importer: Option<Importer>,
 }
 
-/// The program of a step. All texts may have placeholders.
+/// The container of a step. All strings may contain placeholders.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct Container {
-    /// Its image.
+    /// The container image.
     pub image: String,
-    /// The command.
+    /// The command, which overrides the image's entrypoint.
     pub command: Vec<String>,
-    /// Its arguments.
+    /// The arguments of the command.
     pub args: Vec<String>,
-    /// Its variables.
+    /// Environment variables.
     pub env: Vec<EnvVar>,
-    /// What it needs.
+    /// Resource requests and limits.
     pub resources: Resources,
 }
 
-/// A variable.
+/// An environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct EnvVar {
-    /// Its name.
+    /// The name of the variable.
     pub name: String,
-    /// Its value.
+    /// The value of the variable.
     pub value: String,
 }
 
-/// What a step needs. Newer compilers write texts with Kubernetes' quantities, and the older numbers beside them.
+/// The resources of a step. Newer compilers write Kubernetes quantities, with the older numeric
+/// fields beside them.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Resources {
-    /// Cores at most.
+    /// The CPU limit, as a quantity.
     #[serde(alias = "resource_cpu_limit")]
     pub resource_cpu_limit: String,
-    /// Cores.
+    /// The CPU request, as a quantity.
     #[serde(alias = "resource_cpu_request")]
     pub resource_cpu_request: String,
-    /// Memory at most.
+    /// The memory limit, as a quantity.
     #[serde(alias = "resource_memory_limit")]
     pub resource_memory_limit: String,
-    /// Memory.
+    /// The memory request, as a quantity.
     #[serde(alias = "resource_memory_request")]
     pub resource_memory_request: String,
-    /// Cores at most, as a number.
+    /// The CPU limit, in cores.
     #[serde(alias = "cpu_limit")]
     pub cpu_limit: f64,
-    /// Cores, as a number.
+    /// The CPU request, in cores.
     #[serde(alias = "cpu_request")]
     pub cpu_request: f64,
-    /// Memory at most, in GB.
+    /// The memory limit, in GB.
     #[serde(alias = "memory_limit")]
     pub memory_limit: f64,
-    /// Memory, in GB.
+    /// The memory request, in GB.
     #[serde(alias = "memory_request")]
     pub memory_request: f64,
-    /// GPUs.
+    /// The accelerators to allocate.
     pub accelerator: Option<Accelerator>,
 }
 
-/// GPUs or the like.
+/// A request for GPUs or other accelerators.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Accelerator {
-    /// The resource, such as `nvidia.com/gpu`.
+    /// The resource name, such as `nvidia.com/gpu`.
     #[serde(alias = "resource_type")]
     pub resource_type: String,
-    /// How many.
+    /// The number of devices.
     #[serde(alias = "resource_count")]
     pub resource_count: String,
-    /// The resource, as older compilers write it.
+    /// The resource name, as older compilers write it.
     pub r#type: String,
-    /// How many, as older compilers write it.
+    /// The number of devices, as older compilers write it.
     #[serde(deserialize_with = "number")]
     pub count: i64,
 }
 
-/// Names an artifact that is there.
+/// A step that imports an existing artifact.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Importer {
-    /// Where it is.
+    /// The URI of the artifact.
     #[serde(alias = "artifact_uri")]
     pub artifact_uri: ValueOrParameter,
-    /// Its type.
+    /// The artifact type.
     #[serde(alias = "type_schema")]
     pub type_schema: Value,
-    /// What is known of it.
+    /// The metadata of the artifact.
     pub metadata: Map<String, Value>,
-    /// Whether it is a new one each time.
+    /// Whether each import creates an artifact with a new id.
     pub reimport: bool,
 }
 
-/// A value, or the name of an input that has it.
+/// A constant, or the name of the input that holds the value.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ValueOrParameter {
-    /// The value.
+    /// The constant value.
     #[serde(alias = "constantValue")]
     pub constant: Option<Value>,
     /// The name of the input.
@@ -164,70 +166,70 @@ pub struct ValueOrParameter {
     pub runtime_parameter: Option<String>,
 }
 
-/// A component: a program, or a graph of others.
+/// A component: either an executor or a DAG of tasks.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Component {
-    /// What it takes.
+    /// The inputs that the component accepts.
     #[serde(alias = "input_definitions")]
     pub input_definitions: Definitions,
-    /// What it gives.
+    /// The outputs that the component produces.
     #[serde(alias = "output_definitions")]
     pub output_definitions: Definitions,
-    /// The graph.
+    /// The DAG, if the component is one.
     pub dag: Option<Dag>,
-    /// Which program runs it.
+    /// The label of the executor, if the component is a step.
     #[serde(alias = "executor_label")]
     pub executor_label: Option<String>,
-    /// What it hands on to a job that it starts.
+    /// The settings that the step passes to a job it launches.
     #[serde(alias = "task_config_passthroughs")]
     pub task_config_passthroughs: Vec<Passthrough>,
 }
 
-/// A setting of a task that is meant for a job that the task starts.
+/// A task setting that is passed to a job that the task launches.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Passthrough {
-    /// Which, such as `RESOURCES`.
+    /// The kind of setting, such as `RESOURCES`.
     pub field: String,
-    /// Whether it holds for the task, too.
+    /// Whether the setting also applies to the task itself.
     #[serde(alias = "apply_to_task")]
     pub apply_to_task: bool,
 }
 
-/// What a component takes or gives.
+/// The definitions of a component's inputs or outputs.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct Definitions {
-    /// Values.
+    /// Parameter definitions by name.
     pub parameters: BTreeMap<String, ParameterSpec>,
-    /// Files and folders.
+    /// Artifact definitions by name.
     pub artifacts: BTreeMap<String, ArtifactSpec>,
 }
 
-/// A parameter.
+/// The definition of a parameter.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterSpec {
-    /// Its type.
+    /// The type of the parameter.
     #[serde(alias = "parameter_type")]
     pub parameter_type: ParameterType,
     /// The type, as older compilers write it.
     pub r#type: ParameterType,
-    /// What it is unless somebody says.
+    /// The value to use if none is given.
     #[serde(alias = "default_value")]
     pub default_value: Option<Value>,
-    /// Whether it may be missing.
+    /// Whether the parameter may be omitted.
     #[serde(alias = "is_optional")]
     pub is_optional: bool,
-    /// What it is for.
+    /// A description for users.
     pub description: String,
-    /// The only values that it may have; none: any.
+    /// The allowed values. If the list is empty, any value is allowed.
     pub literals: Vec<Value>,
 }
 
 impl ParameterSpec {
-    /// Its type, whoever compiled it.
+    /// Returns the type, from whichever field the compiler wrote.
     #[must_use]
     pub fn kind(&self) -> ParameterType {
         match self.parameter_type {
@@ -237,23 +239,23 @@ impl ParameterSpec {
     }
 }
 
-/// The type of a parameter.
+/// The type of a parameter. The `Debug` names of the variants are part of cache keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 pub enum ParameterType {
-    /// None was given: anything.
+    /// No type was given, so any value is accepted.
     #[default]
     #[serde(rename = "PARAMETER_TYPE_ENUM_UNSPECIFIED", alias = "PRIMITIVE_TYPE_UNSPECIFIED")]
     Unspecified,
-    /// A number.
+    /// A floating-point number.
     #[serde(rename = "NUMBER_DOUBLE", alias = "DOUBLE")]
     Double,
-    /// A whole number.
+    /// An integer.
     #[serde(rename = "NUMBER_INTEGER", alias = "INT")]
     Integer,
-    /// Text.
+    /// A string.
     #[serde(rename = "STRING")]
     String,
-    /// True or false.
+    /// A boolean.
     #[serde(rename = "BOOLEAN")]
     Boolean,
     /// A list.
@@ -262,265 +264,265 @@ pub enum ParameterType {
     /// An object.
     #[serde(rename = "STRUCT")]
     Struct,
-    /// How another task has ended.
+    /// The final status of another task.
     #[serde(rename = "TASK_FINAL_STATUS")]
     TaskFinalStatus,
-    /// How the task itself is run.
+    /// The settings of the task itself.
     #[serde(rename = "TASK_CONFIG")]
     TaskConfig,
 }
 
-/// An artifact.
+/// The definition of an artifact.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArtifactSpec {
-    /// Its type, as it stands in the specification.
+    /// The artifact type, as written in the spec.
     #[serde(alias = "artifact_type")]
     pub artifact_type: Value,
-    /// Whether there are several.
+    /// Whether this is a list of artifacts.
     #[serde(alias = "is_artifact_list")]
     pub is_artifact_list: bool,
-    /// Whether it may be missing.
+    /// Whether the artifact may be omitted.
     #[serde(alias = "is_optional")]
     pub is_optional: bool,
-    /// What is known of it.
+    /// The initial metadata of the artifact.
     pub metadata: Map<String, Value>,
 }
 
-/// A graph of tasks.
+/// A directed acyclic graph of tasks.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct Dag {
-    /// By the names that others refer to.
+    /// The tasks by name.
     pub tasks: BTreeMap<String, Task>,
-    /// Where its outputs come from.
+    /// The sources of the DAG's outputs.
     pub outputs: DagOutputs,
-    /// The names of the tasks, each after those that come before it. Made when the pipeline is read.
+    /// The task names in topological order, computed when the pipeline is parsed.
     #[serde(skip)]
     pub(crate) order: Vec<String>,
 }
 
-/// Where the outputs of a graph come from.
+/// The sources of a DAG's outputs.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct DagOutputs {
-    /// Values.
+    /// The source of each output parameter.
     pub parameters: BTreeMap<String, ParameterSource>,
-    /// Files and folders.
+    /// The source of each output artifact.
     pub artifacts: BTreeMap<String, ArtifactSource>,
 }
 
-/// Where a value comes from.
+/// The source of an output parameter of a DAG.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterSource {
-    /// From one task.
+    /// The output of one task.
     #[serde(alias = "value_from_parameter")]
     pub value_from_parameter: Option<ParameterSelector>,
-    /// From the first of several that ran.
+    /// The output of the first of several tasks that ran.
     #[serde(alias = "value_from_oneof", alias = "valueFromOneOf")]
     pub value_from_oneof: Option<ParameterSelectors>,
 }
 
-/// The first of these that there is.
+/// Alternative sources, of which the first that has a value is used.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterSelectors {
-    /// In this order.
+    /// The alternatives, in order.
     #[serde(alias = "parameter_selectors")]
     pub parameter_selectors: Vec<ParameterSelector>,
 }
 
-/// A value of a task.
+/// An output parameter of a task in the DAG.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterSelector {
-    /// The task.
+    /// The name of the task.
     #[serde(alias = "producer_subtask")]
     pub producer_subtask: String,
-    /// Its output.
+    /// The name of the output.
     #[serde(alias = "output_parameter_key")]
     pub output_parameter_key: String,
 }
 
-/// Where artifacts come from.
+/// The source of an output artifact of a DAG.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArtifactSource {
-    /// The first that there is.
+    /// Alternatives, of which the first that exists is used.
     #[serde(alias = "artifact_selectors")]
     pub artifact_selectors: Vec<ArtifactSelector>,
 }
 
-/// An artifact of a task.
+/// An output artifact of a task in the DAG.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArtifactSelector {
-    /// The task.
+    /// The name of the task.
     #[serde(alias = "producer_subtask")]
     pub producer_subtask: String,
-    /// Its output.
+    /// The name of the output.
     #[serde(alias = "output_artifact_key")]
     pub output_artifact_key: String,
 }
 
-/// A component in its place in a graph.
+/// A use of a component in a DAG.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Task {
-    /// What it is called.
+    /// The display name of the task.
     #[serde(alias = "task_info")]
     pub task_info: TaskInfo,
-    /// Where its inputs come from.
+    /// The sources of the task's inputs.
     pub inputs: TaskInputs,
-    /// Tasks that come before it.
+    /// The tasks that must finish before this one.
     #[serde(alias = "dependent_tasks")]
     pub dependent_tasks: Vec<String>,
-    /// Whether its result may be taken from an earlier run.
+    /// Whether the result of an earlier run may be reused.
     #[serde(alias = "caching_options")]
     pub caching_options: CachingOptions,
-    /// The component.
+    /// The component to run.
     #[serde(alias = "component_ref")]
     pub component_ref: ComponentRef,
-    /// When it runs.
+    /// The conditions under which the task runs.
     #[serde(alias = "trigger_policy")]
     pub trigger_policy: TriggerPolicy,
-    /// It runs once for each value.
+    /// Runs the task once for each value of a list.
     #[serde(alias = "parameter_iterator")]
     pub parameter_iterator: Option<ParameterIterator>,
-    /// It runs once for each artifact.
+    /// Runs the task once for each artifact of a list.
     #[serde(alias = "artifact_iterator")]
     pub artifact_iterator: Option<ArtifactIterator>,
-    /// How it runs several times.
+    /// The parallelism of the loop.
     #[serde(alias = "iterator_policy")]
     pub iterator_policy: IteratorPolicy,
-    /// What is done when it fails.
+    /// How the task is retried after a failure.
     #[serde(alias = "retry_policy")]
     pub retry_policy: RetryPolicy,
 }
 
-/// What a task is called.
+/// Information about a task for users.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct TaskInfo {
-    /// As it is shown.
+    /// The display name.
     pub name: String,
 }
 
-/// Which component.
+/// A reference to a component.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct ComponentRef {
-    /// Its name.
+    /// The name of the component.
     pub name: String,
 }
 
-/// Where the inputs of a task come from.
+/// The sources of a task's inputs.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct TaskInputs {
-    /// Values.
+    /// The source of each input parameter.
     pub parameters: BTreeMap<String, ParameterInput>,
-    /// Files and folders.
+    /// The source of each input artifact.
     pub artifacts: BTreeMap<String, ArtifactInput>,
 }
 
-/// Where a value comes from: one of these.
+/// The source of an input parameter. One of the first four fields is set.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterInput {
-    /// From another task.
+    /// An output of another task.
     #[serde(alias = "task_output_parameter")]
     pub task_output_parameter: Option<TaskOutputParameter>,
-    /// It stands here.
+    /// A constant.
     #[serde(alias = "runtime_value")]
     pub runtime_value: Option<ValueOrParameter>,
-    /// It is an input of the graph.
+    /// An input of the enclosing DAG.
     #[serde(alias = "component_input_parameter")]
     pub component_input_parameter: Option<String>,
-    /// It says how another task has ended.
+    /// The final status of another task.
     #[serde(alias = "task_final_status")]
     pub task_final_status: Option<TaskFinalStatus>,
-    /// What is taken of it.
+    /// A CEL expression that selects a part of the value.
     #[serde(alias = "parameter_expression_selector")]
     pub parameter_expression_selector: String,
 }
 
-/// A value of another task.
+/// An output parameter of another task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TaskOutputParameter {
-    /// The task.
+    /// The name of the task.
     #[serde(alias = "producer_task")]
     pub producer_task: String,
-    /// Its output.
+    /// The name of the output.
     #[serde(alias = "output_parameter_key")]
     pub output_parameter_key: String,
 }
 
-/// How another task has ended.
+/// The final status of another task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TaskFinalStatus {
-    /// The task.
+    /// The name of the task.
     #[serde(alias = "producer_task")]
     pub producer_task: String,
 }
 
-/// Where artifacts come from: one of these.
+/// The source of an input artifact. One of the fields is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArtifactInput {
-    /// From another task.
+    /// An output of another task.
     #[serde(alias = "task_output_artifact")]
     pub task_output_artifact: Option<TaskOutputArtifact>,
-    /// They are an input of the graph.
+    /// An input of the enclosing DAG.
     #[serde(alias = "component_input_artifact")]
     pub component_input_artifact: Option<String>,
 }
 
-/// An artifact of another task.
+/// An output artifact of another task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TaskOutputArtifact {
-    /// The task.
+    /// The name of the task.
     #[serde(alias = "producer_task")]
     pub producer_task: String,
-    /// Its output.
+    /// The name of the output.
     #[serde(alias = "output_artifact_key")]
     pub output_artifact_key: String,
 }
 
-/// Whether a result may be taken from an earlier run.
+/// The caching options of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CachingOptions {
-    /// Whether.
+    /// Whether the result of an earlier run may be reused.
     #[serde(alias = "enable_cache")]
     pub enable_cache: bool,
-    /// What makes two results the same, in place of everything that goes into them.
+    /// A custom cache key, which replaces the one computed from the inputs and the program.
     #[serde(alias = "cache_key")]
     pub cache_key: String,
 }
 
-/// When a task runs.
+/// The conditions under which a task runs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct TriggerPolicy {
-    /// Only if this CEL expression is true.
+    /// A CEL expression that must be true.
     pub condition: String,
-    /// What the tasks before it must have come to.
+    /// The required outcome of the upstream tasks.
     pub strategy: TriggerStrategy,
 }
 
-/// What the tasks before another must have come to.
+/// The required outcome of a task's upstream tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 pub enum TriggerStrategy {
-    /// Success.
+    /// All of them succeeded.
     #[default]
     #[serde(rename = "ALL_UPSTREAM_TASKS_SUCCEEDED", alias = "TRIGGER_STRATEGY_UNSPECIFIED")]
     Succeeded,
-    /// Any end.
+    /// All of them ended, successfully or not.
     #[serde(rename = "ALL_UPSTREAM_TASKS_COMPLETED")]
     Completed,
 }
@@ -529,20 +531,20 @@ pub enum TriggerStrategy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterIterator {
-    /// The values.
+    /// The values to iterate over.
     pub items: ParameterItems,
-    /// The input that gets one of them.
+    /// The input that receives the current value.
     #[serde(alias = "item_input")]
     pub item_input: String,
 }
 
-/// The values of a loop: one of these.
+/// The values of a loop. One of the fields is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParameterItems {
-    /// A list in JSON.
+    /// A constant list, as JSON.
     pub raw: Option<String>,
-    /// The input that has them.
+    /// The input that holds the list.
     #[serde(alias = "input_parameter")]
     pub input_parameter: Option<String>,
 }
@@ -551,9 +553,9 @@ pub struct ParameterItems {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArtifactIterator {
-    /// The artifacts.
+    /// The artifacts to iterate over.
     pub items: ArtifactItems,
-    /// The input that gets one of them.
+    /// The input that receives the current artifact.
     #[serde(alias = "item_input")]
     pub item_input: String,
 }
@@ -562,61 +564,63 @@ pub struct ArtifactIterator {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArtifactItems {
-    /// The input that has them.
+    /// The input that holds the artifacts.
     #[serde(alias = "input_artifact")]
     pub input_artifact: String,
 }
 
-/// How a loop runs.
+/// The parallelism of a loop.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct IteratorPolicy {
-    /// How many iterations run at a time; 0: all.
+    /// The maximum number of iterations that run at once, or 0 for no limit.
     #[serde(alias = "parallelism_limit", deserialize_with = "number")]
     pub parallelism_limit: i64,
 }
 
-/// What is done when a step fails.
+/// How a failed step is retried.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RetryPolicy {
-    /// How often it is tried again.
+    /// The maximum number of retries.
     #[serde(alias = "max_retry_count", deserialize_with = "number")]
     pub max_retry_count: i64,
-    /// How long it waits the first time, such as `10s`.
+    /// The delay before the first retry, such as `10s`.
     #[serde(alias = "backoff_duration")]
     pub backoff_duration: String,
-    /// How much longer each time.
+    /// The factor by which the delay grows with each retry.
     #[serde(alias = "backoff_factor")]
     pub backoff_factor: f64,
-    /// How long at most.
+    /// The maximum delay.
     #[serde(alias = "backoff_max_duration")]
     pub backoff_max_duration: String,
 }
 
 impl RetryPolicy {
-    /// The milliseconds to wait after a step has failed that was tried again so often already; `None`: that was its last try.
+    /// Returns the delay in milliseconds before the next retry, given the retries so far, or `None`
+    /// if none is left.
     pub(crate) fn delay(&self, retries: u32) -> Option<u64> {
         let seconds = |text: &str| text.strip_suffix('s')?.parse::<f64>().ok();
         let factor = if self.backoff_factor > 0.0 { self.backoff_factor } else { 2.0 };
-        let longest = seconds(&self.backoff_max_duration).unwrap_or(3600.0);
+        let max_delay = seconds(&self.backoff_max_duration).unwrap_or(3600.0);
         let first = seconds(&self.backoff_duration).unwrap_or(0.0);
-        let delay = (0..retries).fold(first, |delay, _| delay * factor).min(longest);
+        let delay = (0..retries).fold(first, |delay, _| delay * factor).min(max_delay);
         (i64::from(retries) < self.max_retry_count).then_some((delay * 1000.0) as u64)
     }
 }
 
-/// protojson writes whole numbers as numbers, also with a point, and reads them as text, too.
-pub(crate) fn number<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
-    let value = Value::deserialize(from)?;
+/// Deserializes an integer, which protojson may write as a number, with or without a fraction, or
+/// as a string.
+pub(crate) fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    let value = Value::deserialize(deserializer)?;
     let number = match &value {
         Value::String(text) => text.parse::<f64>().ok(),
         Value::Null => Some(0.0),
         other => other.as_f64(),
     };
     let whole = number.filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
-    // It is whole, and small enough.
+    // The filter ensures that the cast is exact.
     #[allow(clippy::cast_possible_truncation)]
     let whole = whole.map(|number| number as i64);
-    whole.ok_or_else(|| serde::de::Error::custom(format!("{value} is no whole number")))
+    whole.ok_or_else(|| serde::de::Error::custom(format!("{value} is not a whole number")))
 }

@@ -1,4 +1,4 @@
-//! Whole runs, with steps that are played.
+//! Tests of whole runs with simulated steps.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{Attempt, Pipeline, Progress, Record, Run, Step, TaskState};
 
-/// A component that takes and gives the parameter `x` and runs `image`.
+/// Returns a component that runs `image` and has the parameter `x` as input and output.
 fn program(image: &str) -> Value {
     json!({
         "executorLabel": image,
@@ -16,16 +16,16 @@ fn program(image: &str) -> Value {
     })
 }
 
-/// A pipeline with these tasks, and components for `say` and `fail`, besides others.
+/// Returns a pipeline with this root and these components, plus the components `say` and `fail`.
 fn pipeline(root: &Value, components: &Value) -> Pipeline {
-    let mut all = json!({"say": program("say"), "fail": program("fail")});
-    all.as_object_mut().unwrap().extend(components.as_object().unwrap().clone());
+    let mut merged = json!({"say": program("say"), "fail": program("fail")});
+    merged.as_object_mut().unwrap().extend(components.as_object().unwrap().clone());
     let container = |image: &str| json!({"container": {"image": image, "args": ["{{$.inputs.parameters['x']}}"]}});
     let spec = json!({
         "pipelineInfo": {"name": "test"},
         "schemaVersion": "2.1.0",
         "root": root,
-        "components": all,
+        "components": merged,
         "deploymentSpec": {"executors": {"say": container("say"), "fail": container("fail")}},
     });
     Pipeline::read(&spec).unwrap()
@@ -45,7 +45,7 @@ fn output_of(task: &str) -> Value {
     json!({"parameters": {"x": {"taskOutputParameter": {"producerTask": task, "outputParameterKey": "x"}}}})
 }
 
-fn fresh(parameters: Value) -> Run {
+fn new_run(parameters: Value) -> Run {
     let Value::Object(parameters) = parameters else { panic!("no object") };
     Run {
         id: "run".into(),
@@ -56,9 +56,10 @@ fn fresh(parameters: Value) -> Run {
     }
 }
 
-/// Runs to the end: `say` gives back its argument, `fail` fails. Answers what began in each round, too.
+/// Simulates a run to its end: `say` outputs its argument, and `fail` fails. Also returns the steps
+/// started in each round.
 fn play(pipeline: &Pipeline, parameters: Value) -> (Progress, Vec<Vec<String>>) {
-    let run = fresh(parameters);
+    let run = new_run(parameters);
     let records: RefCell<BTreeMap<String, Record>> = RefCell::default();
     let mut rounds = Vec::new();
     for _ in 0..100 {
@@ -108,7 +109,11 @@ fn steps_follow_each_other_and_hand_on_what_they_give() {
     let (progress, rounds) = play(&pipeline, serde_json::to_value(given).unwrap());
     assert_eq!(rounds, [["a"], ["b"], ["c"]]);
     assert_eq!(progress.state, TaskState::Succeeded);
-    assert_eq!(progress.outputs.parameters["y"], json!("hi \"{{$}}\""), "what was put in stays");
+    assert_eq!(
+        progress.outputs.parameters["y"],
+        json!("hi \"{{$}}\""),
+        "a substituted value is not resolved again"
+    );
 }
 
 #[test]
@@ -155,7 +160,7 @@ fn one_branch_runs_and_gives_the_output() {
     }
 }
 
-/// A loop over `raw` whose body says each item, within others.
+/// Returns a task that runs the component `body` for each of `items`.
 fn looping(items: Value, limit: u32, body: &str) -> Value {
     task(
         body,
@@ -241,10 +246,10 @@ fn exit_tasks_run_whatever_happened_and_hear_of_it() {
     assert_eq!(states["after"], TaskState::Skipped);
     assert_eq!(states["exit"], TaskState::Succeeded);
     let exit = progress.tasks.iter().find(|task| task.path == "exit").unwrap();
-    let heard: Value =
+    let final_status: Value =
         serde_json::from_str(exit.inputs["parameters"]["x"].as_str().unwrap()).unwrap();
-    assert_eq!(heard["state"], "FAILED");
-    assert_eq!(heard["error"]["message"], "bad: exit code 1");
+    assert_eq!(final_status["state"], "FAILED");
+    assert_eq!(final_status["error"]["message"], "bad: exit code 1");
 }
 
 #[test]
@@ -259,7 +264,7 @@ fn everything_that_is_wrong_is_said_at_once() {
         "components": {"c": {"executorLabel": "x"}},
     });
     let problems = Pipeline::read(&spec).unwrap_err().0;
-    let fields: Vec<&str> = problems.iter().map(|one| &*one.field).collect();
+    let fields: Vec<&str> = problems.iter().map(|problem| &*problem.field).collect();
     assert_eq!(
         fields,
         [
@@ -309,7 +314,7 @@ fn parameters_of_a_run_are_checked() {
     assert_eq!(problems.0.len(), 4, "{problems}");
     assert_eq!(
         parameters(Map::new().into()).unwrap_err().to_string(),
-        "parameters.n is missing; it is a whole number"
+        "parameters.n is missing; it must be a whole number"
     );
 }
 
@@ -332,7 +337,7 @@ fn arguments_depend_on_what_is_there() {
             "resources": {"resourceCpuRequest": "500m", "cpuRequest": 0.5, "memoryLimit": 2.5, "accelerator": {"type": "NVIDIA_L4", "count": "2"}},
         }}}},
     });
-    let progress = Pipeline::read(&spec).unwrap().progress(&fresh(json!({})), &|_| None);
+    let progress = Pipeline::read(&spec).unwrap().progress(&new_run(json!({})), &|_| None);
     let [step] = &progress.start[..] else { panic!("{progress:?}") };
     assert_eq!(step.program.args, ["--x", "<7>", "none"]);
     assert_eq!(step.program.command, [format!("{}/model", step.folder), "{{$.other}}".into()]);
@@ -350,7 +355,7 @@ fn a_step_that_fails_is_tried_again_later_each_time_in_a_new_folder() {
     let after = |of_step| {
         let failed = Record::Failed { why: "exit code 1".into(), at: Some(500) };
         let known = |_: &str| Some((Attempt { of_run: 0, of_step }, failed.clone()));
-        pipeline.progress(&fresh(json!({})), &known)
+        pipeline.progress(&new_run(json!({})), &known)
     };
     let steps = [0, 1, 2].map(|retries| after(retries).start.remove(0));
     assert_ne!(steps[0].folder, steps[1].folder);
@@ -368,7 +373,7 @@ fn a_step_with_other_settings_is_not_the_same() {
     let platform =
         crate::Platform::read(&json!({"platforms": {"kubernetes": {"deploymentSpec": executors}}}));
     let fingerprint = |stage: &str| {
-        let run = Run { platform: platform.clone().into(), ..fresh(json!({"stage": stage})) };
+        let run = Run { platform: platform.clone().into(), ..new_run(json!({"stage": stage})) };
         pipeline.progress(&run, &|_| None).start.remove(0).fingerprint
     };
     assert_eq!(fingerprint("dev"), fingerprint("dev"));

@@ -1,43 +1,46 @@
-//! Values of parameters.
+//! Parses, converts and formats parameter values.
 
 use serde_json::{Map, Value};
 
 use crate::spec::ParameterType;
 
-/// Beyond this, a number with a point may not be the whole number that it looks like.
-const EXACT: f64 = 9_007_199_254_740_992.0;
+/// 2^53: from here on, an `f64` cannot represent every integer.
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// A value that is not of the type of its parameter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} is not {}", shortened(value), name(*expected))]
+#[error("{} is not {}", abbreviate(value), name(*expected))]
 pub struct TypeError {
     value: Value,
     expected: ParameterType,
 }
 
-/// A value as protojson writes it: whole numbers without a point, also within lists and objects.
+/// Turns whole numbers into integers, as protojson writes them, including those inside lists and
+/// objects.
 #[must_use]
-pub(crate) fn plain(value: Value) -> Value {
+pub(crate) fn normalize(value: Value) -> Value {
     match value {
         Value::Number(number) => match number.as_f64() {
-            Some(float) if !number.is_i64() && float.fract() == 0.0 && float.abs() < EXACT => {
-                // It is whole, and small enough.
+            Some(float)
+                if !number.is_i64() && float.fract() == 0.0 && float.abs() < MAX_EXACT_INTEGER =>
+            {
+                // The guard ensures that the cast is exact.
                 #[allow(clippy::cast_possible_truncation)]
                 let whole = float as i64;
                 whole.into()
             }
             _ => Value::Number(number),
         },
-        Value::Array(all) => all.into_iter().map(plain).collect(),
-        Value::Object(all) => {
-            let all = all.into_iter().map(|(name, value)| (name, plain(value)));
-            Value::Object(all.collect::<Map<_, _>>())
+        Value::Array(items) => items.into_iter().map(normalize).collect(),
+        Value::Object(items) => {
+            let items = items.into_iter().map(|(name, value)| (name, normalize(value)));
+            Value::Object(items.collect::<Map<_, _>>())
         }
         other => other,
     }
 }
 
-/// A value as text: strings as they are, everything else in JSON.
+/// Formats a value: a string as it is, anything else as JSON.
 #[must_use]
 pub(crate) fn text(value: &Value) -> String {
     match value {
@@ -46,7 +49,7 @@ pub(crate) fn text(value: &Value) -> String {
     }
 }
 
-/// What a type is called in messages.
+/// Returns the name of a type for use in messages.
 pub(crate) fn name(kind: ParameterType) -> &'static str {
     match kind {
         ParameterType::Unspecified => "a value",
@@ -61,8 +64,8 @@ pub(crate) fn name(kind: ParameterType) -> &'static str {
     }
 }
 
-/// Whether a value is of a type.
-pub(crate) fn is_a(value: &Value, kind: ParameterType) -> bool {
+/// Returns whether a value is of the given type.
+pub(crate) fn has_type(value: &Value, kind: ParameterType) -> bool {
     match kind {
         ParameterType::Unspecified => true,
         ParameterType::Double => value.is_number(),
@@ -76,52 +79,52 @@ pub(crate) fn is_a(value: &Value, kind: ParameterType) -> bool {
     }
 }
 
-/// A value for an input of a type. Whatever has to be text becomes text.
-pub(crate) fn fit(value: Value, kind: ParameterType) -> Result<Value, TypeError> {
-    if is_a(&value, kind) {
+/// Converts a value to the given type. Any value can be converted to a string.
+pub(crate) fn convert(value: Value, kind: ParameterType) -> Result<Value, TypeError> {
+    if has_type(&value, kind) {
         return Ok(value);
     }
     if kind == ParameterType::String {
         return Ok(Value::String(text(&value)));
     }
-    // What a loop runs over has become text on its way here, because nobody knows its type.
+    // The items of a loop may arrive as strings, because their type is unknown to the compiler.
     match &value {
         Value::String(text) => read(text, kind),
         _ => Err(TypeError { value, expected: kind }),
     }
 }
 
-/// Reads a value that somebody wrote as text: a step in a file, or a person on a command line.
+/// Parses a value from text, such as a step's output file or a command-line argument.
 ///
 /// # Errors
-/// What it had to be.
+/// If the text is not a value of the given type.
 pub fn read(text: &str, kind: ParameterType) -> Result<Value, TypeError> {
     let trimmed = text.trim();
     let value = match kind {
         ParameterType::String => return Ok(Value::String(text.to_owned())),
         ParameterType::Unspecified => {
-            return Ok(serde_json::from_str(trimmed).map_or_else(|_| Value::from(text), plain));
+            return Ok(serde_json::from_str(trimmed).map_or_else(|_| Value::from(text), normalize));
         }
         ParameterType::Boolean => match trimmed {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(Value::Bool(true)),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(Value::Bool(false)),
             _ => None,
         },
-        // Also as Python writes it: 1e-05, and numbers that JSON does not have are none.
+        // This accepts Python's notation, such as 1e-05, but not NaN or infinity, which JSON lacks.
         ParameterType::Double | ParameterType::Integer => {
             trimmed.parse::<i64>().map(Value::from).ok().or_else(|| {
                 let number = trimmed.parse::<f64>().ok()?;
-                serde_json::Number::from_f64(number).map(Value::Number).map(plain)
+                serde_json::Number::from_f64(number).map(Value::Number).map(normalize)
             })
         }
-        _ => serde_json::from_str(trimmed).ok().map(plain),
+        _ => serde_json::from_str(trimmed).ok().map(normalize),
     };
-    let value = value.filter(|value| is_a(value, kind));
+    let value = value.filter(|value| has_type(value, kind));
     value.ok_or_else(|| TypeError { value: trimmed.into(), expected: kind })
 }
 
-/// A value for a message.
-pub(crate) fn shortened(value: &Value) -> String {
+/// Formats a value for a message, truncated to 80 characters.
+pub(crate) fn abbreviate(value: &Value) -> String {
     let text = value.to_string();
     match text.char_indices().nth(80) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -138,7 +141,7 @@ mod tests {
     #[test]
     fn whole_numbers_have_no_point() {
         let value = json!({"a": [1.0, 2.5, -3.0], "b": 1e300, "c": "1.0"});
-        assert_eq!(plain(value).to_string(), r#"{"a":[1,2.5,-3],"b":1e+300,"c":"1.0"}"#);
+        assert_eq!(normalize(value).to_string(), r#"{"a":[1,2.5,-3],"b":1e+300,"c":"1.0"}"#);
     }
 
     #[test]
@@ -162,10 +165,10 @@ mod tests {
 
     #[test]
     fn text_and_values_become_each_other() {
-        assert_eq!(fit(json!([1, "a"]), ParameterType::String), Ok(json!("[1,\"a\"]")));
-        assert_eq!(fit(json!(7), ParameterType::String), Ok(json!("7")));
-        assert_eq!(fit(json!("7"), ParameterType::Integer), Ok(json!(7)));
-        assert!(fit(json!("x"), ParameterType::Integer).is_err());
-        assert!(fit(json!([1]), ParameterType::Integer).is_err());
+        assert_eq!(convert(json!([1, "a"]), ParameterType::String), Ok(json!("[1,\"a\"]")));
+        assert_eq!(convert(json!(7), ParameterType::String), Ok(json!("7")));
+        assert_eq!(convert(json!("7"), ParameterType::Integer), Ok(json!(7)));
+        assert!(convert(json!("x"), ParameterType::Integer).is_err());
+        assert!(convert(json!([1]), ParameterType::Integer).is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! What a task takes.
+//! Resolves the inputs of a task.
 
 use serde_json::{Value, json};
 
-use super::{Siblings, Walk};
+use super::{Evaluator, Siblings};
 use crate::artifact::Inputs;
 use crate::contract::{Attempt, Contract, StepId};
 use crate::error::TaskError;
@@ -12,14 +12,15 @@ use crate::run::TaskState;
 use crate::spec::{Component, ParameterInput, ParameterType, Task};
 use crate::values;
 
-impl Walk<'_> {
-    /// Finds everything that there is. What is missing counts only where a step reads it: the SDK hands down more than it has.
+impl Evaluator<'_> {
+    /// Resolves every input that has a value. A missing one is an error only where a step reads it,
+    /// because the SDK passes down more inputs than exist.
     pub(super) fn inputs(
         &self,
         name: &str,
         task: &Task,
         outer: &Inputs,
-        place: &str,
+        task_path: &str,
         siblings: &Siblings<'_>,
     ) -> Result<Inputs, TaskError> {
         let Some(component) = self.pipeline.component(task) else { return Ok(Inputs::default()) };
@@ -46,17 +47,17 @@ impl Walk<'_> {
                 insert(component, &mut inputs, name, source, value)?;
             }
         }
-        // Constants may name other inputs of the task.
-        for (name_of, source, value) in templates {
-            let id = StepId::new(&self.run.id, place, Attempt::default());
+        // Constants may refer to other inputs of the task, so they are resolved last.
+        for (input_name, source, value) in templates {
+            let id = StepId::new(&self.run.id, task_path, Attempt::default());
             let folder = String::new();
             let contract =
                 Contract { run: self.run, id: &id, task: name, component, inputs: &inputs, folder };
             let value = Placeholders { contract: &contract }.value(&value)?;
-            insert(component, &mut inputs, name_of, source, value)?;
+            insert(component, &mut inputs, input_name, source, value)?;
         }
         if component.is_dag() {
-            fill_in(component, &mut inputs);
+            apply_defaults(component, &mut inputs);
         }
         if let Some(executor) = &component.executor_label {
             let find = |source: &_| self.platform_parameter(source, outer, siblings);
@@ -65,21 +66,22 @@ impl Walk<'_> {
         Ok(inputs)
     }
 
-    /// A parameter that the platform's part names. Older compilers call it as it is called outside of loops and conditions.
+    /// Resolves a parameter of the platform spec. Older compilers use the name that it has outside
+    /// of loops and conditions.
     fn platform_parameter(
         &self,
         source: &ParameterInput,
         outer: &Inputs,
         siblings: &Siblings<'_>,
     ) -> Result<Option<Value>, TaskError> {
-        let handed_down = |name: &str| outer.parameters.get(&format!("pipelinechannel--{name}"));
+        let from_outer = |name: &str| outer.parameters.get(&format!("pipelinechannel--{name}"));
         let mut found = self.parameter(source, outer, siblings);
         if let (None, Some(name)) = (&found, &source.component_input_parameter) {
-            found = handed_down(name).or(self.run.parameters.get(name)).cloned();
+            found = from_outer(name).or(self.run.parameters.get(name)).cloned();
         }
         if let (None, Some(output)) = (&found, &source.task_output_parameter) {
             let (task, name) = (&output.producer_task, &output.output_parameter_key);
-            let value = handed_down(&format!("{task}-{name}")).ok_or_else(|| {
+            let value = from_outer(&format!("{task}-{name}")).ok_or_else(|| {
                 TaskError::MissingPlatformInput { task: task.clone(), output: name.clone() }
             })?;
             found = Some(value.clone());
@@ -105,13 +107,15 @@ impl Walk<'_> {
         }
         if let Some(value) = &source.runtime_value {
             let named = || outer.parameters.get(value.runtime_parameter.as_ref()?).cloned();
-            return value.constant.clone().map(values::plain).or_else(named);
+            return value.constant.clone().map(values::normalize).or_else(named);
         }
         let name = &source.task_final_status.as_ref()?.producer_task;
         let task = siblings.get(&**name)?;
         let error = match &task.error {
-            // UNKNOWN, as gRPC has it.
-            Some(why) if task.state == TaskState::Failed => json!({"code": 2, "message": why}),
+            // Code 2 is gRPC's UNKNOWN.
+            Some(message) if task.state == TaskState::Failed => {
+                json!({"code": 2, "message": message})
+            }
             _ => json!({}),
         };
         Some(json!({
@@ -123,7 +127,7 @@ impl Walk<'_> {
     }
 }
 
-/// The words of upstream's metadata store, which is where exit tasks get them from.
+/// Returns the name of a state in KFP's metadata store, which is the one that exit tasks expect.
 fn final_state(state: TaskState) -> &'static str {
     match state {
         TaskState::Succeeded => "COMPLETE",
@@ -139,10 +143,10 @@ fn insert(
     component: &Component,
     inputs: &mut Inputs,
     name: &str,
-    source: &ParameterInput,
+    input: &ParameterInput,
     value: Value,
 ) -> Result<(), TaskError> {
-    let value = match &*source.parameter_expression_selector {
+    let value = match &*input.parameter_expression_selector {
         "" => value,
         selector => expression::select(selector, &value)
             .map_err(|source| TaskError::InputSelector { name: name.into(), source })?,
@@ -151,9 +155,9 @@ fn insert(
         return Ok(());
     }
     let kind = component.input_definitions.parameters.get(name).map(crate::ParameterSpec::kind);
-    let value = match values::fit(value.clone(), kind.unwrap_or(ParameterType::Unspecified)) {
+    let value = match values::convert(value.clone(), kind.unwrap_or(ParameterType::Unspecified)) {
         Ok(value) => value,
-        // For what it hands into a loop, the SDK guesses a type.
+        // The SDK only guesses the types of the inputs of a loop.
         Err(_) if component.is_dag() => value,
         Err(source) => return Err(TaskError::InputType { name: name.into(), source }),
     };
@@ -161,11 +165,11 @@ fn insert(
     Ok(())
 }
 
-/// Puts in the defaults of what is missing.
-pub(super) fn fill_in(component: &Component, inputs: &mut Inputs) {
+/// Sets missing parameters to their defaults.
+pub(super) fn apply_defaults(component: &Component, inputs: &mut Inputs) {
     for (name, spec) in &component.input_definitions.parameters {
         if let Some(value) = spec.default_value.clone().filter(|value| !value.is_null()) {
-            inputs.parameters.entry(name.clone()).or_insert_with(|| values::plain(value));
+            inputs.parameters.entry(name.clone()).or_insert_with(|| values::normalize(value));
         }
     }
 }

@@ -1,22 +1,22 @@
-//! Loops.
+//! Evaluates loops.
 
 use serde_json::Value;
 
-use super::{Done, Walk};
+use super::{Evaluation, Evaluator};
 use crate::artifact::Inputs;
 use crate::error::TaskError;
 use crate::run::{TaskProgress, TaskState};
 use crate::spec::{Component, Task};
 use crate::values;
 
-/// What each iteration of a loop takes; `None`: the task is no loop.
-pub(super) fn of(
+/// Returns the inputs of each iteration, or `None` if the task is not a loop.
+pub(super) fn inputs_per_iteration(
     task: &Task,
     component: &Component,
     inputs: &Inputs,
 ) -> Result<Option<Vec<Inputs>>, TaskError> {
     if let Some(iterator) = &task.parameter_iterator {
-        let (items, used) = match (&iterator.items.raw, &iterator.items.input_parameter) {
+        let (items, list_input) = match (&iterator.items.raw, &iterator.items.input_parameter) {
             (Some(raw), _) => (Value::String(raw.clone()), None),
             (None, name) => {
                 let name = name.as_deref().unwrap_or_default();
@@ -28,7 +28,7 @@ pub(super) fn of(
             }
         };
         let list = match &items {
-            Value::String(text) => serde_json::from_str(text).ok().map(values::plain),
+            Value::String(text) => serde_json::from_str(text).ok().map(values::normalize),
             other => Some(other.clone()),
         };
         let Some(Value::Array(list)) = list else {
@@ -36,18 +36,19 @@ pub(super) fn of(
         };
         let kind = component.input_definitions.parameters.get(&iterator.item_input);
         let kind = kind.map(crate::ParameterSpec::kind).unwrap_or_default();
-        // Each iteration gets a copy of the inputs; of the whole list only if a task takes it.
+        // Each iteration gets a copy of the inputs. The whole list is included only if a task uses
+        // it.
         let mut shared = inputs.clone();
         let tasks = component.dag.iter().flat_map(|dag| dag.tasks.values());
         let mut sources = tasks.flat_map(|task| task.inputs.parameters.values());
-        if let Some(used) = used
-            && sources.all(|source| source.component_input_parameter.as_deref() != Some(used))
+        if let Some(list_input) = list_input
+            && sources.all(|source| source.component_input_parameter.as_deref() != Some(list_input))
         {
-            shared.parameters.remove(used);
+            shared.parameters.remove(list_input);
         }
         let iterations = list.into_iter().map(|item| {
             let mut inputs = shared.clone();
-            let item = values::fit(item, kind).map_err(TaskError::LoopItemType)?;
+            let item = values::convert(item, kind).map_err(TaskError::LoopItemType)?;
             inputs.parameters.insert(iterator.item_input.clone(), item);
             Ok(inputs)
         });
@@ -72,77 +73,95 @@ pub(super) fn of(
     Ok(Some(iterations.collect()))
 }
 
-impl Walk<'_> {
+impl Evaluator<'_> {
     pub(super) fn iterate(
         &self,
         task: &Task,
         component: &Component,
         iterations: Vec<Inputs>,
-        place: &str,
-    ) -> Done {
-        let mut done: Vec<(String, Done)> = Vec::with_capacity(iterations.len());
+        task_path: &str,
+    ) -> Evaluation {
+        let mut evaluations: Vec<(String, Evaluation)> = Vec::with_capacity(iterations.len());
         for (index, inputs) in iterations.iter().enumerate() {
-            let path = format!("{place}.{index}");
-            let mut one = self.component(task, component, inputs, &path);
+            let path = format!("{task_path}.{index}");
+            let mut iteration = self.component(task, component, inputs, &path);
             if component.is_dag() {
-                one.tasks.insert(0, TaskProgress::iteration(&path, &one));
+                iteration.tasks.insert(0, TaskProgress::of_iteration(&path, &iteration));
             }
-            done.push((path, one));
+            evaluations.push((path, iteration));
         }
-        hold_back(&mut done, task.iterator_policy.parallelism_limit);
-        let named =
-            done.iter().map(|(path, one)| (path.rsplit('/').next().unwrap_or_default(), one));
-        let mut all = Done::together(named);
-        if all.state == TaskState::Succeeded {
-            collect(component, &done, &mut all);
+        limit_starts(&mut evaluations, task.iterator_policy.parallelism_limit);
+        let named = evaluations
+            .iter()
+            .map(|(path, iteration)| (path.rsplit('/').next().unwrap_or_default(), iteration));
+        let mut combined = Evaluation::combine(named);
+        if combined.state == TaskState::Succeeded {
+            collect_outputs(component, &evaluations, &mut combined);
         }
-        for (_, one) in done {
-            all.start.extend(one.start);
-            all.tasks.extend(one.tasks);
+        for (_, iteration) in evaluations {
+            combined.start.extend(iteration.start);
+            combined.tasks.extend(iteration.tasks);
         }
-        all
+        combined
     }
 }
 
-/// Lets no more iterations begin than may run at a time, and none after a failure.
-fn hold_back(done: &mut [(String, Done)], limit: i64) {
-    let has_failed = done.iter().any(|(_, one)| one.state == TaskState::Failed);
-    let active = done.iter().filter(|(_, one)| one.has_begun && !one.state.is_final()).count();
+/// Limits the iterations that start to the parallelism limit, and skips those that have not started
+/// after a failure.
+fn limit_starts(evaluations: &mut [(String, Evaluation)], limit: i64) {
+    let has_failed = evaluations.iter().any(|(_, iteration)| iteration.state == TaskState::Failed);
+    let active = evaluations
+        .iter()
+        .filter(|(_, iteration)| iteration.has_started && !iteration.state.is_final())
+        .count();
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let mut room = limit.saturating_sub(active);
-    for (_, one) in done.iter_mut().filter(|(_, one)| !one.has_begun && !one.state.is_final()) {
+    let mut free_slots = limit.saturating_sub(active);
+    for (_, iteration) in evaluations
+        .iter_mut()
+        .filter(|(_, iteration)| !iteration.has_started && !iteration.state.is_final())
+    {
         if has_failed {
-            *one = Done::because(TaskState::Skipped, "another iteration has failed before");
-        } else if room == 0 {
-            one.start.clear();
+            *iteration = Evaluation::with_reason(
+                TaskState::Skipped,
+                "another iteration failed before it started",
+            );
+        } else if free_slots == 0 {
+            iteration.start.clear();
         } else {
-            room -= 1;
+            free_slots -= 1;
         }
     }
 }
 
-/// Makes lists of what the iterations gave. Of artifacts there is one list, whatever loops are within.
-fn collect(component: &Component, done: &[(String, Done)], to: &mut Done) {
+/// Collects the outputs of the iterations into lists. The artifacts of nested loops are flattened
+/// into one list.
+fn collect_outputs(
+    component: &Component,
+    evaluations: &[(String, Evaluation)],
+    combined: &mut Evaluation,
+) {
     for name in component.output_definitions.parameters.keys() {
-        let all = done.iter().filter_map(|(_, one)| one.outputs.parameters.get(name));
-        to.outputs.parameters.insert(name.clone(), all.cloned().collect());
+        let items =
+            evaluations.iter().filter_map(|(_, iteration)| iteration.outputs.parameters.get(name));
+        combined.outputs.parameters.insert(name.clone(), items.cloned().collect());
     }
     for name in component.output_definitions.artifacts.keys() {
-        let all = done.iter().filter_map(|(_, one)| one.outputs.artifacts.get(name));
-        to.outputs.artifacts.insert(name.clone(), all.flatten().cloned().collect());
+        let items =
+            evaluations.iter().filter_map(|(_, iteration)| iteration.outputs.artifacts.get(name));
+        combined.outputs.artifacts.insert(name.clone(), items.flatten().cloned().collect());
     }
 }
 
 impl TaskProgress {
-    fn iteration(path: &str, done: &Done) -> Self {
+    fn of_iteration(path: &str, evaluation: &Evaluation) -> Self {
         Self {
             path: path.to_owned(),
             name: path.rsplit('/').next().unwrap_or_default().to_owned(),
-            state: done.state,
-            error: done.error.clone(),
+            state: evaluation.state,
+            error: evaluation.error.clone(),
             step: None,
             inputs: Value::Null,
-            outputs: done.outputs.clone(),
+            outputs: evaluation.outputs.clone(),
         }
     }
 }

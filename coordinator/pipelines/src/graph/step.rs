@@ -1,9 +1,9 @@
-//! Steps: the tasks that run something.
+//! Evaluates steps, the tasks that run a container or an importer.
 
 use serde_json::{Value, json};
 
-use super::inputs::fill_in;
-use super::{Done, Walk};
+use super::inputs::apply_defaults;
+use super::{Evaluation, Evaluator};
 use crate::artifact::{Artifact, Inputs, Outputs};
 use crate::cache;
 use crate::contract::{Attempt, Contract, StepId};
@@ -14,42 +14,42 @@ use crate::program;
 use crate::run::{Program, Record, Step, TaskProgress, TaskState};
 use crate::spec::{Component, Container, Importer, ParameterType, Task};
 
-impl Walk<'_> {
-    /// A step as it is now: begun, or about to.
+impl Evaluator<'_> {
+    /// Evaluates a step from its latest attempt, and prepares a new attempt if one is due.
     pub(super) fn step(
         &self,
         task: &Task,
         component: &Component,
         inputs: &Inputs,
         path: &str,
-    ) -> Done {
+    ) -> Evaluation {
         let label = component.executor_label.as_deref().unwrap_or_default();
         let executors = &self.pipeline.spec().deployment_spec.executors;
         let Some(executor) = executors.get(label) else {
-            return Done::failed(&TaskError::MissingExecutor { label: label.into() });
+            return Evaluation::failed(&TaskError::MissingExecutor { label: label.into() });
         };
         if let Err(error) = check_required_inputs(component, inputs) {
-            return Done::failed(&error);
+            return Evaluation::failed(&error);
         }
-        let mut whole = inputs.clone();
-        fill_in(component, &mut whole);
+        let mut with_defaults = inputs.clone();
+        apply_defaults(component, &mut with_defaults);
         let first = Attempt { of_run: self.run.retries, of_step: 0 };
-        let (attempt, mut known) = (self.known)(path).unzip();
+        let (attempt, mut record) = (self.latest_attempt)(path).unzip();
         let (mut attempt, mut not_before) = (attempt.unwrap_or(first), 0);
-        if let Some(Record::Failed { at: Some(at), .. }) = known
+        if let Some(Record::Failed { at: Some(at), .. }) = record
             && let Some(delay) = task.retry_policy.delay(attempt.of_step)
         {
             attempt.of_step += 1;
-            (known, not_before) = (None, at.saturating_add(delay));
+            (record, not_before) = (None, at.saturating_add(delay));
         }
-        if let Some(Record::Succeeded { files }) = &known
+        if let Some(Record::Succeeded { files }) = &record
             && attempt.of_run < first.of_run
             && Contract::values(&component.output_definitions.parameters, files).is_err()
         {
-            (attempt, known) = (first, None);
+            (attempt, record) = (first, None);
         }
         let name = path.rsplit('/').next().unwrap_or_default();
-        let (id, folder) = match &known {
+        let (id, folder) = match &record {
             Some(Record::Cached { id, folder, .. }) => (id.clone(), folder.clone()),
             _ => {
                 let id = StepId::new(&self.run.id, path, attempt);
@@ -57,35 +57,43 @@ impl Walk<'_> {
                 (id, folder)
             }
         };
-        let contract =
-            Contract { run: self.run, id: &id, task: name, component, inputs: &whole, folder };
-        let mut done = match (&executor.importer, &executor.container, known) {
+        let contract = Contract {
+            run: self.run,
+            id: &id,
+            task: name,
+            component,
+            inputs: &with_defaults,
+            folder,
+        };
+        let mut evaluation = match (&executor.importer, &executor.container, record) {
             (Some(importer), ..) => import(importer, &contract),
             (None, Some(container), None) => {
-                let has_begun = attempt != first;
-                let state = if has_begun { TaskState::Running } else { TaskState::Pending };
-                let mut containers = executors.values().flat_map(|one| &one.container);
-                let makes_claims = containers.any(|one| one.image == CREATE_CLAIM);
-                begin(task, container, path, &contract, inputs, makes_claims).map(|step| Done {
-                    start: vec![Step { not_before, ..step }],
-                    has_begun,
-                    ..Done::new(state)
+                let has_started = attempt != first;
+                let state = if has_started { TaskState::Running } else { TaskState::Pending };
+                let mut containers = executors.values().flat_map(|executor| &executor.container);
+                let creates_claims = containers.any(|container| container.image == CREATE_CLAIM);
+                prepare_step(task, container, path, &contract, inputs, creates_claims).map(|step| {
+                    Evaluation {
+                        start: vec![Step { not_before, ..step }],
+                        has_started,
+                        ..Evaluation::new(state)
+                    }
                 })
             }
-            (None, Some(_), Some(record)) => take(record, &contract),
+            (None, Some(_), Some(record)) => evaluate_record(record, &contract),
             (None, None, _) => Err(TaskError::MissingContainer { label: label.into() }),
         }
-        .unwrap_or_else(|error| Done { has_begun: true, ..Done::failed(&error) });
-        done.tasks.push(TaskProgress {
+        .unwrap_or_else(|error| Evaluation { has_started: true, ..Evaluation::failed(&error) });
+        evaluation.tasks.push(TaskProgress {
             path: path.to_owned(),
             name: name.to_owned(),
-            state: done.state,
-            error: done.error.clone(),
+            state: evaluation.state,
+            error: evaluation.error.clone(),
             step: executor.container.is_some().then_some(id.clone()),
             inputs: json!({"parameters": inputs.parameters, "artifacts": inputs.artifacts}),
-            outputs: done.outputs.clone(),
+            outputs: evaluation.outputs.clone(),
         });
-        done
+        evaluation
     }
 }
 
@@ -104,13 +112,13 @@ fn check_required_inputs(component: &Component, inputs: &Inputs) -> Result<(), T
     if names.is_empty() { Ok(()) } else { Err(TaskError::MissingInputs { names }) }
 }
 
-fn begin(
+fn prepare_step(
     task: &Task,
     container: &Container,
     path: &str,
     contract: &Contract<'_>,
     inputs: &Inputs,
-    makes_claims: bool,
+    creates_claims: bool,
 ) -> Result<Step, TaskError> {
     let pipeline = &contract.run.pipeline;
     let component = contract.component;
@@ -119,26 +127,27 @@ fn begin(
     let mut parameters = component.input_definitions.parameters.iter();
     let mut inputs = inputs.clone();
     if let Some((name, _)) = parameters.find(|(_, spec)| spec.kind() == ParameterType::TaskConfig) {
-        let config = settings.hand_on(&mut program, &component.task_config_passthroughs);
+        let config = settings.pass_through(&mut program, &component.task_config_passthroughs);
         inputs.parameters.insert(name.clone(), config);
-        fill_in(component, &mut inputs);
-        let told = Contract { inputs: &inputs, folder: contract.folder.clone(), ..*contract };
-        let Program { command, args, .. } = program::resolve(container, &told)?;
+        apply_defaults(component, &mut inputs);
+        let with_config =
+            Contract { inputs: &inputs, folder: contract.folder.clone(), ..*contract };
+        let Program { command, args, .. } = program::resolve(container, &with_config)?;
         program = Program { command, args, ..program };
     }
     let values = program.env.iter().map(|(_, value)| value);
-    let mut words = program.command.iter().chain(&program.args).chain(values);
+    let mut arguments = program.command.iter().chain(&program.args).chain(values);
     let uses_workspace =
-        contract.run.platform.has_workspace() && words.any(|word| word.contains(WORKSPACE));
-    let has_own_volumes = uses_workspace || makes_claims && settings.claims().next().is_some();
-    let only_in = has_own_volumes.then_some(&*contract.run.id);
+        contract.run.platform.has_workspace() && arguments.any(|word| word.contains(WORKSPACE));
+    let has_own_volumes = uses_workspace || creates_claims && settings.claims().next().is_some();
+    let run_scope = has_own_volumes.then_some(&*contract.run.id);
     Ok(Step {
         id: contract.id.clone(),
         path: path.to_owned(),
         task: contract.task.to_owned(),
         folder: contract.folder.clone(),
         files: contract.files(),
-        fingerprint: cache::fingerprint(pipeline, task, component, container, &inputs, only_in),
+        fingerprint: cache::fingerprint(pipeline, task, component, container, &inputs, run_scope),
         parameters: contract.inputs.parameters.clone(),
         artifacts: inputs.artifacts,
         outputs: component.output_definitions.parameters.clone(),
@@ -149,23 +158,25 @@ fn begin(
     })
 }
 
-fn take(record: Record, contract: &Contract<'_>) -> Result<Done, TaskError> {
-    let done = match record {
-        Record::Running => Done::new(TaskState::Running),
-        Record::Succeeded { files } => {
-            Done { outputs: contract.outputs(&files)?, ..Done::new(TaskState::Succeeded) }
-        }
+fn evaluate_record(record: Record, contract: &Contract<'_>) -> Result<Evaluation, TaskError> {
+    let evaluation = match record {
+        Record::Running => Evaluation::new(TaskState::Running),
+        Record::Succeeded { files } => Evaluation {
+            outputs: contract.outputs(&files)?,
+            ..Evaluation::new(TaskState::Succeeded)
+        },
         Record::Cached { files, .. } => {
-            Done { outputs: contract.outputs(&files)?, ..Done::new(TaskState::Cached) }
+            Evaluation { outputs: contract.outputs(&files)?, ..Evaluation::new(TaskState::Cached) }
         }
-        Record::Failed { why, .. } => Done::because(TaskState::Failed, why),
-        Record::Canceled => Done::because(TaskState::Canceled, "it was stopped"),
+        Record::Failed { why, .. } => Evaluation::with_reason(TaskState::Failed, why),
+        Record::Canceled => Evaluation::with_reason(TaskState::Canceled, "it was stopped"),
     };
-    Ok(Done { has_begun: true, ..done })
+    Ok(Evaluation { has_started: true, ..evaluation })
 }
 
-/// Names an artifact that is there: the same one as long as nothing about it changes.
-fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Done, TaskError> {
+/// Evaluates an importer. Unless it reimports, equal type, URI and metadata give the same artifact
+/// id.
+fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, TaskError> {
     let placeholders = Placeholders { contract };
     let uri = match (&importer.artifact_uri.constant, &importer.artifact_uri.runtime_parameter) {
         (Some(uri), _) => placeholders.value(uri)?,
@@ -181,8 +192,8 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Done, TaskErro
         let id = match importer.reimport {
             true => StepId::new(&contract.id.0, name, Attempt::default()),
             false => {
-                let what = format!("{}\n{uri}\n{metadata}", importer.type_schema);
-                StepId::new("", &what, Attempt::default())
+                let identity = format!("{}\n{uri}\n{metadata}", importer.type_schema);
+                StepId::new("", &identity, Attempt::default())
             }
         };
         let artifact = Artifact {
@@ -195,5 +206,5 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Done, TaskErro
         };
         outputs.artifacts.insert(name.clone(), vec![artifact]);
     }
-    Ok(Done { outputs, ..Done::new(TaskState::Succeeded) })
+    Ok(Evaluation { outputs, ..Evaluation::new(TaskState::Succeeded) })
 }
