@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
-use muster_coordinator_core::{Host, Lost, Outcome, Refused, RoleView};
+use muster_coordinator_core::{Host, Lost, NoRoom, Outcome, Refused, RoleView};
 use muster_model::{JobKey, NodeId, ReplicaId, View, seeded_bug};
 use muster_state::{Changes, Digest, Effect, Order, Ordered, State};
 
@@ -161,14 +161,14 @@ impl Host for Machine {
         self.emit(Output::Applied { at, changes: changes.clone(), digest: state.digest() });
     }
 
-    fn room(&mut self) -> Result<(), String> {
+    fn room(&mut self) -> Result<(), NoRoom> {
         self.space_checks += 1;
         assert!(
             self.space_checks < MAX_SPACE_CHECKS,
             "the member spins: it asks for room again and again"
         );
         let is_full = self.disk.full_until > self.now;
-        if is_full { Err("There is nothing left.".into()) } else { Ok(()) }
+        if is_full { Err(NoRoom { directory: "disk".into(), free_bytes: 0 }) } else { Ok(()) }
     }
 
     fn snapshot_is_due(&self) -> bool {

@@ -4,7 +4,7 @@ use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
 use muster_state::{Changes, Effect, State};
 
 use crate::member::RoleView;
-use crate::refused::{Outcome, Refused};
+use crate::refused::{NoRoom, Outcome, Refused};
 
 /// Disk, network and callers of a member. Everything is done when a method returns, except for [`Host::send`], whose messages
 /// may be lost, late, doubled and out of order, and for [`Host::snapshot`], which takes its time.
@@ -36,11 +36,11 @@ pub trait Host {
     /// it. Need not be durable: the log is.
     fn applied(&mut self, at: Position, changes: &Changes, state: &State);
 
-    /// Whether there is room for changes; if not, a sentence about it.
+    /// Whether there is room for changes.
     ///
     /// # Errors
-    /// The sentence.
-    fn room(&mut self) -> Result<(), String>;
+    /// The disk is nearly full.
+    fn room(&mut self) -> Result<(), NoRoom>;
 
     /// Whether so much has happened that a snapshot should be written.
     fn snapshot_is_due(&self) -> bool;

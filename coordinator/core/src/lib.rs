@@ -35,4 +35,4 @@ pub use batch::MAX_ENTRY_BYTES;
 pub use host::{Host, Note};
 pub use leader::{Beat, LeaderServices, Lost, Task};
 pub use member::{Fatal, Member, Parts, RoleView};
-pub use refused::{Outcome, Refused};
+pub use refused::{NoRoom, Outcome, Refused};

@@ -8,6 +8,16 @@ use thiserror::Error;
 /// What became of a command.
 pub type Outcome = Result<Accepted, Refused>;
 
+/// A member's disk has too little free space for further changes.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{directory} has {} KiB left; free some space there.", .free_bytes >> 10)]
+pub struct NoRoom {
+    /// The member's data directory.
+    pub directory: String,
+    /// The free space on its file system.
+    pub free_bytes: u64,
+}
+
 /// Why a member did not do what it was asked to.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {
@@ -29,7 +39,7 @@ pub enum Refused {
     #[error(
         "the coordinator's disk is full, so it accepts no changes; what it knows is safe and what runs goes on. {0}"
     )]
-    DiskFull(String),
+    DiskFull(NoRoom),
     /// The member stops.
     #[error("the coordinator is stopping; try again")]
     Stopping,

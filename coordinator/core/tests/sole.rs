@@ -7,7 +7,7 @@ use muster_consensus::{
     Boot, Config, Index, MemberId, Membership, Message, Node, Position, Snapshot, SnapshotMeta,
     Write,
 };
-use muster_coordinator_core::{Host, Member, Outcome, Parts, Refused, RoleView};
+use muster_coordinator_core::{Host, Member, NoRoom, Outcome, Parts, Refused, RoleView};
 use muster_model::Timestamp;
 use muster_state::{
     Accepted, AddMember, AnnounceMember, Body, Changes, Effect, Policy, RemoveMember, State,
@@ -47,7 +47,7 @@ impl Host for Memory {
         self.state = state.clone();
     }
 
-    fn room(&mut self) -> Result<(), String> {
+    fn room(&mut self) -> Result<(), NoRoom> {
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_consensus as raft;
+use muster_coordinator_core::NoRoom;
 use muster_state::{Changes, CodecError, Index, State};
 use muster_store::{
     Applied, Batch, ClusterId, Entry, Error as StoreError, LogStore, Opened as Records, Position,
@@ -207,7 +208,7 @@ impl Disk {
     }
 
     /// Whether there is room for changes.
-    pub(crate) fn has_room(&mut self) -> Result<(), String> {
+    pub(crate) fn has_room(&mut self) -> Result<(), NoRoom> {
         let free = free_bytes(&self.dir);
         if free >= RESERVE_BYTES {
             self.told_full = false;
@@ -217,7 +218,7 @@ impl Disk {
             error!(path = %self.dir.display(), free, "the disk is full; changes are refused");
             self.told_full = true;
         }
-        Err(format!("{} has {} KiB left; free some space there.", self.dir.display(), free >> 10))
+        Err(NoRoom { directory: self.dir.display().to_string(), free_bytes: free })
     }
 
     /// Whether so much has happened that a snapshot should be written.

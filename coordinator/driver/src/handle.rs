@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use muster_consensus::{ElectionError, MemberId, SnapshotOutcome, Status};
-use muster_coordinator_core::{Outcome as CoreOutcome, Refused, RoleView};
+use muster_coordinator_core::{NoRoom, Outcome as CoreOutcome, Refused, RoleView};
 use muster_model::{Reason, RequestId};
 use muster_state::{Accepted, Body, State};
 use thiserror::Error;
@@ -75,7 +75,7 @@ pub enum DriverError {
     #[error(
         "the coordinator's disk is full, so it accepts no changes; its state is safe and running jobs go on. {0}"
     )]
-    DiskFull(String),
+    DiskFull(NoRoom),
     /// The coordinator stops.
     #[error("the coordinator is stopping; try again")]
     Stopping,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
-use muster_coordinator_core::{Host, Note, Outcome, Refused, RoleView};
+use muster_coordinator_core::{Host, NoRoom, Note, Outcome, Refused, RoleView};
 use muster_state::{Change, Changes, Effect, State};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -100,7 +100,7 @@ impl Host for Machine {
         self.show(Some(changes), state);
     }
 
-    fn room(&mut self) -> Result<(), String> {
+    fn room(&mut self) -> Result<(), NoRoom> {
         self.disk.has_room()
     }
 
