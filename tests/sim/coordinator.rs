@@ -19,7 +19,7 @@ use crate::violation::Violation;
 use crate::wire::SnapshotData;
 
 /// The length of a tick of consensus, and the ticks before an election and between heartbeats, as the daemon has them.
-pub(crate) const TICK: Span = Span::millis(40);
+pub(crate) const CONSENSUS_TICK: Span = Span::millis(40);
 const ELECTION_AND_HEARTBEAT_TICKS: (u32, u32) = (10, 2);
 /// The offset of all clocks, since a real clock does not start at zero.
 const CLOCK_EPOCH_MILLIS: i64 = 1_000_000_000;
@@ -201,7 +201,7 @@ fn apply_input(
                 result = core.step(&bytes);
             }
             match result {
-                Ok(()) | Err(StepError::Unsettled | StepError::Stranger(_)) => {}
+                Ok(()) | Err(StepError::Unsettled | StepError::NotAMember(_)) => {}
                 // The raft crate (0.7) adds entries to an empty append that has not been sent yet,
                 // even if they do not follow that append's position. The receiver's guard drops the
                 // message, as if it were lost.

@@ -6,7 +6,7 @@ use muster_consensus::{Message, SnapshotOutcome};
 use muster_model::MemberId;
 use muster_state::{AnnounceMember, Body, Change, Changes};
 
-use crate::coordinator::{Coordinator, Input, TICK};
+use crate::coordinator::{CONSENSUS_TICK, Coordinator, Input};
 use crate::history::Applied;
 use crate::invariants::{exactly_once, one_history, one_leader, reports_are_true, state};
 use crate::machine::{Output, Query, QueryResult, Reply};
@@ -414,11 +414,11 @@ impl World {
                 Change::Member(id, Some(_)) if !self.members.contains_key(&id.0) => {
                     self.members.insert(id.0, Coordinator::new(id.0, &self.plan));
                     self.counts.members_joined += 1;
-                    let pause = self.pace_rng.span(TICK, Span::seconds(1));
+                    let pause = self.pace_rng.span(CONSENSUS_TICK, Span::seconds(1));
                     self.after(pause, Event::StartMember(id.0));
                 }
                 Change::Member(id, None) => {
-                    let pause = self.pace_rng.span(TICK, Span::seconds(3));
+                    let pause = self.pace_rng.span(CONSENSUS_TICK, Span::seconds(3));
                     self.after(pause, Event::RetireMember(id.0));
                 }
                 _ => {}

@@ -6,7 +6,7 @@ use muster_consensus::SnapshotOutcome;
 
 use crate::agent::Agent;
 use crate::client::{Client, Operation};
-use crate::coordinator::{Coordinator, TICK};
+use crate::coordinator::{CONSENSUS_TICK, Coordinator};
 use crate::history::History;
 use crate::invariants::reports_are_true::Facts;
 use crate::machine::Output;
@@ -185,7 +185,7 @@ impl World {
         match event {
             Event::MemberTick(id, incarnation) => {
                 if self.tick_member((id, incarnation))? {
-                    self.after(TICK, Event::MemberTick(id, incarnation));
+                    self.after(CONSENSUS_TICK, Event::MemberTick(id, incarnation));
                 }
                 Ok(())
             }

@@ -115,7 +115,7 @@ pub struct CompactError {
 #[error(
     "the snapshot at {at} is outside the applied log ({base} to {applied}), so followers could not continue from it"
 )]
-pub struct SupplyError {
+pub struct SupplySnapshotError {
     /// The position of the snapshot.
     pub at: Position,
     /// The earliest position from which a follower can continue.

@@ -52,7 +52,7 @@ pub enum Error {
     },
     /// A response came from a node that is not, or is no longer, a member.
     #[error("a response came from node {0}, which is not a member")]
-    Stranger(MemberId),
+    NotAMember(MemberId),
     /// The leader believes that this member stores entries that it does not have.
     #[error(
         "the leader says that this member holds entry {commit}, but its log ends at {last}: acknowledged entries were lost; remove this member, empty its directory and add it again"
@@ -100,7 +100,7 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
         }
         MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
             if raft.prs().get(message.from).is_none() {
-                return Err(Error::Stranger(from));
+                return Err(Error::NotAMember(from));
             }
             let is_leader_of_term = message.term == raft.term && raft.state == StateRole::Leader;
             if is_leader_of_term && !message.reject && message.index > raft.raft_log.last_index() {
@@ -109,7 +109,7 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
         }
         MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
             if raft.prs().get(message.from).is_none() {
-                return Err(Error::Stranger(from));
+                return Err(Error::NotAMember(from));
             }
             // Raft asserts that a new leader's log is durable, which holds once its vote requests
             // have been sent. A response that arrives before then cannot be for this election.

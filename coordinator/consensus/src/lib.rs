@@ -34,7 +34,7 @@
 //!   the snapshot.
 //! - **A sole voter** becomes leader at once and uses the same steps: propose, write, commit, apply.
 //! - **Snapshots**: the driver takes them and, once they are durable, calls [`Node::compact`]. A follower that
-//!   needs one shows up in [`Node::snapshot_wanted`], and [`Node::supply_snapshot`] provides it. The
+//!   needs one shows up in [`Node::snapshot_request`], and [`Node::supply_snapshot`] provides it. The
 //!   payload is opaque: the state itself, or a handle for a transfer outside Raft.
 //! - **Equal inputs give equal outputs.** Election timeouts are a pure function of seed, member and
 //!   term; the random number that the `raft` crate draws is overwritten before it is used.
@@ -64,11 +64,13 @@ mod wire;
 pub use boot::{Boot, Error as BootError};
 pub use config::{Config, Error as ConfigError};
 pub use entry::{Committed, Entry, EntryKind, HardState, Payload, Snapshot, SnapshotMeta};
-pub use error::{ChangeError, CompactError, ElectionError, ProposeError, ReadError, SupplyError};
+pub use error::{
+    ChangeError, CompactError, ElectionError, ProposeError, ReadError, SupplySnapshotError,
+};
 pub use guard::Error as StepError;
 pub use ids::{Index, MemberId, Position, ReadId, Term};
 pub use membership::{Change, Error as MembershipError, Membership, Step};
 pub use message::Message;
 pub use node::{Error as NodeError, Node, SnapshotOutcome, SnapshotRequest};
 pub use ready::{Persisted, ReadReady, Ready, Write};
-pub use status::{Leadership, PeerStatus, Role, Sending, Status};
+pub use status::{Leadership, PeerStatus, ReplicationState, Role, Status};

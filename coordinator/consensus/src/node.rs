@@ -12,7 +12,7 @@ use crate::boot::{self, Boot};
 use crate::config::{self, Config};
 use crate::election::Failover;
 use crate::entry::{Entry, EntryKind, HardState, Snapshot};
-use crate::error::{ChangeError, CompactError, ProposeError, ReadError, SupplyError};
+use crate::error::{ChangeError, CompactError, ProposeError, ReadError, SupplySnapshotError};
 use crate::guard;
 use crate::ids::{Index, MemberId, Position, ReadId, Term};
 use crate::log::MemoryLog;
@@ -158,7 +158,7 @@ impl Node {
         self.campaign_when_due();
         self.pin_timeout();
         // The guard has already rejected the messages that cause Raft's other errors.
-        result.map_err(|_| guard::Error::Stranger(from))
+        result.map_err(|_| guard::Error::NotAMember(from))
     }
 
     /// Proposes an entry. The proposal succeeded if an entry is later committed at the returned
@@ -261,13 +261,13 @@ impl Node {
     ///
     /// # Errors
     /// Fails if a follower could not continue from the snapshot.
-    pub fn supply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), SupplyError> {
+    pub fn supply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), SupplySnapshotError> {
         let at = snapshot.meta.at;
         let log = &self.raw.raft.raft_log;
         let (base, applied) = (log.store.base(), Index(log.applied));
         let fits = at.index <= applied && log.store.term_at(at.index) == Some(at.term);
         if !fits || at.index == Index(0) || snapshot.meta.membership.validate().is_err() {
-            return Err(SupplyError { at, base, applied });
+            return Err(SupplySnapshotError { at, base, applied });
         }
         let waiting = self.raw.mut_store().offer(snapshot);
         if self.raw.raft.state == StateRole::Leader && !self.stopped {
@@ -318,7 +318,7 @@ impl Node {
 
     /// Followers that wait for [`Node::supply_snapshot`], if this node leads and any do.
     #[must_use]
-    pub fn snapshot_wanted(&self) -> Option<SnapshotRequest> {
+    pub fn snapshot_request(&self) -> Option<SnapshotRequest> {
         let members = self.raw.store().snapshot_requests();
         (!members.is_empty() && !self.stopped)
             .then_some(SnapshotRequest { members, at_least: self.membership_since })

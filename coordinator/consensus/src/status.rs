@@ -66,14 +66,14 @@ pub struct PeerStatus {
     /// The next entry to send.
     pub next: Index,
     /// How entries are sent.
-    pub sending: Sending,
+    pub replication: ReplicationState,
     /// Whether a message from it arrived within the shortest election timeout.
     pub active: bool,
 }
 
 /// How a leader sends entries to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sending {
+pub enum ReplicationState {
     /// One message at a time, until it is known where the logs agree.
     Probe,
     /// A stream of messages.
@@ -114,10 +114,10 @@ impl Status {
                     id: MemberId(*id),
                     matched: Index(progress.matched),
                     next: Index(progress.next_idx),
-                    sending: match progress.state {
-                        ProgressState::Probe => Sending::Probe,
-                        ProgressState::Replicate => Sending::Replicate,
-                        ProgressState::Snapshot => Sending::Snapshot,
+                    replication: match progress.state {
+                        ProgressState::Probe => ReplicationState::Probe,
+                        ProgressState::Replicate => ReplicationState::Replicate,
+                        ProgressState::Snapshot => ReplicationState::Snapshot,
                     },
                     active: is_active(MemberId(*id)),
                 })

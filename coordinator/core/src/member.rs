@@ -509,7 +509,7 @@ impl<R, W> Member<R, W> {
             // It has replaced the one before. A follower that is offered that one would wait for it for ever.
             self.node.withdraw_snapshot();
         }
-        let wanted = self.node.snapshot_wanted().map(|wanted| wanted.at_least);
+        let wanted = self.node.snapshot_request().map(|wanted| wanted.at_least);
         let fit =
             wanted.and_then(|least| host.newest_snapshot().filter(|meta| meta.at.index >= least));
         let is_due = self.flight.is_none() && host.snapshot_is_due();

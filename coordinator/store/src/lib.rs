@@ -17,4 +17,4 @@ pub use records::{
 pub use snapshot::{SnapshotMeta, SnapshotReader, SnapshotWriter, Snapshots};
 pub use store::{LogStore, Options, OptionsError, Recovered};
 pub use types::{Batch, ClusterId, Entry, HardState, Index, Position, Term};
-pub use wal::Cut;
+pub use wal::TornWrite;

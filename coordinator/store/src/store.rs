@@ -9,7 +9,7 @@ use crate::files::make_dir;
 use crate::lock::DirLock;
 use crate::snapshot::{SnapshotMeta, Snapshots};
 use crate::types::{Batch, ClusterId, Entry, HardState, Index, Position};
-use crate::wal::{Cut, MIN_SEGMENT_BYTES, Wal};
+use crate::wal::{MIN_SEGMENT_BYTES, TornWrite, Wal};
 
 /// A store's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Recovered {
     /// The newest intact snapshot that matches the log, between base and last entry.
     pub snapshot: SnapshotMeta,
     /// A torn write that was cut off the end. It was never acknowledged.
-    pub cut: Option<Cut>,
+    pub cut: Option<TornWrite>,
 }
 
 /// The log and the snapshots of one member. All calls are blocking; only one process can open a directory.

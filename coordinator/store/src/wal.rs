@@ -39,8 +39,8 @@ use crate::files::{disk_full, is_full, make_dir, sync_dir};
 use crate::types::{Batch, ClusterId, Entry, HardState, Index, Position, Term};
 
 use image::Terms;
-pub use replay::Cut;
 use replay::Segment;
+pub use replay::TornWrite;
 use segment_pool::{SegmentPool, SpareSegment};
 
 /// The largest batch in bytes.
@@ -56,7 +56,7 @@ pub(crate) struct Contents {
     pub(crate) is_initialized: bool,
     pub(crate) hard_state: HardState,
     pub(crate) entries: VecDeque<Entry>,
-    pub(crate) cut: Option<Cut>,
+    pub(crate) cut: Option<TornWrite>,
 }
 
 /// The log of one member.

@@ -27,7 +27,9 @@ mod strategic;
 mod table;
 mod time;
 
-pub use discovery::{AGGREGATED, aggregated, api_versions, group, group_list, resource_list};
+pub use discovery::{
+    AGGREGATED_CONTENT_TYPE, aggregated, api_versions, group, group_list, resource_list,
+};
 pub use managed::{
     FieldConflict, Manager, apply_configuration, is_applied_by, record_applied, record_update,
 };

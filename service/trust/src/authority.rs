@@ -152,7 +152,7 @@ impl Authority {
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<Vec<u8>, Error> {
-        if !subject.is_sound() {
+        if !subject.is_valid() {
             return Err(Error::Name(subject.to_string()));
         }
         let request = CertificateSigningRequestDer::from(request);
@@ -226,7 +226,7 @@ mod tests {
         let key = folder.path().join("ca.key");
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
         let error = Authority::load(folder.path(), "c").unwrap_err();
-        assert!(matches!(error, Error::File(FileError::Open { .. })), "{error}");
+        assert!(matches!(error, Error::File(FileError::ReadableByOthers { .. })), "{error}");
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub enum Error {
         "{path} can be read by others (mode {mode:03o}), so its secret may be known: create a new one, or, if nobody \
          else has access to this machine, run chmod 600 {path}"
     )]
-    Open {
+    ReadableByOthers {
         /// The path of the file.
         path: String,
         /// The file's permission bits.
@@ -37,7 +37,7 @@ pub enum Error {
     #[error(
         "{path} belongs to another user (uid {uid}), who knows what is in it: use a file that you own"
     )]
-    Foreign {
+    ForeignOwner {
         /// The path of the file.
         path: String,
         /// The user ID of its owner.
@@ -45,7 +45,7 @@ pub enum Error {
     },
     /// The file is too large.
     #[error("{path} is too large to be a key or a token")]
-    Large {
+    TooLarge {
         /// The path of the file.
         path: String,
     },
@@ -78,17 +78,17 @@ pub fn read_private(path: &Path) -> Result<String, Error> {
     let metadata = file.metadata().map_err(failed(path))?;
     let own_uid = rustix::process::geteuid().as_raw();
     if metadata.uid() != own_uid && metadata.uid() != 0 {
-        return Err(Error::Foreign { path: path_text(), uid: metadata.uid() });
+        return Err(Error::ForeignOwner { path: path_text(), uid: metadata.uid() });
     }
     // The permissions of a pipe, such as a shell's <(...), mean nothing.
     let mode = metadata.permissions().mode() & 0o777;
     if metadata.is_file() && mode & 0o077 != 0 {
-        return Err(Error::Open { path: path_text(), mode });
+        return Err(Error::ReadableByOthers { path: path_text(), mode });
     }
     let mut text = Vec::new();
     (&mut file).take(MAX_FILE_BYTES + 1).read_to_end(&mut text).map_err(failed(path))?;
     if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(Error::Large { path: path_text() });
+        return Err(Error::TooLarge { path: path_text() });
     }
     String::from_utf8(text).map_err(|_| Error::Text { path: path_text() })
 }
@@ -118,13 +118,15 @@ mod tests {
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
         for open in [0o640, 0o604, 0o660] {
             fs::set_permissions(&path, fs::Permissions::from_mode(open)).unwrap();
-            assert!(matches!(read_private(&path), Err(Error::Open { mode, .. }) if mode == open));
+            assert!(
+                matches!(read_private(&path), Err(Error::ReadableByOthers { mode, .. }) if mode == open)
+            );
         }
         let link = folder.path().join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();
-        assert!(matches!(read_private(&link), Err(Error::Open { .. })));
+        assert!(matches!(read_private(&link), Err(Error::ReadableByOthers { .. })));
         fs::write(&path, vec![b'x'; (MAX_FILE_BYTES + 1) as usize]).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-        assert!(matches!(read_private(&path), Err(Error::Large { .. })));
+        assert!(matches!(read_private(&path), Err(Error::TooLarge { .. })));
     }
 }

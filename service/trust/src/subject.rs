@@ -75,7 +75,7 @@ impl Subject {
 
     /// Returns whether the subject is valid in a certificate.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         match self {
             Self::Member { id } => *id != 0,
             Self::Agent { node, agent } => is_valid_part(node) && is_valid_part(agent),
@@ -180,7 +180,7 @@ mod tests {
             Subject::User { name: "ada".into() },
         ];
         for subject in subjects {
-            assert!(subject.is_sound());
+            assert!(subject.is_valid());
             assert_eq!(Subject::parse(&subject.uri("c-1"), "c-1"), Ok(subject));
         }
     }

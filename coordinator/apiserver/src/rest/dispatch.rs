@@ -3,8 +3,8 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, Method};
 use muster_apimachinery::{
-    AGGREGATED, ApiStatus, FieldSelector, OPENAPI_V2, Query, StatusReason, Verb, aggregated,
-    api_versions, group, group_list, openapi_v2, resource_list,
+    AGGREGATED_CONTENT_TYPE, ApiStatus, FieldSelector, OPENAPI_V2, Query, StatusReason, Verb,
+    aggregated, api_versions, group, group_list, openapi_v2, resource_list,
 };
 use muster_kinds::{Resource, Source};
 use tokio_stream::StreamExt as _;
@@ -74,7 +74,9 @@ fn described(segments: &[&str], headers: &HeaderMap) -> Option<Result<Answer, Ap
     let wants_all = read::accepted(headers).any(|parameters| {
         parameters.contains(&"as=APIGroupDiscoveryList") && parameters.contains(&"v=v2")
     });
-    let all = |core| answer::bytes(200, AGGREGATED, aggregated(infos, core).to_string().into());
+    let all = |core| {
+        answer::bytes(200, AGGREGATED_CONTENT_TYPE, aggregated(infos, core).to_string().into())
+    };
     let found = |value: Option<serde_json::Value>| {
         value.map(|value| answer::json(200, &value)).ok_or_else(ApiStatus::no_such_resource)
     };

@@ -151,7 +151,7 @@ fn kinds_that_do_not_travel_and_unused_features_are_refused() {
 fn strangers_and_wrong_addresses_are_told_apart() {
     let mut answer = message(MessageType::MsgAppendResponse);
     answer.from = 9;
-    assert_eq!(refusal(&answer), Some(Error::Stranger(MemberId(9))));
+    assert_eq!(refusal(&answer), Some(Error::NotAMember(MemberId(9))));
     answer.to = 5;
     let (to, from) = (MemberId(5), MemberId(9));
     assert_eq!(refusal(&answer), Some(Error::Misdelivered { to, from }));

@@ -26,7 +26,7 @@ fn a_member_that_was_down_for_long_is_brought_up_by_a_snapshot() {
     assert_eq!(world.run_until(100, World::has_converged), Ok(true));
     assert!(world.ledger.snapshots_installed > 0);
     let node = world.member(leader.0).node.as_ref().expect("up");
-    assert_eq!(node.snapshot_wanted(), None);
+    assert_eq!(node.snapshot_request(), None);
 }
 
 #[test]

@@ -160,7 +160,9 @@ impl wire::trust_server::Trust for TrustApi {
         let wire::CreateTokenRequest { ttl_s, purpose, seed } = request.into_inner();
         let seed = match &*seed {
             [] => Seed::random(),
-            drawn => Seed::of(drawn).ok_or_else(|| invalid("seed: it must have 32 bytes"))?,
+            drawn => {
+                Seed::from_bytes(drawn).ok_or_else(|| invalid("seed: it must have 32 bytes"))?
+            }
         };
         // Without TLS there is nothing to pin.
         let ca = match &self.trust {

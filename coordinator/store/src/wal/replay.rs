@@ -36,7 +36,7 @@ pub(crate) struct Replayed {
     pub(crate) next_batch: u64,
     /// The CRC of the last batch.
     pub(crate) previous: u32,
-    pub(crate) cut: Option<Cut>,
+    pub(crate) cut: Option<TornWrite>,
 }
 
 /// A segment file of the log.
@@ -50,7 +50,7 @@ pub(crate) struct Segment {
 
 /// A torn write at the end that was cut off. Nothing in it was acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct TornWrite {
     /// The segment file.
     pub file: PathBuf,
     /// The new end of the log, in bytes.
@@ -113,7 +113,7 @@ struct Reader {
     previous: u32,
     /// Nothing was read yet, so number and CRC of the previous batch are unknown.
     is_first_frame: bool,
-    cut: Option<Cut>,
+    cut: Option<TornWrite>,
 }
 
 impl Reader {
@@ -189,7 +189,7 @@ impl Reader {
             .map_err(Error::io("truncate", &segment.path))?;
         file.sync_all().map_err(Error::sync(&segment.path))?;
         if bytes > 0 {
-            let cut = Cut { file: segment.path.clone(), offset, bytes };
+            let cut = TornWrite { file: segment.path.clone(), offset, bytes };
             warn!(file = %cut.file.display(), offset, bytes, "removed a torn write from the end of the log");
             self.cut = Some(cut);
         }

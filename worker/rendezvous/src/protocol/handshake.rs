@@ -6,7 +6,7 @@
 //! process groups do not use it.)
 
 /// What upstream calls `validationMagicNumber`.
-const MAGIC: u32 = 0x3C85_F7CE;
+const VALIDATE_MAGIC: u32 = 0x3C85_F7CE;
 
 /// The length of a `VALIDATE` request.
 const VALIDATE_BYTES: usize = 5;
@@ -42,7 +42,7 @@ pub(crate) fn parse_handshake(bytes: &[u8]) -> Handshake {
     match bytes {
         [] => Handshake::Incomplete,
         [0, rest @ ..] if rest.len() < VALIDATE_BYTES - 1 => Handshake::Incomplete,
-        [0, a, b, c, d, ..] if u32::from_le_bytes([*a, *b, *c, *d]) == MAGIC => {
+        [0, a, b, c, d, ..] if u32::from_le_bytes([*a, *b, *c, *d]) == VALIDATE_MAGIC => {
             Handshake::Client { numbering: Numbering::Current, handshake_len: VALIDATE_BYTES }
         }
         [operation, rest @ ..] if *operation <= MAX_LEGACY_OPCODE && plausible_length(rest) => {

@@ -14,8 +14,8 @@ use crate::replies::Replies;
 const INIT_KEY: &[u8] = b"init/";
 
 const WAIT_CANCELED: u8 = 1;
-const READY: u8 = 0;
-const NOT_READY: u8 = 1;
+const CHECK_READY: u8 = 0;
+const CHECK_NOT_READY: u8 = 1;
 
 impl Store {
     pub(super) fn put(&mut self, caller: &mut Caller<'_>, key: &[u8], value: Blob) {
@@ -118,7 +118,7 @@ impl Store {
 
     pub(super) fn check(&mut self, caller: Caller<'_>, mut fields: Fields<'_>) {
         let all_present = fields.keys().all(|key| self.find(caller.session, key).1.has(key));
-        caller.replies.push(&[if all_present { READY } else { NOT_READY }]);
+        caller.replies.push(&[if all_present { CHECK_READY } else { CHECK_NOT_READY }]);
     }
 
     pub(super) fn wait(&mut self, caller: Caller<'_>, mut fields: Fields<'_>) {

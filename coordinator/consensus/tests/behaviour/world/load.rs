@@ -120,7 +120,7 @@ impl World {
             let Some(member) = self.members.get_mut(&id) else { continue };
             let Some(node) = &member.node else { continue };
             let wanted =
-                node.snapshot_wanted().is_some_and(|w| w.at_least <= member.machine.applied);
+                node.snapshot_request().is_some_and(|w| w.at_least <= member.machine.applied);
             if keeps {
                 member.keep_state();
             }

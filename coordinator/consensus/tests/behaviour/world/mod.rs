@@ -345,7 +345,7 @@ impl World {
         // gives a clearer error.
         match member.step(message) {
             Ok(()) | Err(muster_consensus::StepError::Unsettled) => {}
-            Err(muster_consensus::StepError::Stranger(_)) => {}
+            Err(muster_consensus::StepError::NotAMember(_)) => {}
             Err(error) if self.plan.mistake == Mistake::None => {
                 return Err(Violation::Liveness(format!(
                     "member {} refused a message: {error}",
