@@ -50,7 +50,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Package, ApiStatus> {
             |text| if text.len() > MAX_BYTES { Err(Error::PipelineTooLarge) } else { Ok(text) },
         )
         .map_err(|error| ApiStatus::bad_request(error.to_string()))?;
-    Package::read(&text).map_err(ApiStatus::bad_request)
+    Package::read(&text).map_err(|error| ApiStatus::bad_request(error.to_string()))
 }
 
 /// A pipeline, with the platform's part if there is one.

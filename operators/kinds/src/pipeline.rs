@@ -8,7 +8,7 @@ use muster_pipelines::{Schedule, ScheduleError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use package::Package;
+pub use package::{Package, PackageError};
 
 /// How runs are stored.
 pub const RUNS: &str = "pipelineruns.muster.dev";

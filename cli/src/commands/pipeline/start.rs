@@ -70,7 +70,8 @@ async fn start(
     let bad = |why: String| {
         Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {why}", manifest.name))
     };
-    let Package { pipeline: mut spec, platform } = Package::read(&manifest.bytes).map_err(bad)?;
+    let Package { pipeline: mut spec, platform } =
+        Package::read(&manifest.bytes).map_err(|error| bad(error.to_string()))?;
     let pipeline = Pipeline::read(&spec).map_err(|problems| bad(problems.to_string()))?;
     let parameters = parameters(&pipeline, &args.parameters)?;
     if args.no_cache {

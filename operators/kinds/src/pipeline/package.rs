@@ -1,8 +1,9 @@
 //! What the compiler of the KFP SDK writes.
 
 use serde_json::Value;
+use thiserror::Error;
 
-use crate::document::{Dialect, read};
+use crate::document::{self, Dialect, read};
 
 /// A pipeline, and perhaps what it says of its platform.
 #[derive(Debug, Clone, PartialEq)]
@@ -11,6 +12,25 @@ pub struct Package {
     pub pipeline: Value,
     /// Null if there is nothing.
     pub platform: Value,
+}
+
+/// Why a text is not a compiled pipeline.
+#[derive(Debug, Error)]
+pub enum PackageError {
+    /// It is neither YAML nor JSON.
+    #[error("this is no compiled pipeline: {0}")]
+    Syntax(#[from] document::Error),
+    /// A document is neither a pipeline nor a platform spec.
+    #[error(
+        "this is no compiled pipeline: a document has neither pipelineInfo nor platforms; compile it with kfp 2"
+    )]
+    UnknownDocument,
+    /// It has two pipelines, or two platform specs.
+    #[error("this is no compiled pipeline: there are two documents for the {0}")]
+    Duplicate(&'static str),
+    /// It has no pipeline.
+    #[error("this is no compiled pipeline: there is no document with pipelineInfo")]
+    NoPipeline,
 }
 
 impl Package {
@@ -23,10 +43,9 @@ impl Package {
     /// Reads the text of a package.
     ///
     /// # Errors
-    /// Why it is none.
-    pub fn read(text: &[u8]) -> Result<Self, String> {
-        let bad = |why: String| format!("this is no compiled pipeline: {why}");
-        let documents = read(text, Dialect::Python).map_err(|error| bad(error.to_string()))?;
+    /// It is not a compiled pipeline.
+    pub fn read(text: &[u8]) -> Result<Self, PackageError> {
+        let documents = read(text, Dialect::Python)?;
         let mut package = Self { pipeline: Value::Null, platform: Value::Null };
         for document in documents {
             let value = document.value;
@@ -35,17 +54,15 @@ impl Package {
             } else if value["platforms"].is_object() {
                 (&mut package.platform, "platform")
             } else {
-                let why =
-                    "a document has neither pipelineInfo nor platforms; compile it with kfp 2";
-                return Err(bad(why.into()));
+                return Err(PackageError::UnknownDocument);
             };
             if !place.is_null() {
-                return Err(bad(format!("there are two documents for the {what}")));
+                return Err(PackageError::Duplicate(what));
             }
             *place = value;
         }
         if package.pipeline.is_null() {
-            return Err(bad("there is no document with pipelineInfo".into()));
+            return Err(PackageError::NoPipeline);
         }
         Ok(package)
     }

@@ -19,7 +19,7 @@ use super::link::Link;
 pub(super) enum Error {
     #[error(
         "the annotation {}: a folder is named by sha256: and 64 hexadecimal digits",
-        muster_model::FOLDER
+        muster_model::annotations::FOLDER
     )]
     InvalidName,
     #[error("the folder that the job runs in cannot be fetched: {0}")]
