@@ -149,6 +149,7 @@ def checkpoint(step: int) -> Iterator[NewCheckpoint]:
     """Writes this process's shard, which may be empty, and waits for those of all others.
 
     An exception in the block aborts the checkpoint for all ranks, and is raised as usual.
+    A second block at the step that was just committed adds its files to that checkpoint.
     """
     yield from _joined().save(_step(step))
 

@@ -65,12 +65,30 @@ class Folders:
             link.symlink_to(str(checkpoint))
             link.replace(self.root / "latest")
 
-    def prune(self, kept: list[CheckpointId], before: CheckpointId) -> None:
-        """Deletes what is not kept. From `before` on, others may be writing."""
+    def uncommitted_since(self, kept: list[CheckpointId], before: CheckpointId) -> list[Path]:
+        """Returns the uncommitted folders that no kept checkpoint supersedes, oldest first."""
+        return [
+            entry
+            for found, entry in self._entries()
+            if found < before
+            and all(found >= checkpoint for checkpoint in kept)
+            and (
+                entry == self.unused(found) or (entry == self.staging(found) and found not in kept)
+            )
+        ]
+
+    def prune(self, kept: list[CheckpointId], before: CheckpointId, spare: list[Path]) -> None:
+        """Deletes what is neither kept nor spared. From `before` on, others may be writing."""
         for checkpoint in kept:
             self.publish(checkpoint)
-        for entry in self.root.iterdir():
-            if match := _NAME.fullmatch(entry.name):
-                found = CheckpointId(generation=int(match[2]), step=int(match[1]))
-                if found < before and (found not in kept or entry == self.unused(found)):
-                    shutil.rmtree(entry, ignore_errors=True)
+        for found, entry in self._entries():
+            is_obsolete = found not in kept or entry == self.unused(found)
+            if found < before and is_obsolete and entry not in spare:
+                shutil.rmtree(entry, ignore_errors=True)
+
+    def _entries(self) -> list[tuple[CheckpointId, Path]]:
+        return sorted(
+            (CheckpointId(generation=int(match[2]), step=int(match[1])), entry)
+            for entry in self.root.iterdir()
+            if (match := _NAME.fullmatch(entry.name))
+        )

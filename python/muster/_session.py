@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import threading
 import time
@@ -15,10 +16,23 @@ from ._connection import Connection, Error, Interrupted, Message
 from ._copier import Copier
 from ._diagnosis import describe, report, report_exceptions, serve_stacks
 from ._folders import CheckpointId, Folders
-from ._shards import MANIFESTS, Checkpoint, NewCheckpoint, discard, seal, sync, verify
+from ._shards import (
+    MANIFESTS,
+    Checkpoint,
+    NewCheckpoint,
+    add_files,
+    check_written,
+    discard,
+    is_disk_full,
+    seal,
+    sync,
+    verify,
+)
 
 _VERSION = 1
 _MOUNTED_WITHIN_SECONDS = 60
+# Bounds the disk usage of a job whose checkpoints are aborted again and again.
+_MAX_UNCOMMITTED = 3
 
 
 @dataclass(frozen=True)
@@ -47,6 +61,7 @@ class Session:
         self._generation = int(os.environ.get("MUSTER_GENERATION", "0"))
         self._connection: Connection | None = None
         self._committed: int | None = None
+        self._uncommitted: list[Path] = []
         self._upload: str | None = None
         self._copier: Copier | None = None
         self._left = threading.Event()
@@ -86,7 +101,12 @@ class Session:
         while reply["reply"] == "verify":
             reply = connection.call(self._verify(reply))
         latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None
-        self._tidy(reply, latest, before=CheckpointId(self._generation, 0))
+        current = CheckpointId(self._generation, 0)
+        if place.local_rank == 0:
+            kept = [CheckpointId(**fields) for fields in reply["kept"]]
+            for folder in self._folders.uncommitted_since(kept, before=current):
+                self._retain_uncommitted(folder)
+        self._tidy(reply, latest, before=current)
         if latest:
             # The checkpoint that the replica was started with may have been damaged.
             os.environ["MUSTER_RESUME_DIR"] = str(self._folders.publish(latest))
@@ -105,18 +125,22 @@ class Session:
             yield NewCheckpoint(step, self._folders.root / f"step-{step:08}")
             return
         if connection.call({"begin": step})["checkpoint"] is None:
-            new = NewCheckpoint(step, self._folders.unused(checkpoint), self._committed == step)
+            new = NewCheckpoint(step, self._folders.unused(checkpoint))
+            self._retain_uncommitted(new._folder)
             yield new
-            discard(new)
-            if not new.committed:
-                self._warn(f"step {step} is not saved: it or a later one was written before")
+            self._finish_repeated_save(new, checkpoint)
             return
         new = NewCheckpoint(step, self._folders.staging(checkpoint))
         try:
             yield new
+            check_written(new, self._place.rank)
             shards = seal(new, self._place.rank, self._place.size, sees_all=not self._upload)
         except BaseException as error:
-            discard(new)
+            if is_disk_full(error, self._folders.root):
+                # Without this space, no later checkpoint could be committed either.
+                discard(new)
+                self._delete_uncommitted(keep=0)
+            self._retain_uncommitted(new._folder)
             connection.call({"failed": describe(error)})
             raise
         reply = connection.call({"done": asdict(shards)})
@@ -124,12 +148,49 @@ class Session:
             if self._committed is None and not self._upload:
                 self._warn_unless_shared(checkpoint)
             new.committed, self._committed, self.should_stop = True, step, reply["stop"]
+            self._uncommitted.clear()
             self._tidy(reply, checkpoint, before=checkpoint)
         elif reply["reply"] == "aborted":
-            discard(new)
-            self._warn(f"the checkpoint of step {step} is aborted: {reply['why']}")
+            self._retain_uncommitted(new._folder)
+            self._warn(
+                f"the checkpoint of step {step} is aborted: {reply['why']}; "
+                f"its files stay in {new._folder} until a later checkpoint is committed",
+                in_every_process=bool(shards.bytes),
+            )
         else:
             self._warn(f"step {step} is not committed yet: the coordinator does not answer")
+
+    def _finish_repeated_save(self, new: NewCheckpoint, checkpoint: CheckpointId) -> None:
+        """Handles a block whose step is not above the previous one, and so has no barrier."""
+        step, location = new.step, new._folder
+        if self._committed != step:
+            problem = "this step or a later one was saved before"
+        else:
+            committed = self._folders.publish(checkpoint)
+            check_written(new, self._place.rank, committed)
+            conflicts, has_added = add_files(new, committed)
+            if conflicts:
+                problem = f"its checkpoint already has another version of {', '.join(conflicts)}"
+            elif has_added and self._upload:
+                problem, location = "files that are added to a checkpoint stay local", committed
+            else:
+                new.committed = True
+                return
+        self._warn(
+            f"step {step} is not committed: {problem}. The new files are in {location}; "
+            "pass a higher step to muster.checkpoint() to commit them",
+            in_every_process=bool(new._own),
+        )
+
+    def _retain_uncommitted(self, folder: Path) -> None:
+        """Records a folder that will never be committed, and limits how many of them are kept."""
+        if folder not in self._uncommitted:
+            self._uncommitted.append(folder)
+        self._delete_uncommitted(keep=_MAX_UNCOMMITTED)
+
+    def _delete_uncommitted(self, keep: int) -> None:
+        while len(self._uncommitted) > keep:
+            shutil.rmtree(self._uncommitted.pop(0), ignore_errors=True)
 
     def survives(self, error: Exception) -> bool:
         """Ends the generation. Answers whether this process is asked to pause."""
@@ -209,7 +270,8 @@ class Session:
             if latest:
                 self._folders.publish(latest)
                 self._folders.point_latest_at(latest)
-            self._folders.prune([CheckpointId(**one) for one in reply["kept"]], before)
+            kept = [CheckpointId(**fields) for fields in reply["kept"]]
+            self._folders.prune(kept, before, spare=self._uncommitted)
 
     def _warn_unless_shared(self, checkpoint: CheckpointId) -> None:
         if not (self._folders.publish(checkpoint) / MANIFESTS / "0.json").exists():
@@ -218,6 +280,6 @@ class Session:
                 "job may be unable to resume; give muster.init() a shared folder, or `upload`"
             )
 
-    def _warn(self, text: str) -> None:
-        if self._place.local_rank == 0:
+    def _warn(self, text: str, *, in_every_process: bool = False) -> None:
+        if in_every_process or self._place.local_rank == 0:
             print(f"muster: {text}", file=sys.stderr, flush=True)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import errno
+import filecmp
 import hashlib
 import json
 import os
+import tempfile
 import zlib
 from collections.abc import Iterable
 from contextlib import suppress
@@ -16,6 +19,7 @@ from ._connection import Error
 
 MANIFESTS = ".muster"
 _CLAIMS = f"{MANIFESTS}/claims"
+_PROBE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True)
@@ -77,12 +81,84 @@ class Shards:
         self.digest = (self.digest + int(hashlib.sha256(text).hexdigest()[:16], 16)) % 2**64
 
 
-def seal(new: NewCheckpoint, rank: int, size: int, *, sees_all: bool) -> Shards:
-    """Makes the files of this process durable, and writes their manifest."""
-    folder = new._folder
+def check_written(new: NewCheckpoint, rank: int, committed: Path | None = None) -> None:
+    """Raises `Error` if a path that the block has asked for is missing or still being written.
+
+    `committed` is the folder to which another rank may have moved a shared path already.
+    """
+    advice = "all writing has to end within the block; wait there for an asynchronous save"
     for path in new._own:
         if not path.exists():
             raise Error(f"{path} was not written; call path() only in the rank that writes it")
+        if _is_unfinished_dcp(path):
+            raise Error(f"{path} is incomplete; {advice}")
+    # Where nodes have disks of their own, only rank 0 is sure to see the output of a collective.
+    for path in new._shared if rank == 0 else []:
+        moved = committed and committed / path.relative_to(new._folder)
+        if not _is_complete(path) and not (moved and _is_complete(moved)):
+            raise Error(f"{path} was not written, or only in part; {advice}")
+
+
+def _is_complete(path: Path) -> bool:
+    return bool(_names(path.parent, [path])) and not _is_unfinished_dcp(path)
+
+
+def _is_unfinished_dcp(path: Path) -> bool:
+    """torch.distributed.checkpoint writes its metadata file last."""
+    return any(path.rglob("*.distcp")) and not any(path.rglob("*.metadata"))
+
+
+def add_files(new: NewCheckpoint, committed: Path) -> tuple[list[str], bool]:
+    """Moves the output of a second block at the same step into that step's committed folder.
+
+    Nothing there is overwritten, since that would damage the checkpoint. Returns the names that
+    the checkpoint has with other contents, and whether the block had anything new.
+    """
+    conflicts, has_added = [], False
+    for path in chain(new._own, new._shared):
+        name = path.relative_to(new._folder)
+        target = committed / name
+        try:
+            files = _names(new._folder, [path])
+            if not target.exists() and _is_complete(path):
+                for file in files:
+                    sync(new._folder / file)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                path.rename(target)
+                for parent in name.parents:
+                    sync(committed / parent)
+                has_added = True
+            elif any(filecmp.cmpfiles(new._folder, committed, files, shallow=False)[1:]):
+                if path.exists():
+                    conflicts.append(str(name))
+            elif path in new._own:
+                for file in files:
+                    (new._folder / file).unlink()
+        except FileNotFoundError:
+            # Every rank tries to move a shared path, and another one was faster.
+            if not target.exists():
+                raise
+            has_added = True
+    return conflicts, has_added
+
+
+def is_disk_full(error: BaseException, folder: Path) -> bool:
+    """Tries a write as well, because libraries such as torch hide the error number."""
+    full = (errno.ENOSPC, errno.EDQUOT)
+    try:
+        with tempfile.TemporaryFile(dir=folder) as probe:
+            probe.write(bytes(_PROBE_BYTES))
+            probe.flush()
+            os.fsync(probe.fileno())
+    except OSError as probe_error:
+        if probe_error.errno in full:
+            return True
+    return isinstance(error, OSError) and error.errno in full
+
+
+def seal(new: NewCheckpoint, rank: int, size: int, *, sees_all: bool) -> Shards:
+    """Makes the files of this process durable, and writes their manifest."""
+    folder = new._folder
     own, shared = _names(folder, new._own), _names(folder, new._shared)
     _claim(folder, own)
     if sees_all:

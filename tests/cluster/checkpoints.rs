@@ -2,6 +2,7 @@
 
 mod barriers;
 mod diagnosis;
+mod endings;
 mod faults;
 mod folders;
 mod frameworks;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Job, Machines, Place, Role, until};
+use muster_tests::{Job, Machines, Outcome, Place, Role, until};
 use serde_json::{Value, json};
 
 /// A folder with a program and the manifest of a job that runs it.
@@ -53,6 +53,62 @@ fn a_job_runs_in_a_copy_and_its_files_come_back() {
     assert_eq!(fs::read_to_string(folder.join("results/third")).expect("it came"), "third\n");
     let outside = place.muster(&["cp", "copy:../x", "."]);
     assert_eq!(outside.code, 3, "{outside:#?}");
+}
+
+#[test]
+fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
+    let place = Place::up();
+    let folder = place.data().join("project");
+    let job = project(place.data(), "train").write(&folder).to_string_lossy().into_owned();
+    let run = |script: &str| {
+        fs::write(folder.join("work.sh"), script).expect("room");
+        place.muster(&["run", &job])
+    };
+    let saved = || {
+        let runs = fs::read_dir(place.data().join("runs/default/train/files")).expect("a folder");
+        let read = |run: fs::DirEntry| fs::read_to_string(run.path().join("model.pt"));
+        runs.flatten().map(read).collect::<Result<Vec<_>, _>>().expect("each run has its model")
+    };
+    let first = run("echo first > model.pt").ok();
+    assert!(first.stderr.contains("`muster cp train/master-0:model.pt .`"), "{first:#?}");
+
+    let second = run("true").ok();
+    assert!(second.stderr.contains("wrote are now in"), "{second:#?}");
+    assert!(!second.stderr.contains("muster cp"), "it wrote nothing: {second:#?}");
+    assert_eq!(saved(), ["first\n"]);
+
+    run("truncate -s 5G model.pt").ok();
+    let uid = place.object("train")["metadata"]["uid"].clone();
+    let refused = run("true");
+    assert_eq!(refused.code, 3, "{refused:#?}");
+    assert!(refused.stderr.contains("train is not replaced"), "{refused:#?}");
+    assert_eq!(place.object("train")["metadata"]["uid"], uid);
+    assert_eq!(saved(), ["first\n"]);
+}
+
+#[test]
+fn running_a_program_again_saves_the_files_of_its_interrupted_run() {
+    let place = Place::up();
+    let folder = place.data().join("project");
+    // The agent sees this folder, so only a manifest can have it sent. The annotation makes it a run of the program.
+    let job =
+        project(place.data(), "work").with("/metadata/annotations/muster.dev~1run", json!("work"));
+    let job = job.write(&folder);
+    fs::write(
+        folder.join("work.sh"),
+        "trap 'sleep 1; echo x > model.pt; exit' TERM; echo started; sleep 1000 & wait",
+    )
+    .expect("room");
+    place.muster(&["run", "-d", &job.to_string_lossy()]).ok();
+    place.wait_for_logs("work", "started", 1);
+    place.muster(&["suspend", "work"]).ok();
+    place.wait_for_phase("work", "Suspended");
+
+    let mut command = place.command(&["run", "--name", "work", "--", "true"]);
+    let again = Outcome::of(command.current_dir(&folder).output().expect("muster runs")).ok();
+    let saved = again.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
+    let (_, saved) = saved.unwrap_or_else(|| panic!("{again:#?}"));
+    assert_eq!(fs::read_to_string(Path::new(saved).join("model.pt")).expect("it was saved"), "x\n");
 }
 
 #[test]

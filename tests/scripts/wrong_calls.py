@@ -50,6 +50,14 @@ assert "no name within" in raised(lambda: save(1, "../model"))
 assert "was not written" in raised(lambda: save(2, "model"))
 with muster.checkpoint(3):
     assert "out of turn" in raised(lambda: muster.step(4))
-save(5, "model", "first")
-save(5, "model", "a second time")
+assert save(5, "model", "first")
+assert not save(5, "model", "a second time")
 assert not save(4, "model", "too late")
+
+
+def save_nothing_shared(step: int) -> None:
+    with muster.checkpoint(step) as ckpt:
+        ckpt.shared("state").mkdir()
+
+
+assert "state was not written" in raised(lambda: save_nothing_shared(6))

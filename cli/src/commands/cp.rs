@@ -1,14 +1,14 @@
 //! `muster cp`, and `--fetch` of `muster run`: files that ranks wrote.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use muster_client::{Client, api};
-use muster_kinds::{Resource, SUBMIT_DIR};
+use muster_client::{Client, Error as ClientError, api};
+use muster_kinds::Resource;
 use muster_model::FOLDER;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -20,6 +20,8 @@ use crate::output::{Spinner, say};
 
 /// Pieces that wait to be written.
 const WAITING: usize = 16;
+/// Nodes send names only together with contents, so a listing stops after this much of an archive.
+const MAX_LISTING_BYTES: u64 = 16 << 20;
 
 /// `[KIND/]JOB[/RANK]:PATH`
 struct Source {
@@ -75,63 +77,154 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     };
     let client = connect(global)?;
     let what = format!("copying to {}", to.display());
-    let copied = Spinner::around(&what, copy(&client, request, folder.to_owned())).await?;
+    let folder = folder.to_owned();
+    let copying = read_archive(&client, request, move |archive| unpack(archive, &folder, u64::MAX));
+    let copied = Spinner::around(&what, copying).await??.files;
     say(format!("{copied} files copied to {}", to.display()));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Copies what the ranks of a job have written in the folder that was sent to them, over what an earlier run has left there. What
-/// several nodes have under one name comes from the first one that has it, and from the others into a folder with their rank's
-/// name.
+/// `muster run --fetch`: copies what the ranks of a job have written, over what an earlier run has left there.
 pub(super) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<(), Failure> {
-    let asked = api::ExplainRequest {
-        kind: job.kind.clone(),
-        namespace: job.namespace.clone(),
-        name: job.name.clone(),
-    };
-    let get = api::GetRequest {
-        kind: job.kind.clone(),
-        namespace: job.namespace.clone(),
-        name: job.name.clone(),
-    };
-    let manifest: Value = serde_json::from_slice(&client.get(get).await?.json).unwrap_or_default();
-    let annotations = &manifest["metadata"]["annotations"];
-    if annotations[FOLDER].is_null() {
-        let folder = annotations[SUBMIT_DIR].as_str().unwrap_or("its folder");
-        say(format!("nothing to fetch: {} ran in {folder}, which the nodes share", job.name));
+    let Some(written) = Written::of(client, job).await? else {
+        say(format!("nothing to fetch: {} ran in a folder that the nodes share", job.name));
         return Ok(());
-    }
-    let (shown_as, to) = (to.display(), std::path::absolute(to)?);
-    fs::create_dir_all(&to)?;
-    let arriving = Arriving(to.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
-    fs::create_dir(&arriving.0)?;
-    let (mut taken, mut nodes, mut is_apart) = (BTreeSet::new(), BTreeSet::new(), false);
-    for replica in client.explain(asked).await?.replicas {
-        // Replicas on one node share its copy.
-        if !replica.node.is_empty() && !nodes.insert(replica.node) {
-            continue;
+    };
+    let Fetched { files, has_rank_folders } = written.fetch(to, u64::MAX).await?;
+    let apart =
+        if has_rank_folders { ", those of the same names in folders of their ranks" } else { "" };
+    say(format!("{files} files that the ranks wrote are in {}{apart}", to.display()));
+    Ok(())
+}
+
+/// The files that the ranks of a job have written into their nodes' copies of its folder.
+pub(super) struct Written<'a> {
+    client: &'a Client,
+    job: &'a api::Ref,
+    /// The replicas to ask. Replicas on one node share a copy, so only the first of them is listed.
+    replicas: Vec<String>,
+    /// Whether any rank has started. Otherwise the nodes may not have a copy.
+    has_started: bool,
+    /// Whether ranks may still be writing, for example a checkpoint while they stop.
+    pub(super) is_active: bool,
+}
+
+/// The result of [`Written::fetch`].
+pub(super) struct Fetched {
+    pub(super) files: usize,
+    /// Whether several nodes had a file of the same name.
+    has_rank_folders: bool,
+}
+
+/// The result of [`Written::list`].
+#[derive(Default)]
+pub(super) struct Listing {
+    /// The written entries at the top of the folder, each with the first replica that has it.
+    pub(super) entries: BTreeMap<String, String>,
+    /// Whether there may be further entries.
+    pub(super) is_partial: bool,
+}
+
+impl<'a> Written<'a> {
+    /// Returns `None` if the job's folder was not sent, because the nodes share it.
+    pub(super) async fn of(client: &'a Client, job: &'a api::Ref) -> Result<Option<Self>, Failure> {
+        let api::Ref { kind, namespace, name, .. } = job.clone();
+        let get =
+            api::GetRequest { kind: kind.clone(), namespace: namespace.clone(), name: name.clone() };
+        let object = client.get(get).await?;
+        let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        if manifest["metadata"]["annotations"][FOLDER].is_null() {
+            return Ok(None);
         }
+        let summary = object.summary.unwrap_or_default();
+        let has_condition = |kind: &str| {
+            let mut conditions = manifest["status"]["conditions"].as_array().into_iter().flatten();
+            conditions.any(|condition| condition["type"] == kind)
+        };
+        // Only the kinds that have the condition Created also have Running.
+        let has_started =
+            summary.generation > 0 && (has_condition("Running") || !has_condition("Created"));
+        let known = client.explain(api::ExplainRequest { kind, namespace, name }).await?.replicas;
+        // The coordinator forgets the replicas of a suspended job, and those that cleanPodPolicy removes. In a
+        // batch Job, the replicas that it does not know are usually completions that never started.
+        let mut forgotten = Vec::new();
+        if known.is_empty() || job.kind != "Job" {
+            for role in &summary.roles {
+                let prefix = role.name.to_lowercase();
+                forgotten.extend((0..role.replicas).map(|index| format!("{prefix}-{index}")));
+            }
+            let known: BTreeSet<&String> = known.iter().map(|replica| &replica.name).collect();
+            forgotten.retain(|name| !known.contains(name));
+        }
+        let mut nodes = BTreeSet::new();
+        let first_on_node = known
+            .into_iter()
+            .filter(|replica| replica.node.is_empty() || nodes.insert(replica.node.clone()));
+        let replicas = first_on_node.map(|replica| replica.name).chain(forgotten).collect();
+        let is_active = matches!(&*summary.gang_phase, "Running" | "Draining" | "Stopping");
+        Ok(Some(Self { client, job, replicas, has_started, is_active }))
+    }
+
+    /// Copies the files into a directory, and fails if they exceed `max_bytes`. If several nodes have a file of
+    /// the same name, the first one gets that name and the others go to a folder named after their replica.
+    pub(super) async fn fetch(&self, to: &Path, mut max_bytes: u64) -> Result<Fetched, Failure> {
+        let what = format!("copying to {}", to.display());
+        let to = std::path::absolute(to)?;
+        fs::create_dir_all(&to)?;
+        let arriving = Arriving(to.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
+        fs::create_dir(&arriving.0)?;
+        let (mut taken, mut has_rank_folders) = (BTreeSet::new(), false);
+        for replica in &self.replicas {
+            let folder = arriving.0.clone();
+            let copying = self.read(replica, move |archive| unpack(archive, &folder, max_bytes));
+            max_bytes -= Spinner::around(&what, copying).await?.bytes;
+            let from = arriving.0.join(replica);
+            has_rank_folders |= place(&from, Path::new(""), &to, replica, &mut taken)?;
+        }
+        Ok(Fetched { files: taken.len(), has_rank_folders })
+    }
+
+    /// Lists the files without transferring large ones.
+    pub(super) async fn list(&self) -> Result<Listing, Failure> {
+        let mut listing = Listing::default();
+        for replica in &self.replicas {
+            let name = replica.clone();
+            let found = self.read(replica, move |archive| list(archive, &name)).await?;
+            for (entry, replica) in found.entries {
+                listing.entries.entry(entry).or_insert(replica);
+            }
+            if found.is_partial {
+                listing.is_partial = true;
+                break;
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Passes the archive of a replica's written files to `consume`.
+    async fn read<T: Default + Send + 'static>(
+        &self,
+        replica: &str,
+        consume: impl FnOnce(Archive) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
         let files = api::FilesWanted {
             path: ".".into(),
-            name: replica.name.clone(),
+            name: replica.to_owned(),
             written: true,
             ..api::FilesWanted::default()
         };
         let request = api::GetFilesRequest {
-            kind: job.kind.clone(),
-            namespace: job.namespace.clone(),
-            name: job.name.clone(),
-            replica: replica.name.clone(),
+            kind: self.job.kind.clone(),
+            namespace: self.job.namespace.clone(),
+            name: self.job.name.clone(),
+            replica: replica.to_owned(),
             files: Some(files),
         };
-        let what = format!("copying to {shown_as}");
-        Spinner::around(&what, copy(client, request, arriving.0.clone())).await?;
-        let from = arriving.0.join(&replica.name);
-        is_apart |= place(&from, Path::new(""), &to, &replica.name, &mut taken)?;
+        match read_archive(self.client, request, consume).await {
+            Err(error) if error.is_not_found() && !self.has_started => Ok(T::default()),
+            consumed => Ok(consumed??),
+        }
     }
-    let apart = if is_apart { ", those of the same names in folders of their ranks" } else { "" };
-    say(format!("{} files that the ranks wrote are in {shown_as}{apart}", taken.len()));
-    Ok(())
 }
 
 /// Where files lie before they are put in their places. It goes when it is dropped.
@@ -175,20 +268,21 @@ fn place(
     Ok(is_apart)
 }
 
-/// Unpacks what the job's node sends. Answers how many files that were.
-async fn copy(
+/// Passes the archive that the job's node sends to `consume`, on a thread that may block.
+async fn read_archive<T: Send + 'static>(
     client: &Client,
     request: api::GetFilesRequest,
-    to: PathBuf,
-) -> Result<usize, Failure> {
+    consume: impl FnOnce(Archive) -> io::Result<T> + Send + 'static,
+) -> Result<io::Result<T>, ClientError> {
     let mut stream = client.files(request).await?;
-    let (pieces, received) = mpsc::channel(WAITING);
-    let unpacking = tokio::task::spawn_blocking(move || unpack(received, &to));
+    let (sender, pieces) = mpsc::channel(WAITING);
+    let archive = Archive::new(Pieces { pieces, current: api::FilesPiece::default(), at: 0 });
+    let consuming = tokio::task::spawn_blocking(move || consume(archive));
     let ended = loop {
         match stream.next().await {
             Ok(Some(piece)) => {
-                // Why it is not taken, the unpacking says.
-                if pieces.send(piece).await.is_err() {
+                // The consumer has returned; its result says why.
+                if sender.send(piece).await.is_err() {
                     break Ok(());
                 }
             }
@@ -196,26 +290,54 @@ async fn copy(
             Err(error) => break Err(error),
         }
     };
-    drop(pieces);
-    let unpacked = unpacking.await.map_err(io::Error::other)?;
-    ended?;
-    Ok(unpacked?)
+    drop(sender);
+    let consumed = consuming.await.unwrap_or_else(|panic| Err(panic.into()));
+    ended.map(|()| consumed)
 }
 
-fn unpack(pieces: mpsc::Receiver<api::FilesPiece>, to: &Path) -> io::Result<usize> {
-    let mut archive =
-        tar::Archive::new(Pieces { pieces, current: api::FilesPiece::default(), at: 0 });
-    let mut count = 0;
+#[derive(Default)]
+struct Unpacked {
+    files: usize,
+    bytes: u64,
+}
+
+fn unpack(mut archive: Archive, to: &Path, max_bytes: u64) -> io::Result<Unpacked> {
+    let mut unpacked = Unpacked::default();
     for entry in archive.entries()? {
         let mut entry = entry?;
+        unpacked.bytes = unpacked.bytes.saturating_add(entry.size());
+        if unpacked.bytes > max_bytes {
+            let limit = indicatif::DecimalBytes(max_bytes);
+            return Err(io::Error::other(format!("they need more than the {limit} that are left")));
+        }
         let is_file = !entry.header().entry_type().is_dir();
         // Nothing outside of it, whatever the names say.
         if entry.unpack_in(to)? && is_file {
-            count += 1;
+            unpacked.files += 1;
         }
     }
-    Ok(count)
+    Ok(unpacked)
 }
+
+fn list(mut archive: Archive, replica: &str) -> io::Result<Listing> {
+    let mut listing = Listing::default();
+    for entry in archive.entries()? {
+        let entry = entry?;
+        // The first component is the replica's name.
+        if !entry.header().entry_type().is_dir()
+            && let Some(top) = entry.path()?.iter().nth(1)
+        {
+            listing.entries.insert(top.to_string_lossy().into_owned(), replica.to_owned());
+        }
+        if entry.raw_file_position().saturating_add(entry.size()) > MAX_LISTING_BYTES {
+            listing.is_partial = true;
+            break;
+        }
+    }
+    Ok(listing)
+}
+
+type Archive = tar::Archive<Pieces>;
 
 /// What has come so far, to be read on a thread that may block.
 struct Pieces {

@@ -7,6 +7,7 @@ mod experiment;
 mod frozen;
 mod limits;
 mod manifest;
+mod node_files;
 pub(super) mod nodes;
 mod program;
 mod pty;
@@ -38,6 +39,7 @@ use super::follow::{Ended, Follower};
 use super::interrupts::Interrupts;
 use super::pipeline;
 use super::submit::{How, check_all, code_of, refused, show_warnings, submit};
+use super::training::{self, Aborted};
 use crate::args::{Format, Global, Run};
 use crate::connect::{connect_again, connect_or_start};
 use crate::exit::{Failure, INTERRUPTED, JOB_FAILED};
@@ -125,7 +127,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     let submit = async {
         let mut jobs = Vec::new();
         for manifest in &manifests {
-            jobs.extend(create(&client, manifest, &global.namespace).await?);
+            jobs.extend(create(&client, global, manifest).await?);
         }
         Ok(jobs)
     };
@@ -158,11 +160,7 @@ async fn submit_and_follow(
         () = heard => return Ok(ExitCode::from(INTERRUPTED)),
     };
     if let Some(job) = jobs.first().filter(|_| talks_to_a_person()) {
-        let namespace = if job.namespace == "default" {
-            String::new()
-        } else {
-            format!("-n {} ", job.namespace)
-        };
+        let namespace = node_files::namespace_option(job);
         say(format!("in a browser: muster web {namespace}{}", job.name));
     }
     if args.detach {
@@ -171,7 +169,21 @@ async fn submit_and_follow(
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let ended = follow(reconnect, &jobs, args, interrupts).await?;
+    let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
+    let mut aborted = vec![None; jobs.len()];
+    let inspect = async {
+        for (job, aborted) in jobs.iter().zip(&mut aborted) {
+            *aborted = training::last_aborted(client, job).await;
+            if args.fetch.is_none() {
+                node_files::report(client, job, args.rm).await;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = interrupts.reached(2) => {}
+        () = Box::pin(inspect) => {}
+    }
     if let Some(to) = &args.fetch {
         for job in &jobs {
             cp::fetch(client, job, to).await?;
@@ -190,7 +202,7 @@ async fn submit_and_follow(
             }
         }
     }
-    report(&jobs, &ended, args.output.output)?;
+    report(&jobs, &ended, &aborted, args.output.output)?;
     let worst = ended.iter().map(Ended::exit_code).max().unwrap_or(0);
     Ok(ExitCode::from(worst))
 }
@@ -199,9 +211,10 @@ async fn submit_and_follow(
 /// running with the same manifest; otherwise this fails.
 async fn create(
     client: &Client,
+    global: &Global,
     manifest: &Manifest,
-    namespace: &str,
 ) -> Result<Vec<api::Ref>, Failure> {
+    let namespace = &global.namespace;
     loop {
         let only = How { create_only: true, ..How::default() };
         let reply = submit(client, manifest, namespace, only).await?;
@@ -219,13 +232,13 @@ async fn create(
         };
         let (mut any_deleted, mut suspended) = (false, Vec::new());
         for job in existing {
-            match delete_ended(client, &job).await? {
+            match delete_ended(client, global, &job).await? {
                 Existing::Gone => any_deleted = true,
                 Existing::Suspended => suspended.push(job),
                 Existing::Active => {}
             }
         }
-        if !any_deleted && let Some(jobs) = attach(client, manifest, namespace, &suspended).await? {
+        if !any_deleted && let Some(jobs) = attach(client, global, manifest, &suspended).await? {
             return Ok(jobs);
         }
     }
@@ -272,11 +285,18 @@ async fn existing(client: &Client, job: &api::Ref) -> Result<Option<api::Object>
 }
 
 /// Deletes a job if it has ended.
-async fn delete_ended(client: &Client, job: &api::Ref) -> Result<Existing, Failure> {
+async fn delete_ended(
+    client: &Client,
+    global: &Global,
+    job: &api::Ref,
+) -> Result<Existing, Failure> {
     let Some(object) = existing(client, job).await? else { return Ok(Existing::Gone) };
     let phase = object.summary.unwrap_or_default().phase;
     match &*phase {
-        "Succeeded" | "Failed" => replace(client, job, &phase.to_lowercase()).await,
+        "Succeeded" | "Failed" => {
+            node_files::save(client, global, job).await?;
+            replace(client, job, &phase.to_lowercase()).await
+        }
         "Suspended" => Ok(Existing::Suspended),
         _ => Ok(Existing::Active),
     }
@@ -298,17 +318,18 @@ async fn replace(client: &Client, job: &api::Ref, phase: &str) -> Result<Existin
 /// `None` if one of them is gone, so that it can be created.
 async fn attach(
     client: &Client,
+    global: &Global,
     manifest: &Manifest,
-    namespace: &str,
     suspended: &[api::Ref],
 ) -> Result<Option<Vec<api::Ref>>, Failure> {
-    let reply = submit(client, manifest, namespace, How::default()).await?;
+    let reply = submit(client, manifest, &global.namespace, How::default()).await?;
     let has = |code| reply.refused.iter().any(|refusal| code_of(refusal) == code);
     if has(ErrorCode::BEING_DELETED) {
         return Ok(None);
     }
     if has(ErrorCode::IMMUTABLE_FIELD) && !suspended.is_empty() {
         for job in suspended {
+            node_files::save(client, global, job).await?;
             replace(client, job, "suspended").await?;
         }
         return Ok(None);
@@ -365,13 +386,31 @@ async fn follow(
     }
 }
 
-fn report(jobs: &[api::Ref], ended: &[Ended], format: Format) -> Result<(), Failure> {
+fn report(
+    jobs: &[api::Ref],
+    ended: &[Ended],
+    aborted: &[Option<Aborted>],
+    format: Format,
+) -> Result<(), Failure> {
     if matches!(format, Format::Json | Format::Yaml) {
-        let values = jobs.iter().zip(ended).map(|(job, ended)| ended.to_json(job)).collect();
-        return print_value(&serde_json::Value::Array(values), format);
+        let values = jobs.iter().zip(ended).zip(aborted).map(|((job, ended), aborted)| {
+            let mut value = ended.to_json(job);
+            if let Some(aborted) = aborted {
+                value["abortedCheckpoint"] = serde_json::json!(aborted);
+            }
+            value
+        });
+        return print_value(&values.collect(), format);
     }
-    for (job, ended) in jobs.iter().zip(ended) {
-        say(ended.sentence(job));
+    for ((job, ended), aborted) in jobs.iter().zip(ended).zip(aborted) {
+        let mut sentence = ended.sentence(job);
+        if let Some(Aborted { step, reason }) = aborted {
+            // The reason for a failure may end with output of the program.
+            let separator = if matches!(ended, Ended::Failed(_)) { "\n" } else { ", but " };
+            sentence +=
+                &format!("{separator}its last checkpoint (step {step}) was aborted: {reason}");
+        }
+        say(sentence);
     }
     Ok(())
 }

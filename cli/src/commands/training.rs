@@ -7,8 +7,8 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use muster_model::copies::Durability;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::args::Global;
@@ -25,6 +25,7 @@ pub(super) struct Training {
     pub(super) latest: Option<String>,
     pub(super) requested: u64,
     pub(super) answered: Option<Answered>,
+    last_aborted: Option<Aborted>,
     values: BTreeMap<String, String>,
     goodput: f64,
     productive_seconds: f64,
@@ -44,6 +45,13 @@ pub(super) struct Checkpoint {
     pub(super) damage: Option<String>,
     pub(super) durability: Durability,
     pub(super) upload_error: Option<String>,
+}
+
+/// A checkpoint that was aborted, and that no committed one has followed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Aborted {
+    pub(super) step: u64,
+    pub(super) reason: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -96,6 +104,13 @@ pub(super) async fn of(client: &Client, object: &api::Object) -> Result<Option<V
             Ok(Some(decode::<Value>(&reply?.json)?).filter(|all| all["generations"][0].is_object()))
         }
     }
+}
+
+/// Returns the job's last checkpoint if that was aborted. Returns `None` as well if the job cannot be read.
+pub(super) async fn last_aborted(client: &Client, job: &api::Ref) -> Option<Aborted> {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    let reply = client.training(api::TrainingRequest { kind, namespace, name }).await.ok()?;
+    decode::<Training>(&reply.json).ok()?.last_aborted
 }
 
 pub(super) fn show(training: Value) -> Result<(), Failure> {

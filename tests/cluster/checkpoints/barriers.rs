@@ -19,7 +19,9 @@ fn a_checkpoint_that_a_killed_rank_has_not_acknowledged_never_counts() {
     training.resumes(2, steps[2]);
     assert_eq!(training.kept(), steps[1..]);
     let name = |step: u64| format!("step-{step:08}-g1");
-    assert_eq!(training.entries(), ["latest".into(), name(steps[1]), name(steps[2])]);
+    let entries = training.entries();
+    assert!(entries[0].starts_with(".staging-"), "the aborted checkpoint stays: {entries:?}");
+    assert_eq!(entries[1..], ["latest".into(), name(steps[1]), name(steps[2])]);
     let latest = fs::read_link(training.folder().join("latest")).expect("a link");
     assert_eq!(latest.to_string_lossy(), name(steps[2]));
     let goodput = training.shown()["goodput"].as_f64().expect("a share");

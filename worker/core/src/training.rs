@@ -288,6 +288,28 @@ impl Trainers {
         }
     }
 
+    /// Fails the checkpoint that the gang is saving if a process has exited without its shard, so that
+    /// the other ranks do not wait for the timeout.
+    fn abort_if_process_exited(&mut self, now: Millis) {
+        let opened_elsewhere = self.order.as_ref().and_then(|order| order.open);
+        let round = self.saving.as_ref().filter(|round| Some(round.checkpoint) >= opened_elsewhere);
+        let checkpoint = match round {
+            Some(round) => round.acked.is_none().then_some(round.checkpoint),
+            None => opened_elsewhere.filter(|open| open.generation == self.generation),
+        };
+        let Some(checkpoint) = checkpoint else { return };
+        let has_written = |rank| round.is_some_and(|round| round.shards.contains_key(rank));
+        let exited = self
+            .processes
+            .iter()
+            .find(|(rank, process)| process.state == State::Gone && !has_written(*rank));
+        if let Some((&rank, _)) = exited {
+            self.saving = Some(Round::new(checkpoint));
+            let advice = "every process has to call muster.checkpoint()";
+            self.fail_save(format!("rank {rank} has ended; {advice}"), now);
+        }
+    }
+
     /// The replica has failed, perhaps without a process saying why.
     pub fn failed(&mut self, what: String) {
         let step = self.processes.values().filter_map(|one| one.step).min();

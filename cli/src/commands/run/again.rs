@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::earlier::Earlier;
 use super::manifest::Training;
 use super::wording::refusals;
-use super::{existing, is_name_taken, replace};
+use super::{existing, is_name_taken, node_files, replace};
 use crate::args::Global;
 use crate::commands::submit::{How, refused, show_warnings, submit};
 use crate::connect::data_dir;
@@ -52,6 +52,8 @@ pub(super) async fn create(
             } else if let Some(other) = other {
                 let name = &training.name;
                 say(format!("{other} is another program's job, so this run is {name}"));
+            } else if number > 1 {
+                say(format!("this run is {}", training.name));
             }
             reply.applied.iter().for_each(show_warnings);
             let job = reply.applied.into_iter().find_map(|applied| applied.r#ref);
@@ -63,9 +65,16 @@ pub(super) async fn create(
         match holder(client, &job, &training).await? {
             Holder::Gone => continue,
             Holder::Ended(phase, object) => {
-                save(client, global, &job, &object).await?;
-                replace(client, &job, &phase).await?;
-                continue;
+                match node_files::save(client, global, &job).await {
+                    Ok(()) => {
+                        save(client, global, &job, &object).await?;
+                        replace(client, &job, &phase).await?;
+                        continue;
+                    }
+                    Err(failure) if chosen.is_some() => return Err(failure),
+                    // The job stays, and this run gets the next name.
+                    Err(failure) => say(format!("warning: {failure}")),
+                }
             }
             held if chosen.is_some() => {
                 let name = &job.name;

@@ -66,6 +66,16 @@ impl Earlier {
         Ok(files(&self.folder, "log")?.pop())
     }
 
+    /// The folder for the files that replaced runs wrote on their nodes.
+    pub(super) fn files_folder(&self) -> PathBuf {
+        self.folder.join("files")
+    }
+
+    /// A new path in that folder, for one run.
+    pub(super) fn new_files_folder(&self) -> PathBuf {
+        self.files_folder().join(now())
+    }
+
     /// Saves the record of a run whose job is about to be deleted, as the user wants it; not its output.
     pub(super) async fn note(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
         let request = api::GetRequest {

@@ -64,11 +64,15 @@ fn shown(state: &State, job: JobId) -> wire::TrainingReply {
         Ok(checkpoint) => json!({"request": one.request, "checkpoint": checkpoint.to_string()}),
         Err(why) => json!({"request": one.request, "error": why}),
     };
+    let aborted = training.order().closed.and_then(|closed| {
+        Some(json!({"step": closed.checkpoint.step, "reason": closed.aborted?}))
+    });
     let all = json!({
         "folder": training.settings.folder,
         "upload": training.settings.upload,
         "checkpoints": training.kept.iter().map(|one| checkpoint(one, &training)).collect::<Value>(),
         "latest": training.latest().map(|one| one.id.to_string()),
+        "lastAborted": aborted,
         "requested": training.requested,
         "answered": training.answered.as_ref().map(answered),
         "values": timeline.values,

@@ -15,6 +15,7 @@ impl Trainers {
     /// The replies that are due. To be called after every call and order, and at the deadline.
     pub fn replies(&mut self, now: Millis) -> Vec<(ProcessRank, Reply)> {
         self.notice_pause(now);
+        self.abort_if_process_exited(now);
         let ranks: Vec<ProcessRank> = self.attached().collect();
         let replies =
             ranks.into_iter().filter_map(|rank| Some((rank, self.reply(rank, now)?))).collect();

@@ -59,6 +59,45 @@ fn a_process_that_never_saves_fails_the_checkpoint() {
 }
 
 #[test]
+fn a_process_that_exits_without_saving_fails_the_checkpoint_at_once() {
+    for exits_first in [true, false] {
+        let mut trainers = two();
+        if exits_first {
+            trainers.left(ProcessRank(1), NOW);
+        }
+        save(&mut trainers, 0);
+        if !exits_first {
+            trainers.replies(NOW);
+            assert_eq!(acknowledged(&trainers), None);
+            trainers.left(ProcessRank(1), NOW);
+        }
+        trainers.replies(NOW);
+        assert!(acknowledged(&trainers).unwrap().unwrap_err().contains("rank 1 has ended"));
+    }
+}
+
+#[test]
+fn a_process_that_exits_after_saving_does_not_fail_the_checkpoint() {
+    let mut trainers = two();
+    save(&mut trainers, 0);
+    trainers.left(ProcessRank(0), NOW);
+    trainers.replies(NOW);
+    save(&mut trainers, 1);
+    assert_eq!(acknowledged(&trainers), Some(Ok(SHARD.plus(SHARD))));
+}
+
+#[test]
+fn a_process_that_has_exited_fails_a_checkpoint_that_another_replica_begins() {
+    let mut trainers = two();
+    trainers.left(ProcessRank(1), NOW);
+    let checkpoint = CheckpointId { generation: Generation(1), step: TrainingStep(5) };
+    trainers.ordered(TrainingOrder { open: Some(checkpoint), ..TrainingOrder::default() });
+    trainers.replies(NOW);
+    let ack = trainers.report.saved.unwrap();
+    assert_eq!((ack.checkpoint, ack.shards.is_err()), (checkpoint, true));
+}
+
+#[test]
 fn a_process_that_its_launcher_starts_again_never_writes_into_the_same_checkpoint() {
     let mut trainers = two();
     save(&mut trainers, 0);

@@ -1,0 +1,101 @@
+//! Protects the files that a run wrote on its nodes, where it ran in a copy of the user's folder. Deleting the job
+//! deletes that copy, and nothing else has those files.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+
+use super::earlier::Earlier;
+use crate::args::Global;
+use crate::commands::cp::Written;
+use crate::exit::Failure;
+use crate::output::say;
+
+/// How much the replaced runs of one name may take in the data directory. Muster never deletes their files, so it
+/// stops replacing jobs at this limit.
+const MAX_SAVED_BYTES: u64 = 4_000_000_000;
+/// How long the end of a run waits for the names of its files.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a new run waits for the ranks of the earlier one to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_NAMES_SHOWN: usize = 5;
+
+/// Copies the files of a job that is about to be replaced into the data directory. The job must stay if this fails.
+pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Result<(), Failure> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let written = loop {
+        let Some(written) = Written::of(client, job).await? else { return Ok(()) };
+        if !written.is_active {
+            break written;
+        }
+        if Instant::now() > deadline {
+            let message =
+                format!("{} is not replaced, because its ranks are still stopping", job.name);
+            return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let earlier = Earlier::of(global, &job.namespace, &job.name)?;
+    let (all, folder) = (earlier.files_folder(), earlier.new_files_folder());
+    // Programs may write secrets.
+    DirBuilder::new().recursive(true).mode(0o700).create(&all)?;
+    let max_bytes = MAX_SAVED_BYTES.saturating_sub(size_of_tree(&all)?);
+    let fetched = written.fetch(&folder, max_bytes).await;
+    if fetched.as_ref().is_ok_and(|fetched| fetched.files > 0) {
+        let (name, folder) = (&job.name, folder.display());
+        say(format!("the files that the earlier run of {name} wrote are now in {folder}"));
+        return Ok(());
+    }
+    let _ = fs::remove_dir_all(&folder);
+    fetched.map(drop).map_err(|failure| {
+        let (name, option, all) = (&job.name, namespace_option(job), all.display());
+        let message = format!(
+            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in {all}: \
+             {failure}. Copy them with `muster cp {option}{name}:PATH .`, then run `muster delete {option}{name}`"
+        );
+        Failure::refused(ErrorCode::ALREADY_EXISTS, message)
+    })
+}
+
+/// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm` was given.
+pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
+    let Ok(Some(written)) = Written::of(client, job).await else { return };
+    let (name, option) = (&job.name, namespace_option(job));
+    let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list()).await {
+        Ok(Ok(listing)) => {
+            let Some((entry, replica)) = listing.entries.first_key_value() else { return };
+            let shown: Vec<&str> =
+                listing.entries.keys().take(MAX_NAMES_SHOWN).map(String::as_str).collect();
+            let is_cut = listing.is_partial || listing.entries.len() > shown.len();
+            let more = if is_cut { ", ..." } else { "" };
+            let files = format!("the files that {name} wrote ({}{more})", shown.join(", "));
+            (files, format!("{name}/{replica}:{entry}"))
+        }
+        _ => (format!("any files that {name} wrote"), format!("{name}:PATH")),
+    };
+    if is_deleted {
+        say(format!("warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"));
+    } else {
+        say(format!(
+            "{files} are only on its nodes; copy them with `muster cp {option}{example} .`"
+        ));
+    }
+}
+
+pub(super) fn namespace_option(job: &api::Ref) -> String {
+    if job.namespace == "default" { String::new() } else { format!("-n {} ", job.namespace) }
+}
+
+fn size_of_tree(path: &Path) -> io::Result<u64> {
+    let metadata = fs::symlink_metadata(path)?;
+    if !metadata.is_dir() {
+        return Ok(metadata.len());
+    }
+    fs::read_dir(path)?.map(|entry| size_of_tree(&entry?.path())).sum()
+}

@@ -1,0 +1,135 @@
+//! Saves that cannot be committed in the usual way, typically at the end of a script. No finished file is lost.
+
+use std::fs;
+
+use muster_tests::{Job, Outcome, Place};
+use serde_json::json;
+
+use super::{JOB, Training, contains};
+
+fn run(place: &Place, job: Job) -> Outcome {
+    place.muster(&["run", &job.restart_policy("Never").write(place.data()).to_string_lossy()])
+}
+
+fn python(workers: u32, script: &str) -> Job {
+    Job::new(JOB, workers, &["python3", "-c", script])
+}
+
+/// Runs two processes in one replica, as `--nproc-per-node 2` does.
+fn in_one_replica(job: Job) -> Job {
+    job.with("/spec/nprocPerNode", "2".into())
+        .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}))
+}
+
+fn read(place: &Place, path: &str) -> String {
+    fs::read_to_string(Training(place).folder().join(path)).expect("the file was kept")
+}
+
+#[test]
+fn a_second_block_at_a_committed_step_adds_its_files_and_overwrites_none() {
+    let script = "
+import os, muster
+def save(name, text):
+    with muster.checkpoint(10) as ckpt:
+        ckpt.path(name + os.environ['RANK']).write_text(text)
+    return ckpt.committed
+muster.init()
+assert save('state', 'to go on from')
+assert save('final/merged', 'the model to ship')
+assert save('state', 'to go on from')
+assert not save('state', 'another state')
+";
+    let place = Place::up();
+    let outcome = run(&place, python(1, script)).ok();
+    for rank in 0..2 {
+        assert_eq!(read(&place, &format!("latest/final/merged{rank}")), "the model to ship");
+        assert_eq!(read(&place, &format!("latest/state{rank}")), "to go on from");
+        assert_eq!(read(&place, &format!(".unused-step-00000010-g1/state{rank}")), "another state");
+        contains(&outcome.stdout, &format!("already has another version of state{rank}"));
+    }
+    place.muster(&["checkpoints", "verify", JOB]).ok();
+}
+
+#[test]
+fn a_save_by_rank_0_alone_is_aborted_at_once_and_keeps_its_files() {
+    // The timeout is longer than any test runs.
+    let script = "
+import os, muster
+muster.init(timeout=86400)
+muster.step(5)
+if os.environ['RANK'] == '0':
+    with muster.checkpoint(5) as ckpt:
+        ckpt.path('model').write_text('three days of training')
+    assert not ckpt.committed
+";
+    for job in [in_one_replica(python(0, script)), python(1, script)] {
+        let place = Place::up();
+        let outcome = run(&place, job).ok();
+        assert_eq!(read(&place, ".staging-step-00000005-g1/model"), "three days of training");
+        contains(&outcome.stdout, ".staging-step-00000005-g1 until a later checkpoint");
+        let last_line = outcome.stderr.lines().last().expect("a result");
+        contains(last_line, "its last checkpoint (step 5) was aborted");
+        contains(last_line, "has ended");
+    }
+}
+
+#[test]
+fn the_newest_aborted_checkpoints_stay_until_a_later_one_is_committed() {
+    let script = "
+import contextlib, glob, muster
+muster.init()
+for step in range(1, 6):
+    with contextlib.suppress(KeyError), muster.checkpoint(step) as ckpt:
+        ckpt.path('model').write_text('whole')
+        raise KeyError
+kept = sorted(path[-10:] for path in glob.glob('checkpoints/*/.staging-*/model'))
+assert kept == ['3-g1/model', '4-g1/model', '5-g1/model'], kept
+with muster.checkpoint(6) as ckpt:
+    ckpt.path('model').write_text('whole')
+";
+    let place = Place::up();
+    let outcome = run(&place, python(0, script)).ok();
+    assert_eq!(Training(&place).entries(), ["latest", "step-00000006-g1"]);
+    assert!(!outcome.stderr.contains("its last checkpoint"), "{outcome:#?}");
+}
+
+#[test]
+fn an_asynchronous_save_that_outlives_its_block_is_never_committed() {
+    let script = "
+import threading, torch, torch.distributed.checkpoint as dcp, muster
+block_ended, data_written = threading.Event(), threading.Event()
+class SlowData(dcp.FileSystemWriter):
+    def write_data(self, *args):
+        block_ended.wait()
+        return super().write_data(*args)
+class SlowMetadata(dcp.FileSystemWriter):
+    def finish(self, *args, **kwargs):
+        data_written.set()
+        block_ended.wait()
+        return super().finish(*args, **kwargs)
+torch.distributed.init_process_group('gloo')
+state = {'w': torch.zeros(1000)}
+muster.init()
+for step, writer in [(1, SlowData), (2, SlowMetadata)]:
+    block_ended.clear()
+    try:
+        with muster.checkpoint(step) as ckpt:
+            writing = dcp.async_save(state, storage_writer=writer(ckpt.shared('state')))
+            if writer is SlowMetadata:
+                data_written.wait()
+    except muster.Error as error:
+        print(error)
+    block_ended.set()
+    writing.result()
+with muster.checkpoint(3) as ckpt:
+    dcp.async_save(state, checkpoint_id=ckpt.shared('state')).result()
+torch.distributed.destroy_process_group()
+";
+    let place = Place::up();
+    let job = Job::new(JOB, 0, &["python", "-c", script]).image("pytorch/pytorch:latest");
+    let outcome = run(&place, job).ok();
+    let advice = "wait there for an asynchronous save";
+    assert_eq!(outcome.stdout.matches(advice).count(), 2, "{outcome:#?}");
+    assert_eq!(Training(&place).kept(), [3]);
+    place.muster(&["checkpoints", "verify", JOB]).ok();
+}
