@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, SupportsFloat, TypeVar, cast
 
 from ._connection import Error, Interrupted
-from ._copier import storage
+from ._copier import resolve_upload
 from ._session import Session
 from ._shards import Checkpoint, NewCheckpoint
 
@@ -43,7 +43,7 @@ __all__ = [
     "step",
 ]
 
-_MOST_KEPT = 100
+_MAX_KEEP = 100
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _session: Session | None = None
 _is_restartable = False
@@ -63,28 +63,29 @@ def init(
     """Joins the job. Returns the checkpoint to resume from, once all ranks have verified it.
 
     Args:
-        folder: Gets a folder for this job's checkpoints. Without `upload`, all nodes should see it.
-        upload: A shared folder or `s3://bucket/prefix` that gets them in the background.
-            By default the variable MUSTER_CHECKPOINT_UPLOAD.
+        folder: Where this job creates its checkpoint folder. Without `upload`, all nodes should
+            share it.
+        upload: A shared folder or `s3://bucket/prefix` to which checkpoints are uploaded in the
+            background. Defaults to the variable MUSTER_CHECKPOINT_UPLOAD.
         every: Seconds after a checkpoint at which `should_save` asks for the next one.
         keep: How many checkpoints are kept.
-        max_bytes: How large they may be together. The latest is always kept.
+        max_bytes: The maximum total size of the kept checkpoints. The latest is always kept.
         timeout: Seconds that a checkpoint waits for its slowest rank.
-        hang_after: Seconds without a step after which the job is started again.
+        hang_after: Seconds without a step after which the job is restarted.
         pause_within: Seconds in which a `restartable` function has to notice a failure elsewhere.
 
     Raises:
-        Error: The folder cannot be made, or the job has checkpoints and none is whole.
+        Error: The folder cannot be created, or the job has checkpoints and none is intact.
     """
     global _session
     if _session is not None:
         raise Error("muster.init() was called before; call it once in each process")
-    if not 1 <= keep <= _MOST_KEPT:
-        raise ValueError(f"keep is {keep}; it has to be from 1 to {_MOST_KEPT}")
+    if not 1 <= keep <= _MAX_KEEP:
+        raise ValueError(f"keep is {keep}; it has to be from 1 to {_MAX_KEEP}")
     if max_bytes is not None and max_bytes <= 0:
         raise ValueError(f"max_bytes is {max_bytes}; it has to be more than 0")
     settings = {
-        "upload": storage(upload, Path(folder)),
+        "upload": resolve_upload(upload, Path(folder)),
         "keep": keep,
         "max_bytes": None if max_bytes is None else int(max_bytes),
         "every": _milliseconds("every", every),
@@ -101,10 +102,10 @@ def init(
 
 
 def restartable(train: _Function) -> _Function:
-    """Lets this process outlive the failure of another replica: the function is called again.
+    """Calls the function again after another replica fails, instead of restarting this process.
 
-    It has to make its process group and its model, and to call `init`. What was loaded before
-    it was called stays in memory.
+    The function must create its process group and its model, and call `init`. Anything that was
+    loaded before the first call stays in memory.
     """
 
     @functools.wraps(train)
@@ -112,36 +113,38 @@ def restartable(train: _Function) -> _Function:
         global _session, _is_restartable
         if _session is not None:
             raise Error("muster.init() was called before; call it in one restartable function only")
-        _is_restartable, hook = True, sys.excepthook
+        _is_restartable, original_hook = True, sys.excepthook
         while True:
             try:
                 return train(*args, **kwargs)
             except Interrupted:
                 pass
             except Exception as error:
-                if _session is None or not _session.survives(error):
+                if _session is None or not _session.report_failure(error):
                     raise
                 traceback.print_exc()
-            # Outside the handler, whose traceback would keep the model alive.
-            _joined().pause()
-            _session, sys.excepthook = None, hook
+            # Pause outside the handler, whose traceback would keep the model alive.
+            _require_session().pause()
+            _session, sys.excepthook = None, original_hook
 
     return cast(_Function, run)
 
 
 def step(number: int, **values: SupportsFloat) -> None:
-    """Says that a step is finished. `muster describe` shows the values, such as `loss=`."""
-    _joined().step(_step(number), {name: f"{float(one):.6g}" for name, one in values.items()})
+    """Reports a finished step. `muster describe` shows the values, such as `loss=`."""
+    _require_session().step(
+        _validate_step(number), {name: f"{float(value):.6g}" for name, value in values.items()}
+    )
 
 
 def should_save() -> bool:
     """Whether to save the step that was just reported. All ranks get the same answer."""
-    return _joined().should_save
+    return _require_session().should_save
 
 
 def should_stop() -> bool:
-    """Whether the job is suspended or evicted, and has nothing more to save."""
-    return _joined().should_stop
+    """Whether the job is being suspended or evicted, and has finished saving."""
+    return _require_session().should_stop
 
 
 @contextmanager
@@ -151,16 +154,16 @@ def checkpoint(step: int) -> Iterator[NewCheckpoint]:
     An exception in the block aborts the checkpoint for all ranks, and is raised as usual.
     A second block at the step that was just committed adds its files to that checkpoint.
     """
-    yield from _joined().save(_step(step))
+    yield from _require_session().save(_validate_step(step))
 
 
-def _joined() -> Session:
+def _require_session() -> Session:
     if _session is None:
         raise Error("call muster.init() first")
     return _session
 
 
-def _step(number: int) -> int:
+def _validate_step(number: int) -> int:
     if number < 0:
         raise ValueError(f"the step is {number}; steps count up from 0 or 1")
     return int(number)

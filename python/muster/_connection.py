@@ -1,4 +1,4 @@
-"""Lines of JSON over the replica's Unix socket."""
+"""The connection to the replica's shim: lines of JSON over a Unix socket."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ Message = dict[str, Any]
 
 
 class Error(RuntimeError):
-    """Muster refuses a call, or cannot be reached."""
+    """Muster has refused a call, or cannot be reached."""
 
 
 class Interrupted(BaseException):
-    """The generation is over. It passes the `except Exception` of a training loop."""
+    """The generation has ended. A training loop's `except Exception` must not catch this."""
 
 
 class Connection:
@@ -25,7 +25,7 @@ class Connection:
         self._received = b""
         self._is_waiting = False
         try:
-            # The address of a socket is limited to about 100 bytes.
+            # A socket address is limited to about 100 bytes, so connect through /proc.
             folder = os.open(os.path.dirname(path), os.O_PATH)
             try:
                 self._socket.connect(f"/proc/self/fd/{folder}/{os.path.basename(path)}")
@@ -33,7 +33,7 @@ class Connection:
                 os.close(folder)
         except OSError as error:
             raise Error(f"cannot connect to MUSTER_SOCKET {path}: {error}") from error
-        # The workers of a data loader would keep it open after this process has died.
+        # The workers of a data loader would keep the socket open after this process has died.
         os.register_at_fork(after_in_child=self._socket.close)
 
     def close(self) -> None:
@@ -45,16 +45,16 @@ class Connection:
 
     def receive(self) -> Message:
         while b"\n" not in self._received:
-            more = self._socket.recv(65536)
-            if not more:
+            chunk = self._socket.recv(65536)
+            if not chunk:
                 raise Error("the replica's shim has closed the connection")
-            self._received += more
+            self._received += chunk
         line, self._received = self._received.split(b"\n", 1)
         message: Message = json.loads(line)
         return message
 
     def call(self, message: Message) -> Message:
-        # It would take the reply to the other call for its own.
+        # A nested call would read the reply to the outer one.
         if self._is_waiting:
             raise Error("another call has not ended; use one thread, and no signal handler")
         self._is_waiting = True

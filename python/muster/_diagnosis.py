@@ -1,4 +1,4 @@
-"""Tells Muster where this process is when it is asked, and why it ends."""
+"""Reports this process's stack on request, and the exception that ends it."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from types import TracebackType
 
 from ._connection import Connection, Error
 
-_MOST_FRAMES = 64
-_PRIVATE = os.path.join(os.path.dirname(__file__), "_")
+_MAX_FRAMES = 64
+_INTERNAL_PREFIX = os.path.join(os.path.dirname(__file__), "_")
 
 
 def serve_stacks(connection: Connection, rank: int, on_pause: Callable[[], None]) -> None:
-    """Answers with the stack of the calling thread, from another one."""
-    trainer = threading.get_ident()
+    """Starts a thread that answers requests for the calling thread's stack."""
+    training_thread = threading.get_ident()
 
     def serve() -> None:
         with closing(connection), suppress(Error, OSError):
@@ -26,38 +26,42 @@ def serve_stacks(connection: Connection, rank: int, on_pause: Callable[[], None]
                 if connection.receive()["reply"] == "pause":
                     on_pause()
                     continue
-                stack = traceback.extract_stack(sys._current_frames().get(trainer))
-                connection.send({"stack": _frames(stack)})
+                stack = traceback.extract_stack(sys._current_frames().get(training_thread))
+                connection.send({"stack": _format_frames(stack)})
 
     connection.send({"watch": rank})
     threading.Thread(target=serve, name="muster-stacks", daemon=True).start()
 
 
 def report_exceptions(connection: Connection) -> None:
-    """Reports the exception that ends this process, before other ranks fail for lack of it."""
-    before = sys.excepthook
+    """Reports the exception that ends this process, before its exit makes other ranks fail."""
+    previous_hook = sys.excepthook
 
     def hook(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
         report(connection, error)
-        before(kind, error, trace)
+        previous_hook(kind, error, trace)
 
     sys.excepthook = hook
 
 
 def report(connection: Connection, error: BaseException) -> None:
-    frames = _frames(traceback.extract_tb(error.__traceback__))
+    frames = _format_frames(traceback.extract_tb(error.__traceback__))
     with suppress(Error, OSError):
-        connection.send({"fault": describe(error) + "".join(f" at {one}" for one in frames[:1])})
+        connection.send(
+            {"fault": describe(error) + "".join(f" at {frame}" for frame in frames[:1])}
+        )
 
 
 def describe(error: BaseException) -> str:
     return f"{type(error).__name__}: {str(error)[:300]}".removesuffix(": ")
 
 
-def _frames(stack: traceback.StackSummary) -> list[str]:
-    """The innermost first. Without folders, which differ between nodes."""
-    shown = [one for one in reversed(stack) if not one.filename.startswith(_PRIVATE)]
+def _format_frames(stack: traceback.StackSummary) -> list[str]:
+    """Lists the innermost frame first, and omits folders because they differ between nodes."""
+    visible = [
+        frame for frame in reversed(stack) if not frame.filename.startswith(_INTERNAL_PREFIX)
+    ]
     return [
-        f"{one.name} ({os.path.basename(one.filename)}:{one.lineno})"
-        for one in shown[:_MOST_FRAMES]
+        f"{frame.name} ({os.path.basename(frame.filename)}:{frame.lineno})"
+        for frame in visible[:_MAX_FRAMES]
     ]

@@ -1,6 +1,6 @@
-"""The folders of a job's checkpoints, which follow what the coordinator has committed.
+"""Renames and deletes a job's checkpoint folders to match what the coordinator has committed.
 
-Several processes do this at once, and any may die on the way: every step can be repeated.
+Several processes do this concurrently and any of them may die, so every operation is idempotent.
 """
 
 from __future__ import annotations
@@ -13,9 +13,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-_NAME = re.compile(r"(?:\.staging-|\.unused-)?step-(\d+)-g(\d+)")
-# EEXIST: a link on the way leads nowhere.
-_AWAY = (errno.ENOENT, errno.EEXIST, errno.EIO, errno.ENODEV, errno.ENOTCONN, errno.ESTALE)
+_FOLDER_NAME = re.compile(r"(?:\.staging-|\.unused-)?step-(\d+)-g(\d+)")
+# mkdir fails with EEXIST if the path contains a dangling symbolic link.
+_UNMOUNTED_ERRORS = (
+    errno.ENOENT,
+    errno.EEXIST,
+    errno.EIO,
+    errno.ENODEV,
+    errno.ENOTCONN,
+    errno.ESTALE,
+)
 
 
 @dataclass(frozen=True, order=True)
@@ -35,11 +42,11 @@ class Folders:
         return self.root / f".staging-{checkpoint}"
 
     def unused(self, checkpoint: CheckpointId) -> Path:
-        """For a step that is saved a second time."""
+        """Returns the folder for a save at a step that is not above the previous save's."""
         return self.root / f".unused-{checkpoint}"
 
     def publish(self, checkpoint: CheckpointId) -> Path:
-        """Gives a committed checkpoint its name, unless another process has."""
+        """Gives a committed checkpoint its final name, unless another process has done so."""
         folder = self.root / str(checkpoint)
         with suppress(OSError):
             self.staging(checkpoint).rename(folder)
@@ -47,20 +54,20 @@ class Folders:
 
     def has_checkpoints(self) -> bool:
         with suppress(OSError):
-            return any(_NAME.fullmatch(entry.name) for entry in self.root.iterdir())
+            return any(_FOLDER_NAME.fullmatch(entry.name) for entry in self.root.iterdir())
         return False
 
     def is_missing(self) -> bool:
-        """Makes the folder. Answers whether that fails as it does while a file system is away."""
+        """Tries to create the folder. Returns whether the error suggests a missing mount."""
         try:
             self.root.mkdir(parents=True, exist_ok=True)
         except OSError as error:
-            return error.errno in _AWAY
+            return error.errno in _UNMOUNTED_ERRORS
         return False
 
     def point_latest_at(self, checkpoint: CheckpointId) -> None:
         link = self.root / f".latest-{os.urandom(8).hex()}"
-        # It is for people. Not every file system has links.
+        # The link is only a convenience, and not every file system supports links.
         with suppress(OSError):
             link.symlink_to(str(checkpoint))
             link.replace(self.root / "latest")
@@ -78,7 +85,7 @@ class Folders:
         ]
 
     def prune(self, kept: list[CheckpointId], before: CheckpointId, spare: list[Path]) -> None:
-        """Deletes what is neither kept nor spared. From `before` on, others may be writing."""
+        """Deletes what is neither kept nor spared. Newer folders may still be in use."""
         for checkpoint in kept:
             self.publish(checkpoint)
         for found, entry in self._entries():
@@ -90,5 +97,5 @@ class Folders:
         return sorted(
             (CheckpointId(generation=int(match[2]), step=int(match[1])), entry)
             for entry in self.root.iterdir()
-            if (match := _NAME.fullmatch(entry.name))
+            if (match := _FOLDER_NAME.fullmatch(entry.name))
         )

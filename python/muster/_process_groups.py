@@ -1,4 +1,4 @@
-"""Leaves the process groups of torch, if the program has any."""
+"""Aborts and destroys the program's torch process groups, if it has any."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from datetime import timedelta
 from typing import Any
 
 _UNUSED_TAG = 0x6D757374
-# An abort that comes late must not meet the groups of the next generation.
+# Keeps a late abort from hitting the groups of the next generation.
 _lock = threading.Lock()
 
 
-def abort(left: threading.Event) -> None:
-    """Makes the collectives fail in which this process waits.
+def abort(destroyed: threading.Event) -> None:
+    """Fails the collectives in which this process is blocked.
 
-    This uses private parts of torch. Where they are missing, a process that hangs is started anew.
+    This uses private APIs of torch. If they are missing, the process hangs and is restarted.
     """
     c10d = sys.modules.get("torch.distributed.distributed_c10d")
     with _lock, suppress(Exception):
-        if c10d and not left.is_set():
+        if c10d and not destroyed.is_set():
             backends = {group: c10d.get_backend_config(group) for group in c10d._world.pg_map}
             for group, backend in backends.items():
                 if "gloo" in backend:
@@ -31,20 +31,20 @@ def abort(left: threading.Event) -> None:
 
 
 def _abort_gloo(group: Any) -> None:
-    """It has no abort, but closes all its connections when a wait for a live one times out."""
-    nothing = sys.modules["torch"].empty(1, device="cpu")
+    """Gloo has no abort, but closes all connections when a receive from a live peer times out."""
+    buffer = sys.modules["torch"].empty(1, device="cpu")
     for peer in set(range(group.size())) - {group.rank()}:
         with suppress(RuntimeError):
-            group.recv([nothing], peer, _UNUSED_TAG).wait(timedelta(milliseconds=1))
+            group.recv([buffer], peer, _UNUSED_TAG).wait(timedelta(milliseconds=1))
 
 
-def destroy(left: threading.Event) -> None:
-    """Makes room for those of the next generation."""
-    abort(left)
+def destroy(destroyed: threading.Event) -> None:
+    """Destroys all groups, so that the next generation can create its own."""
+    abort(destroyed)
     with _lock:
-        left.set()
+        destroyed.set()
     c10d = sys.modules.get("torch.distributed.distributed_c10d")
     if c10d and c10d.is_initialized():
         c10d.destroy_process_group()
-    # A model holds on to its group, and to the memory that the next one needs.
+    # The old model holds on to its group, and to memory that the next model needs.
     gc.collect()

@@ -1,4 +1,4 @@
-"""One training process in its job."""
+"""The session of one training process: joining the job, reporting steps and saving checkpoints."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ from ._shards import (
     verify,
 )
 
-_VERSION = 1
-_MOUNTED_WITHIN_SECONDS = 60
+_PROTOCOL_VERSION = 1
+_MOUNT_TIMEOUT_SECONDS = 60
 # Bounds the disk usage of a job whose checkpoints are aborted again and again.
 _MAX_UNCOMMITTED = 3
 
 
 @dataclass(frozen=True)
-class Place:
-    """Which process this is, of how many: in the job, and in its replica."""
+class Ranks:
+    """This process's rank and the number of processes, in the job and in its replica."""
 
     rank: int = 0
     size: int = 1
@@ -45,11 +45,11 @@ class Place:
     local_size: int = 1
 
     @staticmethod
-    def from_environment() -> Place:
-        of_torch = ["RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"]
-        if all(name in os.environ for name in of_torch):
-            return Place(*(int(os.environ[name]) for name in of_torch))
-        return Place(int(os.environ["MUSTER_RANK"]), int(os.environ["MUSTER_GANG_SIZE"]))
+    def from_environment() -> Ranks:
+        torch_variables = ["RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"]
+        if all(name in os.environ for name in torch_variables):
+            return Ranks(*(int(os.environ[name]) for name in torch_variables))
+        return Ranks(int(os.environ["MUSTER_RANK"]), int(os.environ["MUSTER_GANG_SIZE"]))
 
 
 class Session:
@@ -57,14 +57,14 @@ class Session:
         self.should_save = False
         self.should_stop = False
         self._folders = Folders(folder)
-        self._place = Place()
+        self._ranks = Ranks()
         self._generation = int(os.environ.get("MUSTER_GENERATION", "0"))
         self._connection: Connection | None = None
-        self._committed: int | None = None
+        self._committed_step: int | None = None
         self._uncommitted: list[Path] = []
         self._upload: str | None = None
         self._copier: Copier | None = None
-        self._left = threading.Event()
+        self._groups_destroyed = threading.Event()
 
     def join(self, settings: Message) -> Checkpoint | None:
         path = os.environ.get("MUSTER_SOCKET")
@@ -72,7 +72,7 @@ class Session:
             if "MUSTER_JOB_UID" in os.environ:
                 self._warn("checkpoints are neither committed nor resumed: upgrade the agent")
             return None
-        self._place = place = Place.from_environment()
+        self._ranks = ranks = Ranks.from_environment()
         job = f"{os.environ['MUSTER_JOB']}-{os.environ['MUSTER_JOB_UID'][:8]}"
         self._folders = Folders(self._folders.root / job)
         self._connection = connection = Connection(path)
@@ -80,9 +80,9 @@ class Session:
         self._upload = settings["upload"] and f"{settings['upload']}/{job}"
         self._start_copier(connection, timeout)
         hello = {
-            "version": _VERSION,
-            "rank": place.rank,
-            "local_size": place.local_size,
+            "version": _PROTOCOL_VERSION,
+            "rank": ranks.rank,
+            "local_size": ranks.local_size,
             "settings": {**settings, "folder": str(self._folders.root), "upload": self._upload},
         }
         report_exceptions(connection)
@@ -94,21 +94,23 @@ class Session:
             )
             self._connection = None
             return None
-        serve_stacks(Connection(path), place.rank, lambda: _process_groups.abort(self._left))
+        serve_stacks(
+            Connection(path), ranks.rank, lambda: _process_groups.abort(self._groups_destroyed)
+        )
         if reply["reply"] == "verify":
-            self._await_folder(self._folders.has_checkpoints, timeout)
-        self._make_root(timeout)
+            self._wait_for_folder(self._folders.has_checkpoints, timeout)
+        self._create_root(timeout)
         while reply["reply"] == "verify":
             reply = connection.call(self._verify(reply))
         latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None
         current = CheckpointId(self._generation, 0)
-        if place.local_rank == 0:
+        if ranks.local_rank == 0:
             kept = [CheckpointId(**fields) for fields in reply["kept"]]
             for folder in self._folders.uncommitted_since(kept, before=current):
                 self._retain_uncommitted(folder)
-        self._tidy(reply, latest, before=current)
+        self._sync_folders(reply, latest, before=current)
         if latest:
-            # The checkpoint that the replica was started with may have been damaged.
+            # The shim set these before verification, which may have chosen an older checkpoint.
             os.environ["MUSTER_RESUME_DIR"] = str(self._folders.publish(latest))
             os.environ["MUSTER_RESUME_STEP"] = str(latest.step)
         return Checkpoint(latest.step, self._folders.publish(latest)) if latest else None
@@ -133,8 +135,10 @@ class Session:
         new = NewCheckpoint(step, self._folders.staging(checkpoint))
         try:
             yield new
-            check_written(new, self._place.rank)
-            shards = seal(new, self._place.rank, self._place.size, sees_all=not self._upload)
+            check_written(new, self._ranks.rank)
+            shards = seal(
+                new, self._ranks.rank, self._ranks.size, is_shared_folder=not self._upload
+            )
         except BaseException as error:
             if is_disk_full(error, self._folders.root):
                 # Without this space, no later checkpoint could be committed either.
@@ -145,11 +149,11 @@ class Session:
             raise
         reply = connection.call({"done": asdict(shards)})
         if reply["reply"] == "committed":
-            if self._committed is None and not self._upload:
+            if self._committed_step is None and not self._upload:
                 self._warn_unless_shared(checkpoint)
-            new.committed, self._committed, self.should_stop = True, step, reply["stop"]
+            new.committed, self._committed_step, self.should_stop = True, step, reply["stop"]
             self._uncommitted.clear()
-            self._tidy(reply, checkpoint, before=checkpoint)
+            self._sync_folders(reply, checkpoint, before=checkpoint)
         elif reply["reply"] == "aborted":
             self._retain_uncommitted(new._folder)
             self._warn(
@@ -163,11 +167,11 @@ class Session:
     def _finish_repeated_save(self, new: NewCheckpoint, checkpoint: CheckpointId) -> None:
         """Handles a block whose step is not above the previous one, and so has no barrier."""
         step, location = new.step, new._folder
-        if self._committed != step:
+        if self._committed_step != step:
             problem = "this step or a later one was saved before"
         else:
             committed = self._folders.publish(checkpoint)
-            check_written(new, self._place.rank, committed)
+            check_written(new, self._ranks.rank, committed)
             conflicts, has_added = add_files(new, committed)
             if conflicts:
                 problem = f"its checkpoint already has another version of {', '.join(conflicts)}"
@@ -192,8 +196,8 @@ class Session:
         while len(self._uncommitted) > keep:
             shutil.rmtree(self._uncommitted.pop(0), ignore_errors=True)
 
-    def survives(self, error: Exception) -> bool:
-        """Ends the generation. Answers whether this process is asked to pause."""
+    def report_failure(self, error: Exception) -> bool:
+        """Fails the generation. Returns whether this process should pause for the next one."""
         if self._connection:
             report(self._connection, error)
             try:
@@ -209,7 +213,7 @@ class Session:
         assert self._connection
         if self._copier:
             self._copier.close()
-        _process_groups.destroy(self._left)
+        _process_groups.destroy(self._groups_destroyed)
         reply = self._connection.call({"paused": {}})
         self._connection.close()
         if reply["reply"] != "adopt":
@@ -218,33 +222,33 @@ class Session:
         self._warn(f"this process goes on in generation {os.environ['MUSTER_GENERATION']}")
 
     def _start_copier(self, connection: Connection, timeout: float) -> None:
-        """Before `hello`, whose reply waits until the checkpoint is on this node."""
-        place = self._place
-        if self._upload and place.local_rank == 0:
-            self._make_root(timeout)
+        """Must run before `hello`, whose reply waits until the copier has fetched the files."""
+        ranks = self._ranks
+        if self._upload and ranks.local_rank == 0:
+            self._create_root(timeout)
             setup = {
                 "socket": os.environ["MUSTER_SOCKET"],
                 "node": os.environ["MUSTER_NODE"],
                 "folder": str(self._folders.root),
                 "upload": self._upload,
-                "ranks": {"start": place.rank, "end": place.rank + place.local_size},
-                "world_size": place.size,
+                "ranks": {"start": ranks.rank, "end": ranks.rank + ranks.local_size},
+                "world_size": ranks.size,
             }
-            # A process that waits for the last upload does not hang.
+            # Disconnect first, so that waiting for the last upload is not taken for a hang.
             self._copier = Copier(setup, timeout, before_exit=connection.close)
 
-    def _await_folder(self, is_there: Callable[[], bool], timeout: float) -> None:
+    def _wait_for_folder(self, is_ready: Callable[[], bool], timeout: float) -> None:
         """A node may start replicas before it has mounted its file systems."""
-        if not is_there():
-            seconds = min(timeout, _MOUNTED_WITHIN_SECONDS)
+        if not is_ready():
+            seconds = min(timeout, _MOUNT_TIMEOUT_SECONDS)
             self._warn(f"{self._folders.root} is missing or empty; waiting up to {seconds:g} s")
-            until = time.monotonic() + seconds
-            while not is_there() and time.monotonic() < until:
+            deadline = time.monotonic() + seconds
+            while not is_ready() and time.monotonic() < deadline:
                 time.sleep(0.2)
 
-    def _make_root(self, timeout: float) -> None:
-        """Fails now, and not after the first hour of training."""
-        self._await_folder(lambda: not self._folders.is_missing(), timeout)
+    def _create_root(self, timeout: float) -> None:
+        """Creates the folder at the start, so that a wrong path does not cost hours of training."""
+        self._wait_for_folder(lambda: not self._folders.is_missing(), timeout)
         root = self._folders.root
         advice = "give muster.init() a folder that the job can write to"
         try:
@@ -257,16 +261,18 @@ class Session:
 
     def _verify(self, order: Message) -> Message:
         folder = self._folders.publish(CheckpointId(**order["checkpoint"]))
-        # The gang that wrote it may have had another size.
-        ranks = range(self._place.rank, order["shards"], self._place.size)
+        # The gang that wrote the checkpoint may have had another size.
+        indices = range(self._ranks.rank, order["shards"], self._ranks.size)
         try:
-            return {"done": asdict(verify(folder, ranks))}
+            return {"done": asdict(verify(folder, indices))}
         except Error as error:
             return {"failed": str(error)}
 
-    def _tidy(self, reply: Message, latest: CheckpointId | None, before: CheckpointId) -> None:
-        # One process of each replica, because nodes may have folders of their own.
-        if self._place.local_rank == 0:
+    def _sync_folders(
+        self, reply: Message, latest: CheckpointId | None, before: CheckpointId
+    ) -> None:
+        # One process in each replica does this, because the nodes may not share the folder.
+        if self._ranks.local_rank == 0:
             if latest:
                 self._folders.publish(latest)
                 self._folders.point_latest_at(latest)
@@ -281,5 +287,5 @@ class Session:
             )
 
     def _warn(self, text: str, *, in_every_process: bool = False) -> None:
-        if in_every_process or self._place.local_rank == 0:
+        if in_every_process or self._ranks.local_rank == 0:
             print(f"muster: {text}", file=sys.stderr, flush=True)

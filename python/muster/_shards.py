@@ -1,4 +1,4 @@
-"""A shard is the files of one process, and a manifest with their sizes and SHA-256."""
+"""Shards. A shard consists of one process's files and a manifest with their sizes and SHA-256."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Checkpoint:
     folder: Path
 
     def path(self, name: str) -> Path:
-        """A file or folder that any rank has written."""
+        """Returns the path of a file or folder that any rank has written."""
         return self.folder / name
 
 
@@ -41,13 +41,13 @@ class NewCheckpoint:
     step: int
     _folder: Path
     committed: bool = False
-    """After the block: whether it is known to count."""
+    """After the block: whether the files are known to be in a committed checkpoint."""
     _own: list[Path] = field(default_factory=list)
     _shared: list[Path] = field(default_factory=list)
 
     def path(self, name: str) -> Path:
         """Where to write a file or folder that no other rank writes."""
-        self._own.append(self._place(name))
+        self._own.append(self._prepare_path(name))
         return self._own[-1]
 
     def shared(self, name: str) -> Path:
@@ -55,10 +55,10 @@ class NewCheckpoint:
 
         Every rank has to call it, and all files have to be complete when any leaves the block.
         """
-        self._shared.append(self._place(name))
+        self._shared.append(self._prepare_path(name))
         return self._shared[-1]
 
-    def _place(self, name: str) -> Path:
+    def _prepare_path(self, name: str) -> Path:
         parts = Path(name).parts
         if not parts or parts[0] in ("/", MANIFESTS) or ".." in parts:
             raise ValueError(f"{name!r} is no name within a checkpoint, such as 'model.pt'")
@@ -68,7 +68,7 @@ class NewCheckpoint:
 
 @dataclass
 class Shards:
-    """Shards taken together, as they are acknowledged."""
+    """The number, total size and combined digest of shards, as a process acknowledges them."""
 
     count: int = 0
     bytes: int = 0
@@ -100,7 +100,7 @@ def check_written(new: NewCheckpoint, rank: int, committed: Path | None = None) 
 
 
 def _is_complete(path: Path) -> bool:
-    return bool(_names(path.parent, [path])) and not _is_unfinished_dcp(path)
+    return bool(_list_files(path.parent, [path])) and not _is_unfinished_dcp(path)
 
 
 def _is_unfinished_dcp(path: Path) -> bool:
@@ -119,7 +119,7 @@ def add_files(new: NewCheckpoint, committed: Path) -> tuple[list[str], bool]:
         name = path.relative_to(new._folder)
         target = committed / name
         try:
-            files = _names(new._folder, [path])
+            files = _list_files(new._folder, [path])
             if not target.exists() and _is_complete(path):
                 for file in files:
                     sync(new._folder / file)
@@ -156,26 +156,26 @@ def is_disk_full(error: BaseException, folder: Path) -> bool:
     return isinstance(error, OSError) and error.errno in full
 
 
-def seal(new: NewCheckpoint, rank: int, size: int, *, sees_all: bool) -> Shards:
+def seal(new: NewCheckpoint, rank: int, size: int, *, is_shared_folder: bool) -> Shards:
     """Makes the files of this process durable, and writes their manifest."""
     folder = new._folder
-    own, shared = _names(folder, new._own), _names(folder, new._shared)
+    own, shared = _list_files(folder, new._own), _list_files(folder, new._shared)
     _claim(folder, own)
-    if sees_all:
-        share = (name for name in shared - own if zlib.crc32(name.encode()) % size == rank)
+    if is_shared_folder:
+        assigned = (name for name in shared - own if zlib.crc32(name.encode()) % size == rank)
     else:
-        # Only the processes of this node see these. Each takes the next when it has hashed one.
-        share = (name for name in sorted(shared - own) if _is_first(folder, f"/shared/{name}"))
+        # Only this node's processes see these files. Each claims the next after hashing one.
+        assigned = (name for name in sorted(shared - own) if _try_claim(folder, f"/shared/{name}"))
     files = [
         {"name": name, "size": (folder / name).stat().st_size, "sha256": _sha256(folder / name)}
-        for name in chain(sorted(own), share)
+        for name in chain(sorted(own), assigned)
     ]
     manifest = f"{MANIFESTS}/{rank}.json"
-    # Two processes that take themselves for one rank must not overwrite each other.
+    # Two processes that claim the same rank must not overwrite each other.
     with open(folder / manifest, "x") as out:
         json.dump(files, out)
     written = {Path(manifest), *(Path(str(file["name"])) for file in files)}
-    for path in written.union(*(one.parents for one in written)):
+    for path in written.union(*(file.parents for file in written)):
         sync(folder / path)
     sync(folder.parent)
     shards = Shards()
@@ -184,15 +184,15 @@ def seal(new: NewCheckpoint, rank: int, size: int, *, sees_all: bool) -> Shards:
 
 
 def _claim(folder: Path, names: set[str]) -> None:
-    """A file that two ranks write would fit the manifest of one of them at most."""
+    """Detects a file that two ranks write, which could match only one of their manifests."""
     (folder / _CLAIMS).mkdir(parents=True, exist_ok=True)
     for name in names:
-        if not _is_first(folder, name):
+        if not _try_claim(folder, name):
             advice = "write it in one rank only, or put the rank in its name"
             raise Error(f"another rank has written {name}, too; {advice}")
 
 
-def _is_first(folder: Path, claim: str) -> bool:
+def _try_claim(folder: Path, claim: str) -> bool:
     try:
         (folder / _CLAIMS / hashlib.sha256(claim.encode()).hexdigest()).touch(exist_ok=False)
     except FileExistsError:
@@ -221,9 +221,9 @@ def verify(folder: Path, ranks: Iterable[int]) -> Shards:
 
 
 def discard(new: NewCheckpoint) -> None:
-    """Frees the space of this process's own files. Other ranks may still write beside them."""
+    """Deletes only this process's own files, because other ranks may still be writing theirs."""
     with suppress(OSError):
-        for name in _names(new._folder, new._own):
+        for name in _list_files(new._folder, new._own):
             (new._folder / name).unlink()
 
 
@@ -232,16 +232,16 @@ def sync(path: Path) -> None:
     try:
         os.fsync(descriptor)
     except OSError:
-        # Some network file systems cannot do it for a folder.
+        # Some network file systems cannot sync a folder.
         if not path.is_dir():
             raise
     finally:
         os.close(descriptor)
 
 
-def _names(folder: Path, paths: list[Path]) -> set[str]:
-    found = (one for path in paths for one in (path, *path.rglob("*")))
-    return {str(one.relative_to(folder)) for one in found if one.is_file()}
+def _list_files(folder: Path, paths: list[Path]) -> set[str]:
+    found = (entry for path in paths for entry in (path, *path.rglob("*")))
+    return {str(entry.relative_to(folder)) for entry in found if entry.is_file()}
 
 
 def _sha256(path: Path) -> str:

@@ -1,4 +1,4 @@
-"""Lines of JSON, with open files beside them. Each is answered before the next is sent."""
+"""Lines of JSON with attached file descriptors. Each is answered before the next is sent."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from contextlib import suppress
 from typing import Any
 
 
-def send(to: socket.socket, message: object, files: Sequence[int] = ()) -> None:
+def send(connection: socket.socket, message: object, fds: Sequence[int] = ()) -> None:
     line = json.dumps(message).encode() + b"\n"
-    sent = socket.send_fds(to, [line], files) if files else 0
+    sent = socket.send_fds(connection, [line], fds) if fds else 0
     if sent < len(line):
-        to.sendall(line[sent:])
+        connection.sendall(line[sent:])
 
 
-def tell(client: socket.socket, message: object) -> None:
-    """A client that was killed need not know."""
+def try_send(client: socket.socket, message: object) -> None:
+    """Sends a message, and ignores the error if the client was killed."""
     with suppress(OSError):
         send(client, message)
 
 
-def receive(source: socket.socket, files: list[int]) -> Any:
-    """Adds the files that come with the message to `files`."""
+def receive(connection: socket.socket, fds: list[int]) -> Any:
+    """Returns the next message, and appends its file descriptors to `fds`."""
     line = b""
     while not line.endswith(b"\n"):
-        piece, more, _, _ = socket.recv_fds(source, 1 << 16, 4)
-        files += more
-        if not piece:
+        chunk, received, _, _ = socket.recv_fds(connection, 1 << 16, 4)
+        fds += received
+        if not chunk:
             raise ConnectionResetError("the other side has ended")
-        line += piece
+        line += chunk
     return json.loads(line)

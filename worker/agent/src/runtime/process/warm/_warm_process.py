@@ -1,4 +1,4 @@
-"""Makes of a fork what a fresh Python in the client's place would be, and watches over it."""
+"""Makes a fork equivalent to a fresh interpreter started by the client, and supervises it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import types
 from contextlib import suppress
 from typing import Any
 
-from _warm_messages import send, tell
+from _warm_messages import send, try_send
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 PR_SET_PDEATHSIG, PR_SET_NAME, PR_SET_CHILD_SUBREAPER = 1, 15, 36
@@ -25,62 +25,62 @@ CAPABILITY_VERSION = 0x20080522
 LIMITS = {getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")}
 
 
-def start(request: Any, files: list[int], imported: set[str]) -> None:
-    """Returns in the process of the program, once the client lets it begin."""
-    client, standard = socket.socket(fileno=files[0]), files[1:]
+def start(request: Any, fds: list[int], imported: set[str]) -> None:
+    """Forks the program from its supervisor. Returns in the program once the client allows it."""
+    client, stdio = socket.socket(fileno=fds[0]), fds[1:]
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     os.setsid()
-    check(LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+    check_errno(LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
     parent = os.getpid()
     program = os.fork()
-    for number, file in enumerate(standard):
+    for number, file in enumerate(stdio):
         if not program:
             os.dup2(file, number)
         os.close(file)
     if program:
         try:
-            # By this name `muster top` knows whose its children are.
+            # `muster top` uses this name to attribute the children to their replica.
             LIBC.prctl(PR_SET_NAME, b"warm:%d" % request["pid"], 0, 0, 0)
-            watch(client, program)
+            supervise(client, program)
         finally:
             os._exit(0)
     try:
-        enter(request)
-        check(LIBC.prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0))
-        renew(request, imported)
+        adopt_client_context(request)
+        check_errno(LIBC.prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0))
+        reset_interpreter(request, imported)
         send(client, {"ready": os.getpid()})
         if client.recv(1) and os.getppid() == parent:
             return client.close()
     except Exception as error:
-        tell(client, {"cold": str(error)})
+        try_send(client, {"cold": str(error)})
     os._exit(1)
 
 
-def watch(client: socket.socket, program: int) -> None:
-    """Tells the client how the program ends. When the client is gone, kills all that is left."""
-    woken, wake = os.pipe2(os.O_NONBLOCK)
+def supervise(client: socket.socket, program: int) -> None:
+    """Reports the program's exit to the client. Kills all descendants once the client is gone."""
+    wakeup_reader, wakeup_writer = os.pipe2(os.O_NONBLOCK)
     signal.signal(signal.SIGCHLD, lambda *_: None)
-    signal.set_wakeup_fd(wake)
-    # It is the shim that stops replicas.
+    signal.set_wakeup_fd(wakeup_writer)
+    # The shim stops replicas, so the supervisor outlives SIGTERM.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    waiting = select.poll()
-    waiting.register(woken, select.POLLIN)
-    waiting.register(client, 0)
-    left, timeout = True, None
-    while left:
-        ended = {}
+    poller = select.poll()
+    poller.register(wakeup_reader, select.POLLIN)
+    poller.register(client, 0)
+    has_children, timeout = True, None
+    while has_children:
+        exit_codes = {}
         try:
-            while (found := os.waitpid(-1, os.WNOHANG))[0]:
-                ended[found[0]] = os.waitstatus_to_exitcode(found[1])
+            while (child := os.waitpid(-1, os.WNOHANG))[0]:
+                exit_codes[child[0]] = os.waitstatus_to_exitcode(child[1])
         except ChildProcessError:
-            left = False
-        if program in ended:
-            tell(client, {"ended": {"code": ended[program], "left": left}})
-        for file, _ in waiting.poll(timeout) if left else []:
-            if file == woken:
-                os.read(woken, 4096)
+            has_children = False
+        if program in exit_codes:
+            try_send(client, {"ended": {"code": exit_codes[program], "left": has_children}})
+        for file, _ in poller.poll(timeout) if has_children else []:
+            if file == wakeup_reader:
+                os.read(wakeup_reader, 4096)
             else:
-                waiting.unregister(client)
+                poller.unregister(client)
                 timeout = 100
         if timeout:
             kill_children()
@@ -93,8 +93,8 @@ def kill_children() -> None:
                 os.kill(int(pid), signal.SIGKILL)
 
 
-def enter(request: Any) -> None:
-    """Takes the control groups, limits, namespaces and directory of the client."""
+def adopt_client_context(request: Any) -> None:
+    """Adopts the client's control groups, limits, namespaces and working directory."""
     pid = request["pid"]
     os.setsid()
     for group in request["groups"]:
@@ -105,20 +105,22 @@ def enter(request: Any) -> None:
     os.sched_setaffinity(0, os.sched_getaffinity(pid))
     os.setpriority(os.PRIO_PROCESS, 0, os.getpriority(os.PRIO_PROCESS, pid))
     with (
-        open(f"/proc/{pid}/oom_score_adj", "rb") as theirs,
-        open("/proc/self/oom_score_adj", "wb") as ours,
+        open(f"/proc/{pid}/oom_score_adj", "rb") as source,
+        open("/proc/self/oom_score_adj", "wb") as target,
     ):
-        ours.write(theirs.read())
+        target.write(source.read())
     with open(f"/proc/{pid}/status", "rb") as lines:
         status = dict(line.split(b":", 1) for line in lines)
     os.umask(int(status[b"Umask"], 8))
     for kind in ["user", "mnt", "net", "ipc", "uts"]:
         if not os.path.samefile(f"/proc/{pid}/ns/{kind}", f"/proc/self/ns/{kind}"):
             with open(f"/proc/{pid}/ns/{kind}", "rb") as namespace:
-                check(LIBC.setns(namespace.fileno(), 0))
+                check_errno(LIBC.setns(namespace.fileno(), 0))
     if not int(status[b"CapPrm"], 16):
-        # Who enters a user namespace has all rights there until the next exec.
-        check(LIBC.capset((ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)()))
+        # Entering a user namespace grants all capabilities until the next exec, so drop them.
+        check_errno(
+            LIBC.capset((ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)())
+        )
     os.chdir(request["directory"])
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP, signal.SIGXFSZ}:
         if int(status[b"SigIgn"], 16) >> (number - 1) & 1:
@@ -128,34 +130,36 @@ def enter(request: Any) -> None:
             signal.signal(number, signal.default_int_handler if is_interrupt else signal.SIG_DFL)
 
 
-def renew(request: Any, imported: set[str]) -> None:
-    """Sets what the interpreter and its modules have found out when they began."""
+def reset_interpreter(request: Any, imported: set[str]) -> None:
+    """Updates the state that the interpreter and its modules computed when they were loaded."""
     layer = os.path.dirname(os.path.dirname(request["python"]))
     os.environ.clear()
     os.environ.update(request["variables"])
     os.environ["PATH"] = os.environ.get("PATH", os.defpath).replace(f"{layer}/warm:", "")
-    below = site.getsitepackages()[0]
-    packages = below.replace(sys.prefix, layer)
+    base_packages = site.getsitepackages()[0]
+    packages = base_packages.replace(sys.prefix, layer)
     if any(name.endswith(("-info", ".egg-link")) for name in os.listdir(packages)):
         raise RuntimeError(
             "the replica has installed packages; name them in muster.dev/packages instead"
         )
     first = request["arguments"][0]
-    own = [{"-c": "", "-m": os.getcwd()}.get(first, os.path.dirname(os.path.realpath(first)))]
+    search_path = [
+        {"-c": "", "-m": os.getcwd()}.get(first, os.path.dirname(os.path.realpath(first)))
+    ]
     if getattr(sys.flags, "safe_path", False):
-        own = []
+        search_path = []
     if os.environ.get("PYTHONPATH"):
-        own += map(os.path.abspath, os.environ["PYTHONPATH"].split(":"))
-    for folder in filter(os.path.isdir, map(os.path.abspath, own)):
+        search_path += map(os.path.abspath, os.environ["PYTHONPATH"].split(":"))
+    for folder in filter(os.path.isdir, map(os.path.abspath, search_path)):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
-            is_known = module in imported or module == "sitecustomize"
-            if is_known and (
+            is_imported = module in imported or module == "sitecustomize"
+            if is_imported and (
                 name.endswith((".py", ".so")) or os.path.exists(f"{path}/__init__.py")
             ):
                 raise RuntimeError(f"{path} takes the place of a module that is imported already")
-    sys.path.insert(sys.path.index(below), packages)
-    sys.path[:0] = own
+    sys.path.insert(sys.path.index(base_packages), packages)
+    sys.path[:0] = search_path
     sys.executable, sys.prefix, sys.exec_prefix = request["python"], layer, layer
     site.PREFIXES[:] = [layer]
     modules: dict[str, Any] = sys.modules
@@ -168,7 +172,7 @@ def renew(request: Any, imported: set[str]) -> None:
         importlib.reload(modules["sysconfig"])
     if "tempfile" in modules:
         modules["tempfile"].tempdir = None
-    # Python's own generator is seeded anew by the fork.
+    # The fork reseeds only Python's own generator.
     if "numpy.random" in modules:
         modules["numpy.random"].seed()
     if "torch" in modules:
@@ -195,12 +199,12 @@ def run(arguments: list[str]) -> None:
             vars(main).update(__file__=path, __cached__=None, __loader__=loader)
             exec(compile(loader.get_data(path), path, "exec", dont_inherit=True), vars(main))
     except Exception as error:
-        # Without the frames of the server.
+        # Omit the server's frames from the traceback.
         frames = error.__traceback__.tb_next if error.__traceback__ else None
         sys.excepthook(type(error), error.with_traceback(frames), frames)
         sys.exit(1)
 
 
-def check(result: int) -> None:
+def check_errno(result: int) -> None:
     if result:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
