@@ -2,18 +2,24 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread::park_timeout;
+use std::thread::{self, park_timeout};
 use std::time::{Duration, Instant};
 
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
 use muster_disk::{Durability, write_atomic_private};
 use muster_model::ErrorCode;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::args::Global;
 use crate::exit::Failure;
@@ -82,22 +88,25 @@ impl Endpoint {
 
     /// Whether the HTTP API responds.
     fn answers(&self) -> bool {
-        let ask = || -> io::Result<bool> {
-            let is_tls = self.http.starts_with("https://");
-            let address = self.http.split_once("://").map_or(&*self.http, |(_, address)| address);
-            let address: SocketAddr = address.parse().map_err(io::Error::other)?;
-            let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
-            if is_tls {
-                // The daemon has the lock, so it runs; that it accepts connections means that it is not stopping.
-                return Ok(true);
-            }
-            stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-            stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
-            let mut start = [0; 12];
-            stream.read_exact(&mut start)?;
-            Ok(start.ends_with(b" 200"))
-        };
-        ask().unwrap_or(false)
+        let probe =
+            || muster_service::block_on(async { timeout(RESPONSE_TIMEOUT, self.is_live()).await });
+        // The calling thread may already belong to a runtime.
+        let result = thread::scope(|scope| scope.spawn(probe).join());
+        matches!(result, Ok(Ok(Ok(Some(true)))))
+    }
+
+    /// Requests `/livez`. Returns `None` if the request fails.
+    async fn is_live(&self) -> Option<bool> {
+        let address = self.http.split_once("://").map_or(&*self.http, |(_, address)| address);
+        let stream = TcpStream::connect(address.parse::<SocketAddr>().ok()?).await.ok()?;
+        if self.http.starts_with("https://") {
+            // The daemon has the lock, so it runs; that it accepts connections means that it is not stopping.
+            return Some(true);
+        }
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+        tokio::spawn(connection);
+        let request = Request::get("/livez").header(HOST, address).body(String::new()).ok()?;
+        Some(sender.send_request(request).await.ok()?.status() == StatusCode::OK)
     }
 
     /// Writes the endpoint file.

@@ -12,6 +12,7 @@ mod image;
 mod libpod;
 pub mod login;
 
+pub use command::{CommandError, CommandOutput};
 pub use container::{Output, Stand};
 pub use engine::{Engine, listens, sockets};
 pub use exec::Program;

@@ -6,10 +6,14 @@ use std::io;
 use std::path::Path;
 
 use bollard::models::{ContainerCreateBody, ResourcesUlimits};
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use muster_shim::Failure;
 use muster_shim::monitor::NewContainer;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use crate::container::not_started_because;
@@ -22,14 +26,13 @@ pub(crate) async fn create(
     body: ContainerCreateBody,
 ) -> Result<(), Failure> {
     let spec = spec(container, body).to_string();
-    let answer = post(socket, "/v4.0.0/libpod/containers/create", &spec).await;
-    let (status, text) = answer.map_err(|error| not_started_because(&error.to_string()))?;
-    if status == 201 {
+    let response = post(socket, "/v4.0.0/libpod/containers/create", spec).await;
+    let response = response.map_err(|error| not_started_because(&error.to_string()))?;
+    if response.status() == StatusCode::CREATED {
         return Ok(());
     }
-    let told = serde_json::from_str::<Value>(&text).ok();
-    let told = told.as_ref().and_then(|told| told["message"].as_str());
-    Err(not_started_because(told.unwrap_or(&text)))
+    let error: Value = serde_json::from_str(response.body()).unwrap_or_default();
+    Err(not_started_because(error["message"].as_str().unwrap_or(response.body())))
 }
 
 /// A `SpecGenerator` of Podman.
@@ -71,19 +74,51 @@ fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
     })
 }
 
-/// One request on a connection of its own, and the answer's status and body. In HTTP/1.0 the body ends with the connection.
-async fn post(socket: &Path, path: &str, body: &str) -> io::Result<(u16, String)> {
-    let mut stream = UnixStream::connect(socket).await?;
-    let head = format!(
-        "POST {path} HTTP/1.0\r\nHost: podman\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(body.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(|| io::Error::other("the engine's answer is not understood"))?;
-    Ok((status, body.to_owned()))
+/// Sends one request on a connection of its own.
+async fn post(socket: &Path, path: &str, json: String) -> io::Result<Response<String>> {
+    let request =
+        Request::post(path).header(HOST, "podman").header(CONTENT_TYPE, "application/json");
+    let request = request.body(json).map_err(io::Error::other)?;
+    let stream = TokioIo::new(UnixStream::connect(socket).await?);
+    let (mut sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
+    let exchange = async move {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = body.collect().await?.to_bytes();
+        Ok::<_, hyper::Error>(Response::from_parts(
+            head,
+            String::from_utf8_lossy(&body).into_owned(),
+        ))
+    };
+    // The connection ends when the exchange drops its sender, and its errors reach the exchange.
+    tokio::join!(exchange, connection).0.map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::body::Incoming;
+    use hyper::service::service_fn;
+    use tokio::net::UnixListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_is_read_from_a_connection_that_stays_open() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("engine.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let echo = service_fn(|request: Request<Incoming>| async move {
+            assert_eq!((request.method().as_str(), request.uri().path()), ("POST", "/create"));
+            Response::builder().status(StatusCode::CONFLICT).body(request.into_body())
+        });
+        let server = async {
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(stream, echo)
+                .await
+                .unwrap();
+        };
+        let (response, ()) = tokio::join!(post(&socket, "/create", "{}".into()), server);
+        let response = response.unwrap();
+        assert_eq!((response.status(), response.body().as_str()), (StatusCode::CONFLICT, "{}"));
+    }
 }

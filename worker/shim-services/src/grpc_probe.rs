@@ -1,5 +1,6 @@
 //! Probes by the health protocol of gRPC (`grpc.health.v1`), without TLS, as the kubelet makes them.
 
+use std::io;
 use std::time::Instant;
 
 use muster_model::host_of;
@@ -11,30 +12,45 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Asks a server whether one of its services is serving.
-pub(crate) fn check(host: &str, port: u16, service: &str, until: Instant) -> Result<(), String> {
-    muster_service::block_on(async {
-        let answer = timeout_at(until.into(), status(host, port, service)).await;
-        match answer.map_err(|_| NO_ANSWER.to_owned())?? {
-            ServingStatus::Serving => Ok(()),
-            other => Err(format!("the server says {}", other.as_str_name())),
-        }
-    })
-    .map_err(|error| error.to_string())?
+/// Why a probe has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{address}: {source}")]
+    Connect { address: String, source: tonic::transport::Error },
+    #[error("the server says {}", .0.as_str_name())]
+    NotServing(ServingStatus),
+    #[error("the server does not speak the health protocol of gRPC")]
+    Unimplemented,
+    #[error("{:?}: {}", .0.code(), .0.message())]
+    Refused(tonic::Status),
+    #[error("{}", NO_ANSWER)]
+    Timeout,
+    #[error(transparent)]
+    Runtime(#[from] io::Error),
 }
 
-async fn status(host: &str, port: u16, service: &str) -> Result<ServingStatus, String> {
-    let refused = |error: tonic::transport::Error| format!("{}:{port}: {error}", host_of(host));
-    let server = Endpoint::from_shared(format!("http://{}:{port}", host_of(host)));
+/// Asks a server whether one of its services is serving.
+pub(crate) fn check(host: &str, port: u16, service: &str, until: Instant) -> Result<(), Error> {
+    let response = muster_service::block_on(async {
+        timeout_at(until.into(), status(host, port, service)).await
+    })?;
+    match response.unwrap_or(Err(Error::Timeout))? {
+        ServingStatus::Serving => Ok(()),
+        other => Err(Error::NotServing(other)),
+    }
+}
+
+async fn status(host: &str, port: u16, service: &str) -> Result<ServingStatus, Error> {
+    let address = format!("{}:{port}", host_of(host));
+    let refused = |source| Error::Connect { address: address.clone(), source };
+    let server = Endpoint::from_shared(format!("http://{address}"));
     let server = server.and_then(|server| server.user_agent(PROBE_AGENT)).map_err(refused)?;
     let mut client = HealthClient::new(server.connect().await.map_err(refused)?);
     let request = HealthCheckRequest { service: service.to_owned() };
     match client.check(request).await {
         Ok(answer) => Ok(answer.into_inner().status()),
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err("the server does not speak the health protocol of gRPC".into())
-        }
-        Err(status) => Err(format!("{:?}: {}", status.code(), status.message())),
+        Err(status) if status.code() == Code::Unimplemented => Err(Error::Unimplemented),
+        Err(status) => Err(Error::Refused(status)),
     }
 }
 
@@ -58,7 +74,7 @@ mod tests {
         let asked = async |service: &'static str| {
             let until = Instant::now() + Duration::from_secs(20);
             let asking = move || check("127.0.0.1", port, service, until);
-            tokio::task::spawn_blocking(asking).await.unwrap()
+            tokio::task::spawn_blocking(asking).await.unwrap().map_err(|error| error.to_string())
         };
         let conversation = async {
             assert_eq!(asked("").await, Ok(()));

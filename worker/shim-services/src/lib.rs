@@ -1,8 +1,9 @@
 //! L2: what runs beside a replica, in its shim or in a child of the shim, and needs an async runtime.
 //!
-//! These are the endpoints for progress, pushed metrics and torchft, gRPC probes, and the monitors of containers. They outlive the
+//! These are the endpoints for progress, pushed metrics and torchft, probes, and the monitors of containers. They outlive the
 //! agent, as the shim does.
 
+mod command_probe;
 mod grpc_probe;
 mod lighthouse;
 mod monitor;

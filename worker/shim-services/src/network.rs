@@ -6,16 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::launch::Reports;
-use muster_engine::{Engine, Stand};
 use muster_model::{JobKey, LighthouseSettings};
 use muster_shim::record::Launch;
 use muster_shim::{Network, Pushed};
-use tokio::time::{sleep, timeout};
 
-use crate::{grpc_probe, lighthouse, progress, pushed_metrics};
-
-/// How often an engine is asked whether a container runs.
-const AGAIN: Duration = Duration::from_millis(50);
+use crate::{command_probe, grpc_probe, lighthouse, progress, pushed_metrics};
 
 /// The clients and servers that shims do without until a replica needs one.
 pub(crate) struct Clients;
@@ -28,34 +23,17 @@ impl Network for Clients {
         service: &str,
         deadline: Instant,
     ) -> Result<(), String> {
-        grpc_probe::check(host, port, service, deadline)
+        grpc_probe::check(host, port, service, deadline).map_err(|error| error.to_string())
     }
 
-    /// A command that takes too long is left to itself.
     fn run_in_container(
         &self,
         engine: &Path,
         container: &str,
         command: &[String],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), String> {
-        let attempt = async {
-            let engine = Engine::connect(engine).await.map_err(|failure| failure.why)?;
-            // Engines take their time to start a container.
-            while !matches!(engine.stand(container).await, Ok(Some(Stand::Runs(_)))) {
-                sleep(AGAIN).await;
-            }
-            match engine.run(container, command).await? {
-                (0, _) => Ok(()),
-                (code, output) => Err(match muster_shim::last_line(&output) {
-                    Some(line) => format!("exit code {code}: {line}"),
-                    None => format!("exit code {code}"),
-                }),
-            }
-        };
-        let result = muster_service::block_on(async { timeout(patience, attempt).await });
-        let result = result.map_err(|error| error.to_string())?;
-        result.unwrap_or_else(|_| Err(muster_shim::NO_ANSWER.into()))
+        command_probe::check(engine, container, command, timeout).map_err(|error| error.to_string())
     }
 
     fn serve_progress(
@@ -64,14 +42,14 @@ impl Network for Clients {
         directory: &Path,
         report: Box<dyn Fn(String) + Send + Sync>,
     ) -> Result<Reports, String> {
-        progress::serve(job, directory, report)
+        progress::serve(job, directory, report).map_err(|error| error.to_string())
     }
 
     fn serve_metrics(
         &self,
         take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
     ) -> Result<Ipv4Addr, String> {
-        pushed_metrics::serve(take)
+        pushed_metrics::serve(take).map_err(|error| error.to_string())
     }
 
     fn serve_lighthouse(

@@ -34,6 +34,17 @@ const CA: &str = "ca.crt";
 /// The name of the token's file.
 const TOKEN: &str = "token";
 
+/// Why the endpoint is not available.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Certificate(#[from] muster_trust::AuthorityError),
+    #[error(transparent)]
+    File(#[from] muster_trust::FileError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 #[derive(Clone)]
 struct Endpoint {
     path: String,
@@ -47,16 +58,15 @@ pub(crate) fn serve(
     job: &JobKey,
     folder: &Path,
     report: Box<dyn Fn(String) + Send + Sync>,
-) -> Result<Reports, String> {
-    let token = random::hexadecimal().map_err(|error| error.to_string())?;
-    let tls = Loopback::new(SystemTime::now()).map_err(|error| error.to_string())?;
-    fs::create_dir_all(folder).map_err(|error| error.to_string())?;
+) -> Result<Reports, Error> {
+    let token = random::hexadecimal()?;
+    let tls = Loopback::new(SystemTime::now())?;
+    fs::create_dir_all(folder)?;
     for (name, content) in [(CA, tls.ca_pem()), (TOKEN, &token)] {
-        write_private(&folder.join(name), content).map_err(|error| error.to_string())?;
+        write_private(&folder.join(name), content)?;
     }
-    let listener =
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(|error| error.to_string())?;
-    let port = listener.local_addr().map_err(|error| error.to_string())?.port();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let port = listener.local_addr()?.port();
     let path = format!(
         "/apis/trainer.kubeflow.org/v1alpha1/namespaces/{}/trainjobs/{}/status",
         job.namespace, job.name
@@ -68,10 +78,7 @@ pub(crate) fn serve(
             log_error(format_args!("progress reports are not accepted any more: {error}"));
         }
     };
-    thread::Builder::new()
-        .name("progress".into())
-        .spawn(serving)
-        .map_err(|error| error.to_string())?;
+    thread::Builder::new().name("progress".into()).spawn(serving)?;
     Ok(Reports { url, folder: folder.to_string_lossy().into_owned() })
 }
 

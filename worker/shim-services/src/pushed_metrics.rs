@@ -3,6 +3,7 @@
 //! The shim serves it at the port that the package uses, on a loopback address of the replica's own, which its hosts file gives
 //! the name that the package asks for.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::thread;
 
@@ -33,41 +34,48 @@ struct Service {
     kept: Mutex<Vec<MetricLog>>,
 }
 
-/// Serves until the process ends. Answers the address.
-pub(crate) fn serve(take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>) -> Result<Ipv4Addr, String> {
-    let (listener, address) = bind()?;
-    listener.set_nonblocking(true).map_err(|error| error.to_string())?;
-    let service = Service { take, kept: Mutex::default() };
-    let serving = move || {
-        let served = muster_service::block_on(async {
-            let listener = tokio::net::TcpListener::from_std(listener);
-            let incoming = TcpListenerStream::new(listener.map_err(|error| error.to_string())?);
-            let server = Server::builder().add_service(DbManagerServer::new(service));
-            server.serve_with_incoming(incoming).await.map_err(|error| error.to_string())
-        });
-        if let Err(error) = served.map_err(|error| error.to_string()).flatten() {
-            log_error(format_args!("pushed metrics are not accepted any more: {error}"));
-        }
-    };
-    let started = thread::Builder::new().name("metrics".into()).spawn(serving);
-    started.map(|_| address).map_err(|error| error.to_string())
+/// Why the service is not available.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{address}:{}: {source}", PORT)]
+    Bind { address: Ipv4Addr, source: io::Error },
+    #[error(transparent)]
+    Serve(#[from] tonic::transport::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
-/// Every replica has the port to itself, at an address of its own.
-fn bind() -> Result<(TcpListener, Ipv4Addr), String> {
-    let mut last = String::new();
-    for _ in 0..ATTEMPTS {
-        let drawn = random::hexadecimal().map_err(|error| error.to_string())?;
-        let number = u32::from_str_radix(&drawn[..6], 16).unwrap_or_default();
-        let [_, b, c, d] = number.to_be_bytes();
-        // Neither the machine's usual ones, nor a network's own or its broadcast address.
-        let address = Ipv4Addr::new(127, b | 1, c, d.clamp(1, 254));
-        match TcpListener::bind(SocketAddr::from((address, PORT))) {
-            Ok(listener) => return Ok((listener, address)),
-            Err(error) => last = format!("{address}:{PORT}: {error}"),
+/// Serves until the process ends. Returns the address.
+pub(crate) fn serve(take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>) -> Result<Ipv4Addr, Error> {
+    let (listener, address) = (1..ATTEMPTS).find_map(|_| bind().ok()).map_or_else(bind, Ok)?;
+    listener.set_nonblocking(true)?;
+    let service = Service { take, kept: Mutex::default() };
+    thread::Builder::new().name("metrics".into()).spawn(move || {
+        if let Err(error) = accept(listener, service) {
+            log_error(format_args!("pushed metrics are not accepted any more: {error}"));
         }
+    })?;
+    Ok(address)
+}
+
+fn accept(listener: TcpListener, service: Service) -> Result<(), Error> {
+    muster_service::block_on(async {
+        let incoming = TcpListenerStream::new(tokio::net::TcpListener::from_std(listener)?);
+        let server = Server::builder().add_service(DbManagerServer::new(service));
+        Ok(server.serve_with_incoming(incoming).await?)
+    })?
+}
+
+/// Binds the port at a random loopback address, so that every replica has the port to itself.
+fn bind() -> Result<(TcpListener, Ipv4Addr), Error> {
+    let number = u32::from_str_radix(&random::hexadecimal()?[..6], 16).unwrap_or_default();
+    let [_, b, c, d] = number.to_be_bytes();
+    // Neither the machine's usual ones, nor a network's own or its broadcast address.
+    let address = Ipv4Addr::new(127, b | 1, c, d.clamp(1, 254));
+    match TcpListener::bind(SocketAddr::from((address, PORT))) {
+        Ok(listener) => Ok((listener, address)),
+        Err(source) => Err(Error::Bind { address, source }),
     }
-    Err(last)
 }
 
 #[tonic::async_trait]
