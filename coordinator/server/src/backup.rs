@@ -38,7 +38,7 @@ pub enum Error {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        what: String,
+        what: Damage,
     },
     /// The directory is in use.
     #[error("{0} belongs to a member already; restore into an empty --data-dir")]
@@ -46,6 +46,22 @@ pub enum Error {
     /// The directory cannot be written.
     #[error("{0}")]
     Store(String),
+}
+
+/// What is wrong with a backup's file.
+#[derive(Debug, ThisError)]
+pub enum Damage {
+    #[error("is not a Muster backup")]
+    NotABackup,
+    #[error("ends too early: it is not a whole backup")]
+    Truncated,
+    #[error("has format {0}, and this version of Muster reads {FORMAT}")]
+    Format(u32),
+    #[error("is damaged: {0}")]
+    Head(#[from] serde_json::Error),
+    /// The state cannot be decoded, for this reason.
+    #[error("{0}")]
+    State(String),
 }
 
 /// What stands in front of the state.
@@ -104,11 +120,12 @@ pub(crate) fn pieces(state: &State, cluster: &str, term: u64) -> impl Iterator<I
 /// # Errors
 /// See [`Error`]; the directory is left alone then, or is no member's.
 pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
-    let damaged = |what: String| Error::Damaged { path: file.to_path_buf(), what };
+    let damaged = |what| Error::Damaged { path: file.to_path_buf(), what };
     let bytes =
         std::fs::read(file).map_err(|source| Error::File { path: file.to_path_buf(), source })?;
     let (head, rows) = split(&bytes).map_err(damaged)?;
-    let mut state = muster_driver::from_snapshot(Index(head.index), rows).map_err(damaged)?;
+    let mut state = muster_driver::from_snapshot(Index(head.index), rows)
+        .map_err(|error| damaged(Damage::State(error)))?;
     let counts = (state.tables().jobs.len(), state.tables().nodes.len());
     let statuses = state.tables().statuses.iter();
     let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
@@ -139,19 +156,17 @@ fn make_private(path: &Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-fn split(bytes: &[u8]) -> Result<(Head, &[u8]), String> {
-    let no_backup = || "is not a Muster backup".to_owned();
-    let short = || "ends too early: it is not a whole backup".to_owned();
-    let rest = bytes.strip_prefix(MAGIC).ok_or_else(no_backup)?;
-    let (version, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
+fn split(bytes: &[u8]) -> Result<(Head, &[u8]), Damage> {
+    let rest = bytes.strip_prefix(MAGIC).ok_or(Damage::NotABackup)?;
+    let (version, rest) = rest.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
     let version = u32::from_be_bytes(*version);
     if version != FORMAT {
-        return Err(format!("has format {version}, and this version of Muster reads {FORMAT}"));
+        return Err(Damage::Format(version));
     }
-    let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
-    let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| no_backup())?;
-    let (head, rows) = rest.split_at_checked(length).ok_or_else(short)?;
-    let head = serde_json::from_slice(head).map_err(|error| format!("is damaged: {error}"))?;
+    let (length, rest) = rest.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
+    let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| Damage::NotABackup)?;
+    let (head, rows) = rest.split_at_checked(length).ok_or(Damage::Truncated)?;
+    let head = serde_json::from_slice(head)?;
     Ok((head, rows))
 }
 

@@ -24,9 +24,9 @@ mod sessions;
 mod token;
 mod trust;
 
-pub use backup::{Error as RestoreError, Restored, restore};
+pub use backup::{Damage, Error as RestoreError, Restored, restore};
 pub use caches::disk_usage;
 pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinWith};
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started};
 pub use token::token_path;
-pub use trust::{https_authority_path, operator_path};
+pub use trust::{Error as TrustError, https_authority_path, operator_path};

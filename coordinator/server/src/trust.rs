@@ -4,5 +4,5 @@ mod api;
 mod holder;
 
 pub(crate) use api::TrustApi;
-pub(crate) use holder::{Error, Trust};
-pub use holder::{https_authority_path, operator_path};
+pub(crate) use holder::Trust;
+pub use holder::{Error, https_authority_path, operator_path};

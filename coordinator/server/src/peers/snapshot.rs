@@ -10,23 +10,38 @@ use tonic::{Status, Streaming};
 /// How many pieces may wait for the network, or for the disk.
 const WAITING: usize = 4;
 
+/// Why a snapshot was not sent.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("it was replaced by a newer one")]
+    Replaced,
+    #[error(transparent)]
+    Read(#[from] muster_store::Error),
+    #[error("the member does not take it")]
+    Closed,
+    #[error("{}", .0.message())]
+    Refused(#[from] Status),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// Sends the snapshot at the head's index.
 pub(super) async fn send(
     mut client: PeerClient,
     head: wire::SnapshotHead,
     snapshots: Snapshots,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let at = snapshots.positions().into_iter().find(|at| at.index.0 == head.index);
-    let at = at.ok_or("it was replaced by a newer one")?;
-    let mut reader = snapshots.read(at).map_err(|error| error.to_string())?;
+    let at = at.ok_or(Error::Replaced)?;
+    let mut reader = snapshots.read(at)?;
     let head =
         wire::SnapshotHead { term: at.term.0, membership: reader.meta().meta.to_vec(), ..head };
     let (pieces, stream) = mpsc::channel(WAITING);
-    let reading = tokio::task::spawn_blocking(move || -> Result<(), String> {
-        let gone = |_| "the member does not take it".to_owned();
+    let reading = tokio::task::spawn_blocking(move || -> Result<(), Error> {
+        let gone = |_| Error::Closed;
         let first = wire::SnapshotPiece { head: Some(head), ..wire::SnapshotPiece::default() };
         pieces.blocking_send(first).map_err(gone)?;
-        while let Some(data) = reader.next_chunk().map_err(|error| error.to_string())? {
+        while let Some(data) = reader.next_chunk()? {
             let piece =
                 wire::SnapshotPiece { data: data.to_vec(), ..wire::SnapshotPiece::default() };
             pieces.blocking_send(piece).map_err(gone)?;
@@ -35,8 +50,8 @@ pub(super) async fn send(
         pieces.blocking_send(last).map_err(gone)
     });
     let sent = client.send_snapshot(ReceiverStream::new(stream)).await;
-    let read = reading.await.map_err(|error| error.to_string())?;
-    sent.map_err(|status| status.message().to_owned())?;
+    let read = reading.await?;
+    sent?;
     read
 }
 

@@ -24,7 +24,7 @@ const AGAIN: Duration = Duration::from_secs(60);
 
 /// Why a member has no trust.
 #[derive(Debug, Error)]
-pub(crate) enum Error {
+pub enum Error {
     /// The authority.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
