@@ -19,6 +19,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     )?;
     tonic_prost_build::configure()
         .bytes(".muster.v1.LogLine.text")
+        .bytes(".muster.v1.CallInput.data")
+        .bytes(".muster.v1.CallOutput.data")
         .bytes(".muster.v1.ExecInput.stdin")
         .bytes(".muster.v1.ExecOutput.stdout")
         .bytes(".muster.v1.ExecOutput.stderr")

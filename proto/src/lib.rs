@@ -3,6 +3,11 @@
 //! Fields are only ever added; numbers are never reused. The state machine does not know this crate:
 //! the coordinator and the agent translate.
 
+pub mod legacy;
+mod log_cursor;
+
+pub use log_cursor::LogCursor;
+
 /// Version 1 of the protocol.
 #[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod v1 {

@@ -208,3 +208,30 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     members.muster(&["apply", "-f", &held.write(&data).to_string_lossy()]).ok();
     members.wait_for_agreement(&[0, 1, 2]);
 }
+
+#[test]
+fn logs_and_programs_work_when_only_the_agent_or_only_the_coordinator_is_upgraded() {
+    let Some(earlier) = earlier() else { return };
+    for is_agent_upgraded in [true, false] {
+        let mut members = Members::start_of(1, Some(&earlier));
+        let (place, role) = match is_agent_upgraded {
+            true => (&mut members.agent, Role::Agent),
+            false => (&mut members.places[0], Role::Coordinator),
+        };
+        place.stop(role);
+        place.binary = None;
+        place.start(role);
+        members.places[0].wait_until_ready();
+        members.agent.wait_for_node();
+
+        let job = Job::shell("mixed", 0, "echo started; sleep 600").write(members.agent.data());
+        members.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
+        members.agent.wait_for_phase("mixed", "Running");
+        until("the log has its line", || {
+            members.muster(&["logs", "mixed"]).stdout.contains("started").then_some(())
+        });
+        let program = members.muster(&["exec", "mixed", "--", "sh", "-c", "echo inside; exit 7"]);
+        assert_eq!((program.code, program.stdout.trim()), (7, "inside"));
+        members.muster(&["delete", "mixed"]).ok();
+    }
+}

@@ -25,6 +25,7 @@ mod lighthouse;
 mod metrics;
 mod names;
 mod node_rules;
+mod outputs;
 mod phase;
 mod policy;
 mod probe;
@@ -77,6 +78,7 @@ pub use names::{
 pub use node_rules::{
     Excluded, LabelRule, NameRule, NodeFacts, NodeRules, NodeTerm, Obstacle, Rule,
 };
+pub use outputs::StepOutputs;
 pub use phase::{AfterStop, GangPhase, JobPhase, ReplicaPhase};
 pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, SchedulingPolicy, Verdict};
 pub use probe::{Check, Probe, ProbeKind, Probes};

@@ -56,13 +56,13 @@ pub enum MetricsSource {
     },
     /// The program sends them to Katib's `DBManager`.
     Pushed,
-    /// Files that the main container has written, read whole when it has ended: what a step of a pipeline gives.
+    /// Files that are read whole when the main container has ended, and reported as [`crate::StepOutputs`].
     Files {
-        /// Their paths, by the names under which they are reported. A folder reads as the names in it, with `/` between.
+        /// Their paths, by the names under which they are reported.
         paths: BTreeMap<String, String>,
-        /// The name under which it is reported why there is nothing to be had of them: the last lines of a program that has
-        /// failed, or that a file is too large.
-        trouble: String,
+        /// The metric under which a shim of 0.2 reports an error.
+        #[serde(rename = "trouble")]
+        error_metric: String,
     },
 }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use muster_driver::Driver;
 use muster_model::all_reduce::Measurement;
 use muster_model::{JobId, Millis, NodeId};
-use muster_sessions::Questions;
+use muster_sessions::AgentCalls;
 use muster_state::{Body, NodesMeasured, State};
 
 pub(crate) use preflight::preflights;
@@ -20,7 +20,7 @@ pub(crate) use search::Findings;
 /// How a check is run.
 #[derive(Debug)]
 pub(crate) struct Check {
-    pub(crate) agents: Arc<Questions>,
+    pub(crate) agents: Arc<AgentCalls>,
     /// For the names and the history of nodes.
     pub(crate) state: Arc<State>,
     /// The job whose nodes are checked.

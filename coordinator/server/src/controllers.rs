@@ -12,7 +12,7 @@ use muster_controllers::{
 use muster_driver::{Clock, Driver, DriverError};
 use muster_katib::{stopping_rules, suggest};
 use muster_model::{ObjectKey, Reason, Timestamp};
-use muster_sessions::Questions;
+use muster_sessions::AgentCalls;
 use muster_state::State;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
@@ -41,7 +41,7 @@ fn controllers(pipeline_root: String) -> Vec<Box<dyn Controller>> {
 /// Runs the controllers whenever this member leads, until the coordinator stops. `pipeline_root` is where artifacts go.
 pub(crate) async fn run(
     driver: Driver,
-    agents: Arc<Questions>,
+    agents: Arc<AgentCalls>,
     pipeline_root: String,
 ) -> Result<Infallible, DriverError> {
     loop {
@@ -70,7 +70,7 @@ struct Answered {
 /// As long as this member leads.
 async fn lead(
     driver: &Driver,
-    agents: &Arc<Questions>,
+    agents: &Arc<AgentCalls>,
     pipeline_root: &str,
 ) -> Result<(), DriverError> {
     let mut manager = Manager::new(controllers(pipeline_root.to_owned()));
@@ -119,7 +119,7 @@ async fn lead(
 
 async fn ask(
     state: Arc<State>,
-    agents: Arc<Questions>,
+    agents: Arc<AgentCalls>,
     object: ObjectKey,
     question: Question,
 ) -> Answered {

@@ -24,9 +24,7 @@ use muster_proto::v1::peers_server::PeersServer;
 use muster_proto::v1::trust_server::TrustServer;
 use muster_proto::v1::witness_server::WitnessServer;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
-use muster_sessions::{
-    Dial, ExecRelay, Hub, LogRelay, PreparationProgress, Questions, WitnessService,
-};
+use muster_sessions::{AgentCalls, Dial, Hub, PreparationProgress, WitnessService};
 use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Subject};
 use muster_web::{BrowserGuard, WebService, WebStreams};
 use thiserror::Error;
@@ -170,8 +168,8 @@ impl Certifier {
     ///
     /// # Errors
     /// Why there is none.
-    pub fn certify(&self, subject: &Subject) -> Result<Identity, String> {
-        self.0.certify(subject).map_err(|error| error.to_string())
+    pub fn certify(&self, subject: &Subject) -> Result<Identity, crate::TrustError> {
+        self.0.certify(subject)
     }
 }
 
@@ -377,9 +375,7 @@ impl Coordinator {
         let leader = Leader::new(driver.clone(), Arc::clone(&hub), Arc::clone(&waits), lease);
         let leader = Arc::new(leader);
         tasks.spawn(LEADER, stopping(Arc::clone(&leader).run()));
-        let logs = Arc::new(LogRelay::new(Arc::clone(&hub)));
-        let exec_relay = Arc::new(ExecRelay::new(Arc::clone(&hub), tasks.token().clone()));
-        let questions = Arc::new(Questions::new(Arc::clone(&hub)));
+        let calls = Arc::new(AgentCalls::new(Arc::clone(&hub), tasks.token().clone()));
         let feed = Feed::new(driver.clone(), Arc::clone(&hub), Arc::clone(&waits), cluster.clone());
         let feed = Arc::new(feed);
         let following = Arc::clone(&feed);
@@ -388,7 +384,7 @@ impl Coordinator {
             CONTROLLERS,
             stopping(controllers::run(
                 driver.clone(),
-                Arc::clone(&questions),
+                Arc::clone(&calls),
                 self.config.pipeline_root(),
             )),
         );
@@ -414,9 +410,7 @@ impl Coordinator {
             hub: Arc::clone(&hub),
             waits,
             details: Arc::clone(&details),
-            logs: Arc::clone(&logs),
-            exec_relay: Arc::clone(&exec_relay),
-            questions: Arc::clone(&questions),
+            calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: cluster.clone(),
         };
@@ -426,9 +420,7 @@ impl Coordinator {
             hub: Arc::clone(&hub),
             leader,
             details,
-            logs: Arc::clone(&logs),
-            exec_relay: Arc::clone(&exec_relay),
-            questions,
+            calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: Uid(cluster.clone()),
         };
@@ -441,8 +433,7 @@ impl Coordinator {
             feed,
             writer,
             hub: Arc::clone(&hub),
-            logs: Arc::clone(&logs),
-            exec_relay,
+            calls: Arc::clone(&calls),
             guard: Arc::new(guard),
             dial,
             tasks: tasks.clone(),
@@ -453,7 +444,7 @@ impl Coordinator {
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
         metrics.certificate(https.identity().clone());
         metrics.disk(self.config.data.join("coordinator"));
-        let http = HttpContext { readiness: readiness.clone(), metrics, driver, hub, logs };
+        let http = HttpContext { readiness: readiness.clone(), metrics, driver, hub, calls };
         let https = https.identity().clone();
         let apis = Apis { native: api, sessions, peers, http, rest, https, folders, arrivals };
         self.serve(apis, &started, tasks, over);

@@ -17,7 +17,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use muster_driver::Driver;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
-use muster_sessions::{Hub, LogRelay};
+use muster_sessions::{AgentCalls, Hub};
 use muster_trust::{Connection, Incoming, Peer};
 use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
@@ -41,7 +41,7 @@ pub(crate) struct HttpContext {
     pub(crate) metrics: Metrics,
     pub(crate) driver: Driver,
     pub(crate) hub: Arc<Hub>,
-    pub(crate) logs: Arc<LogRelay>,
+    pub(crate) calls: Arc<AgentCalls>,
 }
 
 /// Serves whoever comes in until the daemon stops. axum's own server would wait for the head of a request for ever.
@@ -136,7 +136,7 @@ async fn metrics(State(context): State<HttpContext>) -> impl IntoResponse {
     let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
     context.metrics.sessions.set(gauge(context.hub.session_count()));
     context.metrics.watchers.set(gauge(context.hub.watcher_count()));
-    context.metrics.log_readers.set(gauge(context.logs.reader_count()));
+    context.metrics.log_readers.set(gauge(context.calls.download_count()));
     context.metrics.count(&context.driver.applied());
     let kind =
         [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];

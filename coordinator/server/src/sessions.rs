@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
 use muster_apiserver::{Authorities, Caller, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{
@@ -20,8 +21,7 @@ use muster_proto::v1::agent_message::Body as FromAgent;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::{
-    ExecRelay, Hub, Inbox, Inputs, LogOrder, LogRelay, Outputs, PreparationProgress, Questions,
-    SessionChanges, UntilStop, convert,
+    AgentCalls, ExecOutputs, Hub, Inbox, PreparationProgress, SessionChanges, convert,
 };
 use muster_state::{Accepted, Body, NodeKnows, NodeTopology, ReportReplicas, TaintNode};
 use muster_trust::{Peer, Subject};
@@ -58,9 +58,7 @@ pub(crate) struct SessionContext {
     pub(crate) hub: Arc<Hub>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) details: Arc<PreparationProgress>,
-    pub(crate) logs: Arc<LogRelay>,
-    pub(crate) exec_relay: Arc<ExecRelay>,
-    pub(crate) questions: Arc<Questions>,
+    pub(crate) calls: Arc<AgentCalls>,
     pub(crate) tasks: Tasks,
     /// The cluster's uid: an agent of another cluster is refused.
     pub(crate) cluster: Uid,
@@ -169,7 +167,6 @@ impl AgentService {
         outbound: Outbound,
     ) -> Result<(), Status> {
         let context = &self.context;
-        context.logs.lost(node);
         let (inbox, replaced) = {
             // Sessions of one node begin and end one after the other, so that what is known of it belongs to the last one.
             let mut instances = self.instances();
@@ -192,11 +189,11 @@ impl AgentService {
         {
             let mut instances = self.instances();
             if context.hub.detach_session(node, &inbox) {
-                context.logs.lost(node);
                 instances.remove(&node);
                 context.leader.detached(node);
             }
         }
+        context.calls.session_ended(&inbox);
         // An agent that was killed, or a cable that was pulled, is nothing that is wrong here.
         let ended = match ended {
             Err(status) if std::error::Error::source(&status).is_some() => {
@@ -217,8 +214,9 @@ impl AgentService {
 #[tonic::async_trait]
 impl wire::agents_server::Agents for AgentService {
     type SessionStream = ReceiverStream<Result<wire::CoordinatorMessage, Status>>;
-    type ExecStream = UntilStop<Inputs>;
-    type ExecInPeerStream = Outputs;
+    type ServeCallStream = BoxStream<'static, Result<wire::CallInput, Status>>;
+    type ExecStream = BoxStream<'static, Result<wire::ExecInput, Status>>;
+    type ExecInPeerStream = ExecOutputs;
     type LighthouseStream = lighthouses::Replies;
 
     async fn session(
@@ -259,11 +257,18 @@ impl wire::agents_server::Agents for AgentService {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
+    async fn serve_call(
+        &self,
+        request: Request<Streaming<wire::CallOutput>>,
+    ) -> Result<Response<Self::ServeCallStream>, Status> {
+        self.context.calls.accept(request.into_inner()).await.map(Response::new)
+    }
+
     async fn send_log(
         &self,
         request: Request<Streaming<wire::LogUpload>>,
     ) -> Result<Response<wire::SendLogReply>, Status> {
-        self.context.logs.receive(request.into_inner()).await?;
+        self.context.calls.accept_legacy_log(request.into_inner()).await?;
         Ok(Response::new(wire::SendLogReply {}))
     }
 
@@ -271,15 +276,15 @@ impl wire::agents_server::Agents for AgentService {
         &self,
         request: Request<Streaming<wire::ExecOutput>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        self.context.exec_relay.answer(request.into_inner()).await.map(Response::new)
+        self.context.calls.accept_legacy_exec(request.into_inner()).await.map(Response::new)
     }
 
     async fn exec_in_peer(
         &self,
         request: Request<Streaming<wire::ExecInput>>,
     ) -> Result<Response<Self::ExecInPeerStream>, Status> {
-        let SessionContext { driver, exec_relay, .. } = &self.context;
-        exec_in_peer(driver, exec_relay, request).await.map(Response::new)
+        let SessionContext { driver, calls, .. } = &self.context;
+        exec_in_peer(driver, calls, request).await.map(Response::new)
     }
 
     async fn lighthouse(
@@ -370,6 +375,7 @@ async fn write(
         cluster: context.cluster.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         answers: true,
+        accepts_outputs: true,
         members: context.driver.members().borrow().values().cloned().collect(),
     };
     send(outbound, ToAgent::Welcome(welcome)).await?;
@@ -381,7 +387,7 @@ async fn write(
     book.mark_changed();
     loop {
         tokio::select! {
-            changes = inbox.take() => pass_on(context, node, changes, outbound).await?,
+            changes = inbox.take() => pass_on(context, node, hello, changes, outbound).await?,
             changed = book.changed() => {
                 changed.map_err(|_| status_of(&DriverError::Stopping))?;
                 let addresses = book.borrow_and_update().values().cloned().collect();
@@ -395,6 +401,7 @@ async fn write(
 async fn pass_on(
     context: &SessionContext,
     node: NodeId,
+    hello: &wire::Hello,
     changes: SessionChanges,
     outbound: &Outbound,
 ) -> Result<(), Status> {
@@ -418,18 +425,10 @@ async fn pass_on(
         let uids = changes.gone.into_iter().map(|uid| uid.0).collect();
         send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids })).await?;
     }
-    for order in changes.logs {
-        let body = match order {
-            LogOrder::Open(open) => ToAgent::LogOpen(open),
-            LogOrder::Close(stream) => ToAgent::LogClose(wire::LogClose { stream }),
-        };
-        send(outbound, body).await?;
-    }
-    for order in changes.programs {
-        send(outbound, ToAgent::ExecConnect(order)).await?;
-    }
-    for question in changes.questions {
-        send(outbound, ToAgent::Question(question)).await?;
+    for order in changes.calls {
+        if let Some(body) = order.into_message(hello) {
+            send(outbound, body).await?;
+        }
     }
     Ok(())
 }
@@ -461,7 +460,7 @@ async fn read(
                     taint_full_disk(context, node, is_full).await;
                 }
             }
-            Some(FromAgent::Answer(answer)) => context.questions.answered(node, answer),
+            Some(FromAgent::Answer(answer)) => context.calls.accept_answer(answer),
             Some(FromAgent::Knows(knows)) => {
                 let body = Body::NodeKnows(NodeKnows { node, members: knows.members });
                 context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;

@@ -4,7 +4,7 @@ use muster_coordinator_core::Beat;
 use muster_kinds::replica_labels;
 use muster_model::{
     Attempt, Exit, ExitStatus, Fence, Generation, JobId, Metric, Millis, NodeName, Peer, Progress,
-    Rank, ReplicaId, ResourceName, Sample, Timestamp,
+    Rank, ReplicaId, ResourceName, Sample, StepOutputs, Timestamp,
 };
 use muster_proto::v1 as wire;
 use muster_state::{Order, Ordered, RegisterNode, ReplicaReport, Reported, State};
@@ -34,6 +34,9 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
         wire::report::What::Serving(serving) => Reported::Serving(serving),
         wire::report::What::Progress(wire::ProgramProgress { at_ms, status }) => {
             Reported::Progress(Progress { at: Timestamp(at_ms), json: status })
+        }
+        wire::report::What::Outputs(wire::StepOutputs { values, error }) => {
+            Reported::Outputs(StepOutputs { values: values.into_iter().collect(), error })
         }
         wire::report::What::Metrics(wire::ProgramMetrics { metrics }) => {
             Reported::Metrics(metrics.into_iter().filter_map(metric).collect())
@@ -150,7 +153,7 @@ pub fn clear(id: ReplicaId) -> wire::Order {
     }
 }
 
-fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
+pub(crate) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
     wire::ReplicaRef {
         job: id.job.0,
         rank: id.rank.0,

@@ -14,6 +14,8 @@ use muster_state::Effect;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use crate::calls::CallOrder;
+
 /// What has changed for one subscriber since it last looked.
 #[derive(Debug, Default)]
 pub struct Inbox<T> {
@@ -28,21 +30,8 @@ pub struct SessionChanges {
     pub replicas: BTreeSet<ReplicaId>,
     /// Jobs that are gone.
     pub gone: BTreeSet<Uid>,
-    /// Logs that somebody wants to read, or no longer does.
-    pub logs: Vec<LogOrder>,
-    /// Programs that somebody runs in its replicas.
-    pub programs: Vec<muster_proto::v1::ExecConnect>,
-    /// Questions.
-    pub questions: Vec<muster_proto::v1::Question>,
-}
-
-/// What an agent shall do about a log.
-#[derive(Debug, Clone)]
-pub enum LogOrder {
-    /// Send it.
-    Open(muster_proto::v1::LogOpen),
-    /// Nobody reads it any more.
-    Close(u64),
+    /// Calls that were opened or closed, in their order.
+    pub calls: Vec<CallOrder>,
 }
 
 /// What has changed for a watcher.
@@ -226,14 +215,9 @@ impl Hub {
         ours
     }
 
-    /// The inboxes of sessions, of one node or of all.
-    pub fn sessions(&self, node: Option<NodeId>) -> Vec<Arc<Inbox<SessionChanges>>> {
-        let subscribers = self.subscribers.lock();
-        let wanted = match node {
-            Some(node) => subscribers.sessions.range(node..=node),
-            None => subscribers.sessions.range(..),
-        };
-        wanted.map(|(_, session)| Arc::clone(&session.inbox)).collect()
+    /// The inbox of a node's session.
+    pub(crate) fn session(&self, node: NodeId) -> Option<Arc<Inbox<SessionChanges>>> {
+        self.subscribers.lock().sessions.get(&node).map(|session| Arc::clone(&session.inbox))
     }
 
     /// The nodes whose agents have a session.

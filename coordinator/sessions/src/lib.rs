@@ -1,22 +1,22 @@
 //! L2: the coordinator's side of agent sessions, and the calls that every API makes to agents and to other members.
 //!
-//! The [`Hub`] tells sessions and watchers what commits have changed. The daemon authenticates agents and runs their gRPC service.
+//! The [`Hub`] tells sessions and watchers what commits have changed, and [`AgentCalls`] asks agents for logs, files, programs,
+//! ports and answers. The daemon authenticates agents and runs their gRPC service.
 
+mod calls;
 pub mod convert;
 mod dial;
-mod exec_relay;
 mod hub;
-mod log_relay;
+mod location;
 mod preparation;
-mod questions;
 mod witness;
 
-pub use dial::{Dial, PeerClient};
-pub use exec_relay::{
-    ExecRelay, Inputs, Outputs, ReplicaLocation, UntilStop, first_input, running,
+pub use calls::{
+    AgentCalls, Call, CallError, CallInputs, CallOrder, CallOutput, CallOutputs, ExecInputs,
+    ExecOutputs, LogReader, first_input, port_from_member, port_to_member,
 };
-pub use hub::{Follower, Hub, Inbox, LogOrder, Replaced, SessionChanges, WatchChanges, Watcher};
-pub use log_relay::{LogReader, LogRelay, LogRequest};
+pub use dial::{Dial, PeerClient};
+pub use hub::{Follower, Hub, Inbox, Replaced, SessionChanges, WatchChanges, Watcher};
+pub use location::{NotRunning, ReplicaLocation, running};
 pub use preparation::PreparationProgress;
-pub use questions::Questions;
 pub use witness::WitnessService;

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use muster_model::{
-    EventId, JobId, MemberId, Metric, NodeId, ObjectKey, ReplicaId, RequestId, TokenId, Uid,
+    EventId, JobId, MemberId, Metric, NodeId, ObjectKey, ReplicaId, RequestId, StepOutputs,
+    TokenId, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +123,8 @@ tables! {
     18 timelines: Timeline(JobId => Timeline);
     /// The quorums of torchft's lighthouses, by `NAMESPACE/NAME`.
     19 quorums: Quorum(String => Quorum);
+    /// The outputs of jobs that are steps of pipelines.
+    20 outputs: Outputs(JobId => StepOutputs);
 }
 
 /// The number of the table of requests' outcomes.

@@ -7,7 +7,8 @@ use muster_model::all_reduce::Measurement;
 use muster_model::{
     CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId, Metric,
     Millis, NodeId, NodeName, ObjectKey, Placement, Progress, Reason, ReplicaId, RequestId,
-    Resources, Severity, TaintChange, Timestamp, TokenId, Topology, TrainingReport, Uid,
+    Resources, Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport,
+    Uid,
 };
 
 use crate::change::Changes;
@@ -344,6 +345,8 @@ pub enum Reported {
     Progress(Progress),
     /// What its program measures, all of it.
     Metrics(Vec<Metric>),
+    /// What it returns as a step of a pipeline.
+    Outputs(StepOutputs),
     /// How its training stands.
     Training(Box<TrainingReport>),
     /// Something its owner should know.

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use muster_model::{
     Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, Namespace, NodeId,
-    ObjectKey, Rank, Reason, ReplicaId, RequestId, Resources, Severity, Timestamp, TokenId, Uid,
+    ObjectKey, Rank, Reason, ReplicaId, RequestId, Resources, Severity, StepOutputs, Timestamp,
+    TokenId, Uid,
 };
 
 use crate::change::{Change, Changes};
@@ -90,6 +91,7 @@ pub(crate) struct Draft<'a> {
     revocations: Overlay<'a, String, Revocation>,
     object_events: Overlay<'a, (ObjectKey, EventId), ObjectEvent>,
     metrics: Overlay<'a, Uid, Vec<Metric>>,
+    outputs: Overlay<'a, JobId, StepOutputs>,
     trainings: Overlay<'a, JobId, Training>,
     timelines: Overlay<'a, JobId, Timeline>,
     quorums: Overlay<'a, String, Quorum>,
@@ -120,6 +122,7 @@ impl<'a> Draft<'a> {
             revocations: Overlay::new(&tables.revocations),
             object_events: Overlay::new(&tables.object_events),
             metrics: Overlay::new(&tables.metrics),
+            outputs: Overlay::new(&tables.outputs),
             trainings: Overlay::new(&tables.trainings),
             timelines: Overlay::new(&tables.timelines),
             quorums: Overlay::new(&tables.quorums),
@@ -148,7 +151,7 @@ impl<'a> Draft<'a> {
             timers => Timer, requests => Request, events => Event, members => Member,
             tokens => Token, revocations => Revocation, objects => Object, contents => Contents,
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
-            timelines => Timeline, quorums => Quorum
+            timelines => Timeline, quorums => Quorum, outputs => Outputs
         );
         deletes.reverse();
         puts.append(&mut deletes);
@@ -347,6 +350,10 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_metrics(&mut self, of: Uid, metrics: Option<Vec<Metric>>) {
         self.metrics.set(of, metrics);
+    }
+
+    pub(crate) fn set_outputs(&mut self, job: JobId, outputs: Option<StepOutputs>) {
+        self.outputs.set(job, outputs);
     }
 
     pub(crate) fn training(&self, job: JobId) -> Option<&Training> {
@@ -571,6 +578,7 @@ impl<'a> Draft<'a> {
             self.events.set(key, None);
         }
         self.set_contents(job, None);
+        self.set_outputs(job, None);
         self.set_training(job, None);
         self.set_timeline(job, None);
         self.set_gang(job, None);

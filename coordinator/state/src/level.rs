@@ -113,6 +113,8 @@ pub enum Feature {
     ResourceEvents,
     /// The status of resources other than jobs.
     ResourceStatus,
+    /// A table for the outputs of steps. Without it, they are stored as metrics.
+    StepOutputs,
     /// What a replica says about its own end.
     TerminationMessages,
 }
@@ -134,6 +136,7 @@ impl Feature {
             | Self::ResourceEvents
             | Self::ResourceStatus
             | Self::TerminationMessages => Level::V0_2,
+            Self::StepOutputs => Level::V0_3,
         }
     }
 
@@ -170,6 +173,7 @@ impl fmt::Display for Feature {
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",
+            Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
         })
     }

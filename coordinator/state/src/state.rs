@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use muster_model::{
-    JobId, JobKey, JobKind, JobName, MemberId, MetricsSource, Namespace, NodeId, ObjectKey,
-    ReplicaId, Resources, Timestamp, Uid,
+    JobId, JobKey, JobKind, JobName, MemberId, Namespace, NodeId, ObjectKey, ReplicaId, Resources,
+    StepOutputs, Timestamp, Uid,
 };
 
 use crate::change::{Change, Changes, Write};
@@ -123,6 +123,9 @@ impl State {
             Change::Metrics(key, new) => {
                 replace!(metrics, key, new);
             }
+            Change::Outputs(key, new) => {
+                replace!(outputs, key, new);
+            }
             Change::Training(key, new) => {
                 replace!(trainings, key, new);
             }
@@ -191,12 +194,19 @@ impl State {
     /// pipeline gives is its own, because a run has many.
     #[must_use]
     pub fn measured_for(&self, job: &Job) -> Uid {
-        let source = job.gang.metrics.as_ref().map(|metrics| &metrics.source);
-        if matches!(source, Some(MetricsSource::Files { .. })) {
+        if job.gang.has_outputs() {
             return job.uid.clone();
         }
         let owner = self.owners_of(&Owned::Job(job.id)).first();
         owner.unwrap_or(&job.uid).clone()
+    }
+
+    /// The outputs of a step of a pipeline. They are empty until its replica has ended.
+    #[must_use]
+    pub fn step_outputs(&self, job: &Job) -> StepOutputs {
+        let stored_as_metrics =
+            || self.tables.metrics.get(&job.uid).map(|metrics| StepOutputs::from_metrics(metrics));
+        self.tables.outputs.get(&job.id).cloned().or_else(stored_as_metrics).unwrap_or_default()
     }
 
     /// What counts against the quotas of a namespace; `None`: nothing.

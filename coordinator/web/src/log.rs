@@ -8,8 +8,7 @@ use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::answer::{self, Answer, driver_status};
 use muster_apiserver::{Caller, RestContext};
 use muster_model::{Rank, ReplicaId};
-use muster_proto::v1::LogLine;
-use muster_sessions::LogRequest;
+use muster_proto::v1::{LogCall, LogLine};
 use muster_state::Job;
 use serde_json::Value;
 
@@ -43,15 +42,15 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
     let generation = replica.map_or(generation, |replica| replica.fence.generation.0);
 
     let follow = !is_whole && replica.is_some_and(|replica| !replica.phase.is_exited());
-    let request = LogRequest {
+    let request = LogCall {
         job_uid: job.uid.to_string(),
         replica: name.to_owned(),
         generation,
         follow,
         tail: (!is_whole).then_some(TAIL),
-        ..LogRequest::default()
+        container: None,
     };
-    let reader = context.logs.open(replica.map(|replica| replica.node), request);
+    let reader = context.calls.read_log(replica.map(|replica| replica.node), request);
     let pieces = stream::unfold(Some(reader), move |reader| async move {
         let mut reader = reader?;
         Some(match reader.next().await {

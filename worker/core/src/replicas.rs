@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use muster_model::{
     Exit, ExitStatus, Fence, GenerationContext, LaunchSpec, Metric, Millis, Progress, ReplicaId,
-    Survival, TrainingReport,
+    StepOutputs, Survival, TrainingReport,
 };
 
 /// An order from the coordinator.
@@ -60,6 +60,8 @@ pub enum Update {
     Progress(Progress),
     /// What it measures, all of it.
     Metrics(Vec<Metric>),
+    /// What it returns as a step of a pipeline.
+    Outputs(StepOutputs),
     /// How its training stands.
     Training(Box<TrainingReport>),
 }
@@ -105,6 +107,7 @@ struct Local {
     serving: Option<bool>,
     progress: Option<Progress>,
     metrics: Vec<Metric>,
+    outputs: Option<StepOutputs>,
     training: Option<Box<TrainingReport>>,
 }
 
@@ -122,8 +125,8 @@ impl Replicas {
     }
 
     /// Takes over a replica that the runtime found when the agent started. `seen` is `None` while it is
-    /// still being prepared; `metrics` is what its program had measured when it ended.
-    pub fn adopt(&mut self, spec: LaunchSpec, seen: Option<Observation>, metrics: Vec<Metric>) {
+    /// still being prepared; `updates` is what it had reported when it ended.
+    pub fn adopt(&mut self, spec: LaunchSpec, seen: Option<Observation>, updates: Vec<Update>) {
         if muster_model::seeded_bug("adopt_nothing") {
             return;
         }
@@ -136,7 +139,11 @@ impl Replicas {
             Some(Observation::Exited(exit)) => Stage::Exited(exit),
         };
         let key = (spec.id, spec.fence);
-        self.known.insert(key, Local { metrics, ..Local::new(Box::new(spec), stage) });
+        let mut local = Local::new(Box::new(spec), stage);
+        for update in updates {
+            local.remember(update);
+        }
+        self.known.insert(key, local);
     }
 
     /// Every replica that has not ended.
@@ -349,12 +356,7 @@ impl Replicas {
         if matches!(local.stage, Stage::Exited(_)) {
             return None;
         }
-        match &update {
-            Update::Serving(serving) => local.serving = Some(*serving),
-            Update::Progress(progress) => local.progress = Some(progress.clone()),
-            Update::Metrics(metrics) => local.metrics.clone_from(metrics),
-            Update::Training(report) => local.training = Some(report.clone()),
-        }
+        local.remember(update.clone());
         Some(Action::Update(id, fence, update))
     }
 
@@ -394,7 +396,18 @@ impl Local {
             serving: None,
             progress: None,
             metrics: Vec::new(),
+            outputs: None,
             training: None,
+        }
+    }
+
+    fn remember(&mut self, update: Update) {
+        match update {
+            Update::Serving(serving) => self.serving = Some(serving),
+            Update::Progress(progress) => self.progress = Some(progress),
+            Update::Metrics(metrics) => self.metrics = metrics,
+            Update::Outputs(outputs) => self.outputs = Some(outputs),
+            Update::Training(report) => self.training = Some(report),
         }
     }
 
@@ -403,7 +416,10 @@ impl Local {
         let metrics = Some(&self.metrics).filter(|metrics| !metrics.is_empty());
         let metrics = metrics.cloned().map(Update::Metrics);
         let training = self.training.clone().map(Update::Training);
-        self.serving.map(Update::Serving).into_iter().chain(progress).chain(metrics).chain(training)
+        let outputs = self.outputs.clone().map(Update::Outputs);
+        [self.serving.map(Update::Serving), progress, metrics, outputs, training]
+            .into_iter()
+            .flatten()
     }
 
     fn seen(&self) -> Option<Observation> {

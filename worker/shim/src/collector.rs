@@ -7,7 +7,9 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, Timestamp};
+use muster_model::{
+    Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, StepOutputs, Timestamp,
+};
 
 use crate::metrics::Metrics;
 
@@ -136,23 +138,27 @@ impl Collector {
         }
     }
 
-    /// Reads what the program gives, if it has succeeded, and otherwise says why there is nothing. `find` says where this
-    /// process sees a path of the container.
-    pub(crate) fn read_at_end(&mut self, succeeded: bool, find: impl Fn(&str) -> PathBuf) {
-        let MetricsSource::Files { paths, trouble } = self.source.clone() else { return };
+    /// Reads the outputs of a step that has succeeded, or returns the last lines of one that has failed. `find` maps a path of
+    /// the container to a path of this process.
+    pub(crate) fn read_outputs(
+        &self,
+        succeeded: bool,
+        find: impl Fn(&str) -> PathBuf,
+    ) -> StepOutputs {
+        let mut outputs = StepOutputs::default();
+        let MetricsSource::Files { paths, .. } = &self.source else { return outputs };
         if !succeeded {
-            let last_lines = self.metrics.last_lines();
-            return self.metrics.push(&trouble, wall_clock(), &last_lines);
+            return StepOutputs { error: Some(self.metrics.last_lines()), ..outputs };
         }
         let mut room = VALUES;
         for (name, path) in paths {
-            let file = find(&path);
+            let file = find(path);
             if let Ok(entries) = fs::read_dir(&file) {
                 let names = entries.flatten().map(|one| one.file_name().display().to_string());
                 let names: Vec<String> = names.take(MOST_NAMES).collect();
                 // A part of the names would say that the others are missing.
                 if names.len() < MOST_NAMES {
-                    self.metrics.push(&name, wall_clock(), &names.join("/"));
+                    outputs.values.insert(name.clone(), names.join("/"));
                 }
             }
             let Some(length) = fs::metadata(&file).ok().filter(fs::Metadata::is_file) else {
@@ -163,13 +169,14 @@ impl Collector {
                     "{path} has {} bytes, and {VALUES} are the most that a program can give as values; let it write an artifact",
                     length.len()
                 );
-                return self.metrics.push(&trouble, wall_clock(), &why);
+                return StepOutputs { error: Some(why), ..outputs };
             };
             room = rest;
             if let Ok(bytes) = fs::read(&file) {
-                self.metrics.push(&name, wall_clock(), &String::from_utf8_lossy(&bytes));
+                outputs.values.insert(name.clone(), String::from_utf8_lossy(&bytes).into_owned());
             }
         }
+        outputs
     }
 
     /// The last line of a file may have no end.

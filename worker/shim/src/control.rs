@@ -4,7 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use muster_model::{Metric, Progress, TrainingReport};
+use muster_model::{Metric, Progress, StepOutputs, TrainingReport};
 
 use crate::log_error;
 use crate::protocol::{self, LONGEST, Order, Report, Stage};
@@ -23,6 +23,7 @@ pub(super) struct Control {
     serving: Option<bool>,
     progress: Option<Progress>,
     metrics: Vec<Metric>,
+    outputs: Option<StepOutputs>,
     training: Option<Box<TrainingReport>>,
     /// Notices that no agent has received.
     unsent: Vec<String>,
@@ -44,6 +45,7 @@ impl Control {
             serving: None,
             progress: None,
             metrics: Vec::new(),
+            outputs: None,
             training: None,
             unsent: Vec::new(),
         })
@@ -77,6 +79,12 @@ impl Control {
     pub(super) fn metrics(&mut self, metrics: Vec<Metric>) {
         self.metrics.clone_from(&metrics);
         self.send(&Report::Metrics(metrics));
+    }
+
+    /// Reports what the program returns as a step of a pipeline.
+    pub(super) fn outputs(&mut self, outputs: StepOutputs) {
+        self.outputs = Some(outputs.clone());
+        self.send(&Report::Outputs(outputs));
     }
 
     /// Reports how the training stands, if that has changed.
@@ -126,6 +134,7 @@ impl Control {
         let metrics = Some(&self.metrics).filter(|metrics| !metrics.is_empty());
         let metrics = metrics.cloned().map(Report::Metrics);
         let updates = self.serving.map(Report::Serving).into_iter().chain(progress).chain(metrics);
+        let updates = updates.chain(self.outputs.clone().map(Report::Outputs));
         for update in updates.chain(self.training.clone().map(Report::Training)) {
             greeting.extend(protocol::line(&update));
         }

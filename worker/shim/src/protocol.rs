@@ -5,7 +5,7 @@
 //! older versions, so fields and variants are only ever added, and each side ignores what it does not know.
 
 use muster_model::{
-    Exit, GenerationContext, Metric, Millis, Progress, TrainingOrder, TrainingReport,
+    Exit, GenerationContext, Metric, Millis, Progress, StepOutputs, TrainingOrder, TrainingReport,
 };
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,8 @@ pub enum Report {
     Progress(Progress),
     /// What its program measures, all of it.
     Metrics(Vec<Metric>),
+    /// What it returns as a step of a pipeline. Sent before it has exited.
+    Outputs(StepOutputs),
     /// How its training stands.
     Training(Box<TrainingReport>),
     /// Something for the job's events.

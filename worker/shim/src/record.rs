@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{NodeFacts, Reports, Toolbox};
 use muster_environments::Users;
-use muster_model::{Exit, LaunchSpec, Metric};
+use muster_model::{Exit, LaunchSpec, Metric, StepOutputs};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::cgroup::Groups;
@@ -177,6 +177,9 @@ pub struct ExitRecord {
     /// What its program has measured.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<Metric>,
+    /// What it has returned as a step of a pipeline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outputs: Option<StepOutputs>,
 }
 
 impl Launch {

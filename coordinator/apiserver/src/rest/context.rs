@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, Method};
 use muster_apimachinery::{ApiStatus, Query};
 use muster_driver::Driver;
 use muster_service::Tasks;
-use muster_sessions::{Dial, ExecRelay, Hub, LogRelay};
+use muster_sessions::{AgentCalls, Dial, Hub};
 
 use super::body;
 use super::feed::Feed;
@@ -26,10 +26,8 @@ pub struct RestContext {
     pub writer: Writer,
     /// Who hears of changes.
     pub hub: Arc<Hub>,
-    /// Logs from agents.
-    pub logs: Arc<LogRelay>,
-    /// Programs in replicas.
-    pub exec_relay: Arc<ExecRelay>,
+    /// Logs, programs and ports of replicas.
+    pub calls: Arc<AgentCalls>,
     /// Who may do what.
     pub guard: Arc<Guard>,
     /// How other members are reached.

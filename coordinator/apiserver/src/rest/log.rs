@@ -7,9 +7,9 @@ use axum::http::{HeaderValue, Response, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_driver::Clock;
 use muster_model::{NodeId, ReplicaPhase, Timestamp};
-use muster_proto::v1::LogLine;
+use muster_proto::v1::{LogCall, LogLine};
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_sessions::{LogReader, LogRequest};
+use muster_sessions::LogReader;
 use muster_state::State;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -102,16 +102,15 @@ pub(super) async fn log(
         return Err(waiting("ContainerCreating"));
     };
     let follow = query.flag("follow");
-    let request = LogRequest {
+    let request = LogCall {
         job_uid: place.job_uid,
         replica: place.replica,
         generation,
         follow,
         tail,
         container: Some(options.container.clone()),
-        ..LogRequest::default()
     };
-    let mut reader = context.logs.open(Some(place.node), request);
+    let mut reader = context.calls.read_log(Some(place.node), request);
     // The first lines say whether there is a log at all.
     let first = reader.next().await.map_err(|error| ApiStatus {
         // Clients would try again for long, and the node may never come back: only whoever follows waits.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::Admission;
-use muster_model::{MetricsSource, MetricsSpec, Millis, ObjectKey, Rank, Uid, VolumeSource, WARM};
+use muster_model::{ObjectKey, StepOutputs, Uid, VolumeSource, WARM};
 use muster_pipelines::{Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
@@ -13,8 +13,6 @@ use crate::controller::View;
 use crate::jobs::creation;
 use crate::trials::admit;
 
-/// What is reported in place of the outputs of a step that has failed. No parameter has such a name.
-pub(super) const TROUBLE: &str = "/trouble";
 /// The labels with the names of a step's run and task.
 const LABELS: [&str; 2] = ["pipelines.muster.dev/run", "pipelines.muster.dev/task"];
 /// The annotation with a step's place in its run.
@@ -61,12 +59,7 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
             *of_job = [claims::VOLUME, storage::WORKSPACE_VOLUME].contains(&&*volume.name);
         }
     }
-    admitted.gang.metrics = Some(MetricsSpec {
-        rank: Rank(0),
-        names: step.files.keys().cloned().chain([TROUBLE.to_owned()]).collect(),
-        source: MetricsSource::Files { paths: step.files.clone(), trouble: TROUBLE.into() },
-        every: Millis(0),
-    });
+    admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, Uid(step.id.0.clone()), String::new(), warnings))
 }

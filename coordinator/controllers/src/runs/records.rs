@@ -1,14 +1,11 @@
 //! What the state knows of the steps of a run.
 
-use std::collections::BTreeMap;
-
 use muster_kinds::pipeline::{RESULTS, RunStatus, Taken};
 use muster_model::{JobId, JobPhase, ObjectKey, Uid};
 use muster_pipelines::{Attempt, Record, Run, Step, StepId};
 use muster_state::State;
 use serde::Deserialize;
 
-use super::job::TROUBLE;
 use super::storage;
 use crate::controller::View;
 
@@ -49,10 +46,10 @@ fn record(state: &State, id: JobId) -> Record {
     }
     match status.phase {
         JobPhase::Succeeded => {
-            let mut files = files(state, &job.uid);
-            match files.remove(TROUBLE) {
+            let outputs = state.step_outputs(job);
+            match outputs.error {
                 Some(why) => Record::Failed { why, at: None },
-                None => Record::Succeeded { files },
+                None => Record::Succeeded { files: outputs.values },
             }
         }
         JobPhase::Failed => {
@@ -68,7 +65,7 @@ fn record(state: &State, id: JobId) -> Record {
                         .unwrap_or_default(),
                 };
             let message = storage::explain(&message).unwrap_or(message);
-            let last_lines = files(state, &job.uid).remove(TROUBLE).unwrap_or_default();
+            let last_lines = state.step_outputs(job).error.unwrap_or_default();
             let why = match &*last_lines {
                 "" => message,
                 lines => format!("{message}\n{lines}"),
@@ -77,12 +74,6 @@ fn record(state: &State, id: JobId) -> Record {
         }
         _ => Record::Running,
     }
-}
-
-/// What a step has written.
-fn files(state: &State, job: &Uid) -> BTreeMap<String, String> {
-    let written = state.tables().metrics.get(job).into_iter().flatten();
-    written.map(|file| (file.name.clone(), file.latest.value.clone())).collect()
 }
 
 /// How the result of a step is stored that others may take.

@@ -1,6 +1,7 @@
 //! Whether artifacts are still there.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -9,7 +10,7 @@ use muster_controllers::Runs;
 use muster_model::ObjectKey;
 use muster_pipelines::in_bucket;
 use muster_proto::v1::{answer, question};
-use muster_sessions::Questions;
+use muster_sessions::AgentCalls;
 use muster_state::State;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -24,7 +25,7 @@ static TURNS: Semaphore = Semaphore::const_new(16);
 
 /// Whether each of these URIs is on some node or in its bucket.
 pub(crate) async fn are_there(
-    agents: &Questions,
+    agents: &Arc<AgentCalls>,
     state: &State,
     namespace: &str,
     uris: &BTreeSet<String>,
@@ -37,7 +38,7 @@ pub(crate) async fn are_there(
             };
             matches!(timeout(OF_BUCKETS, location.exists()).await, Ok(Ok(true)))
         } else {
-            let answers = agents.ask(question::About::File(uri.clone()), OF_NODES).await;
+            let answers = agents.ask_all(question::About::File(uri.clone()), OF_NODES).await;
             answers.values().any(|answer| *answer == answer::What::HasFile(true))
         };
         if !is_there {

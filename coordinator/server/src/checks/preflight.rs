@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_driver::{Driver, DriverError};
 use muster_model::{Fence, GangPhase, JobId, NodeId};
-use muster_sessions::Questions;
+use muster_sessions::AgentCalls;
 use muster_state::{Body, Checked, Gang, Preflight, State};
 use tokio::task::JoinSet;
 
@@ -21,7 +21,7 @@ const SENTENCES: usize = 6;
 /// Runs until it is dropped with the leadership.
 pub(crate) async fn preflights(
     driver: &Driver,
-    agents: &Arc<Questions>,
+    agents: &Arc<AgentCalls>,
 ) -> Result<Infallible, DriverError> {
     let mut states = driver.states();
     let (mut seen, mut state) = (Arc::new(State::new()), driver.snapshot().await?);

@@ -10,7 +10,7 @@ use muster_driver::Driver;
 use muster_model::AccessRole;
 use muster_proto::v1 as wire;
 use muster_service::Tasks;
-use muster_sessions::{ExecRelay, Hub, LogRelay, Outputs, PreparationProgress, Questions};
+use muster_sessions::{AgentCalls, ExecOutputs, Hub, PreparationProgress};
 use muster_state::{Body, RemoveNode, State};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -31,9 +31,7 @@ pub(crate) struct ApiContext {
     pub(crate) hub: Arc<Hub>,
     pub(crate) waits: Arc<PendingReasons>,
     pub(crate) details: Arc<PreparationProgress>,
-    pub(crate) logs: Arc<LogRelay>,
-    pub(crate) exec_relay: Arc<ExecRelay>,
-    pub(crate) questions: Arc<Questions>,
+    pub(crate) calls: Arc<AgentCalls>,
     pub(crate) tasks: Tasks,
     pub(crate) cluster: String,
 }
@@ -73,7 +71,7 @@ impl wire::muster_server::Muster for Api {
     type ListAllStream = tokio_stream::Iter<std::vec::IntoIter<Result<wire::ListReply, Status>>>;
     type WatchStream = ReceiverStream<Result<wire::WatchEvent, Status>>;
     type LogsStream = ReceiverStream<Result<wire::LogChunk, Status>>;
-    type ExecStream = Outputs;
+    type ExecStream = ExecOutputs;
     type ChangeStream = Changes;
     type CheckNodesStream = check_nodes::Replies;
     type GetFilesStream = files::Pieces;

@@ -39,7 +39,7 @@ pub(super) async fn check(
         ));
     }
     let check = Check {
-        agents: Arc::clone(&context.questions),
+        agents: Arc::clone(&context.calls),
         state,
         job: None,
         timeout: request.timeout_ms.map_or(Check::TIMEOUT, |ms| Millis(ms.clamp(100, 3_600_000))),

@@ -1,9 +1,9 @@
 //! Files that ranks wrote, on their way from a node to whoever wants them.
 
+use futures_util::TryStreamExt as _;
 use muster_apiserver::{caller, with_code};
 use muster_model::{AccessRole, ErrorCode, Rank, ReplicaId};
 use muster_proto::v1 as wire;
-use muster_sessions::{LogReader, LogRequest};
 use tokio_stream::Stream;
 use tonic::{Code, Request, Status};
 
@@ -30,7 +30,7 @@ pub(super) async fn files(
         let named = |rank: &Rank| wanted.is_empty() || job.gang.rank_name(*rank) == wanted;
         let rank = job.gang.ranks().map(|(rank, ..)| rank).find(named)?;
         let known = state.replica(ReplicaId { job: id, rank });
-        let request = LogRequest {
+        let request = wire::FilesCall {
             job_uid: job.uid.to_string(),
             replica: job.gang.rank_name(rank),
             generation: known.map_or(gang.generation, |one| one.fence.generation).0,
@@ -38,7 +38,6 @@ pub(super) async fn files(
                 directory: job.submit_dir.clone().unwrap_or_default(),
                 ..files
             }),
-            ..LogRequest::default()
         };
         Some((known.map(|one| one.node), request))
     });
@@ -46,14 +45,8 @@ pub(super) async fn files(
         let message = format!("job {name} has no replica {replica:?}");
         return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
-    let reader = context.logs.open(node, request);
-    Ok(Box::pin(futures_util::stream::try_unfold(reader, next)))
-}
-
-async fn next(mut reader: LogReader) -> Result<Option<(wire::FilesPiece, LogReader)>, Status> {
-    let lines = reader.next().await;
-    let lines = lines.map_err(|why| with_code(Code::NotFound, ErrorCode::NOT_FOUND, why))?;
-    let Some(lines) = lines else { return Ok(None) };
-    let data = lines.into_iter().next().unwrap_or_default().text;
-    Ok(Some((wire::FilesPiece { data }, reader)))
+    let pieces = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
+    Ok(Box::pin(
+        pieces.map_err(|error| with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())),
+    ))
 }

@@ -47,7 +47,7 @@ impl Folders for FoldersApi {
                 ready.map(|(id, _)| *id).collect::<Vec<_>>()
             })
             .await?;
-        let answers = self.context.questions.ask(question::About::File(path), LOOK).await;
+        let answers = self.context.calls.ask_all(question::About::File(path), LOOK).await;
         let has = |node: &&NodeId| answers.get(node) == Some(&answer::What::HasFile(true));
         let with = nodes.iter().filter(has).count();
         let count = |count| u32::try_from(count).unwrap_or(u32::MAX);

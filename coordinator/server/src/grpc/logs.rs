@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use muster_apiserver::with_code;
 use muster_model::{ErrorCode, GangPhase, JobId, NodeId, ReplicaId};
+use muster_proto::LogCursor;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_sessions::{LogReader, LogRequest};
+use muster_sessions::LogReader;
 use muster_state::State;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -87,7 +88,7 @@ enum Reading {
     /// It is being sent.
     Open,
     /// It could not be read, or not to its end, and is tried again then; this has been sent.
-    Broken(Sent, Instant),
+    Broken(LogCursor, Instant),
     /// There is nothing more to send.
     Done,
 }
@@ -96,7 +97,7 @@ enum Reading {
 struct End {
     key: Key,
     /// What had been sent when it broke off; `None` at the log's own end.
-    broken: Option<Sent>,
+    broken: Option<LogCursor>,
 }
 
 /// A log that can be opened now.
@@ -128,7 +129,7 @@ impl Logs {
             let mut next = None;
             for log in sight.map(|sight| sight.logs).unwrap_or_default() {
                 let sent = match self.all.get(&log.key) {
-                    None => Sent::default(),
+                    None => LogCursor::default(),
                     Some(Reading::Broken(sent, again)) if !was_over => {
                         if !over && Instant::now() < *again {
                             next = Some(next.map_or(*again, |next: Instant| next.min(*again)));
@@ -162,18 +163,18 @@ impl Logs {
 
     /// Sends one log to the reader on a task of its own, so that a silent rank does not hold back the
     /// others.
-    fn open(&mut self, log: Openable, sent: Sent, ends: &mpsc::Sender<End>) {
+    fn open(&mut self, log: Openable, sent: LogCursor, ends: &mpsc::Sender<End>) {
         self.all.insert(log.key.clone(), Reading::Open);
-        let reader = self.context.logs.open(
+        let reader = self.context.calls.read_log(
             log.node,
-            LogRequest {
+            wire::LogCall {
                 job_uid: log.job_uid,
                 replica: log.key.0.clone(),
                 generation: log.key.1,
                 follow: self.request.follow,
                 // The last lines of now are not those of the first time.
-                tail: self.request.tail.filter(|_| sent == Sent::default()),
-                ..LogRequest::default()
+                tail: self.request.tail.filter(|_| sent.is_at_start()),
+                container: None,
             },
         );
         let pump = Pump { key: log.key, follow: self.request.follow, chunks: self.chunks.clone() };
@@ -204,8 +205,8 @@ struct Pump {
 
 impl Pump {
     /// Sends what comes after `sent`. Answers what has been sent if the log broke off.
-    async fn run(self, mut reader: LogReader, mut sent: Sent) -> Option<Sent> {
-        let mut skip = sent;
+    async fn run(self, mut reader: LogReader, mut sent: LogCursor) -> Option<LogCursor> {
+        sent.rewind();
         loop {
             let next = tokio::select! {
                 next = reader.next() => next,
@@ -213,14 +214,12 @@ impl Pump {
             };
             match next {
                 Ok(Some(mut lines)) => {
-                    let old = lines.iter().take_while(|line| skip.covers(line.time_ns)).count();
-                    lines.drain(..old);
+                    sent.advance(&mut lines);
                     for lines in lines.chunks(LINES) {
                         if self.chunks.send(Ok(self.chunk(lines.to_vec(), false))).await.is_err() {
                             return None;
                         }
                     }
-                    lines.iter().for_each(|line| sent.add(line.time_ns));
                 }
                 Ok(None) => {
                     let _ = self.chunks.send(Ok(self.chunk(Vec::new(), true))).await;
@@ -239,33 +238,6 @@ impl Pump {
 
     fn chunk(&self, lines: Vec<wire::LogLine>, ended: bool) -> wire::LogChunk {
         wire::LogChunk { replica: self.key.0.clone(), generation: self.key.1, lines, ended }
-    }
-}
-
-/// How far a log has been sent. Many lines may have the same time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Sent {
-    /// The time of the last line in nanoseconds.
-    time: u64,
-    /// How many of the last lines have it.
-    lines: u64,
-}
-
-impl Sent {
-    fn add(&mut self, time: u64) {
-        self.lines = if time == self.time { self.lines + 1 } else { 1 };
-        self.time = time;
-    }
-
-    /// Whether a line is one of those that were sent. To be asked of all lines of the log, in their order, until it
-    /// says no.
-    fn covers(&mut self, time: u64) -> bool {
-        if time == self.time {
-            let left = self.lines > 0;
-            self.lines = self.lines.saturating_sub(1);
-            return left;
-        }
-        time < self.time
     }
 }
 
@@ -301,23 +273,4 @@ fn look(state: &State, id: JobId, request: &wire::LogsRequest) -> Option<Sight> 
         })
         .filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0));
     Some(Sight { logs: logs.collect(), over: over || request.generation != 0 })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_log_that_is_read_again_goes_on_behind_its_last_line() {
-        let times = [1, 2, 2, 2, 5, 5];
-        for sent_before in 0..=times.len() {
-            let mut sent = Sent::default();
-            times[..sent_before].iter().for_each(|time| sent.add(*time));
-            let mut skip = sent;
-            let old = times.iter().take_while(|time| skip.covers(**time)).count();
-            assert_eq!(old, sent_before);
-            times[old..].iter().for_each(|time| sent.add(*time));
-            assert_eq!(sent, Sent { time: 5, lines: 2 });
-        }
-    }
 }

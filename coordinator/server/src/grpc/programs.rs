@@ -1,57 +1,79 @@
 //! Who may run a program where.
 
+use std::sync::Arc;
+
 use muster_apiserver::{Caller, caller, status_of, with_code};
 use muster_driver::Driver;
 use muster_model::{
     AccessRole, Attempt, ErrorCode, Fence, Generation, JobId, Rank, ReplicaId, Uid,
 };
 use muster_proto::v1 as wire;
-use muster_sessions::{ExecRelay, Outputs, ReplicaLocation, first_input, running};
+use muster_sessions::{AgentCalls, ExecOutputs, NotRunning, ReplicaLocation, first_input, running};
 use muster_state::State;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::api::ApiContext;
 use super::apply;
 
+/// Why there is no replica to run a program in.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the job is gone")]
+    JobGone,
+    #[error("there is no replica {name:?}; there are: {}", .known.join(", "))]
+    UnknownReplica { name: String, known: Vec<String> },
+    #[error(transparent)]
+    NotRunning(#[from] NotRunning),
+    #[error("the generation that this rank belongs to is over")]
+    StaleGeneration,
+    #[error("that rank is not on this node")]
+    WrongNode,
+    #[error("{0} is no host of this job; /etc/mpi/hostfile lists them")]
+    UnknownHost(String),
+    #[error("{0} has ended")]
+    HostEnded(String),
+}
+
 /// Runs a program for a user.
 pub(super) async fn exec(
     context: &ApiContext,
     request: Request<Streaming<wire::ExecInput>>,
-) -> Result<Outputs, Status> {
+) -> Result<ExecOutputs, Status> {
     let caller = caller(&request)?;
     let (open, inputs) = first_input(request.into_inner()).await?;
     let target = open.target.clone().unwrap_or_default();
     let namespace = apply::namespace(&target.namespace)?;
     caller.require(AccessRole::Editor, Some(&namespace), "run programs in replicas")?;
     let (id, key) = context.find(&target.kind, &target.namespace, &target.name).await?;
-    let place = context.read(move |state| of_job(state, id, &target.replica)).await?;
-    let place = place.map_err(not_there)?;
+    let place = context.read(move |state| of_job(state, id, &target.replica)).await??;
     // Who did what in somebody's job.
     tracing::info!(target: "audit", user = %caller, job = %key, rank = %place.id.rank, command = open.command.first(), "a program is run in a replica");
-    context.exec_relay.connect(place, 0, inputs).await
+    context.calls.exec(place, inputs).await
 }
 
 /// Runs a program for a rank in another replica of its gang.
 pub(crate) async fn exec_in_peer(
     driver: &Driver,
-    exec_relay: &ExecRelay,
+    calls: &Arc<AgentCalls>,
     request: Request<Streaming<wire::ExecInput>>,
-) -> Result<Outputs, Status> {
+) -> Result<ExecOutputs, Status> {
     let caller = caller(&request)?;
     let (open, inputs) = first_input(request.into_inner()).await?;
     let target = open.target.unwrap_or_default();
     let place = driver.read_linearizable(move |state| of_peer(state, &target, &caller)).await;
-    let place = place.map_err(|error| status_of(&error))?.map_err(not_there)?;
-    exec_relay.connect(place, 0, inputs).await
+    let place = place.map_err(|error| status_of(&error))??;
+    calls.exec(place, inputs).await
 }
 
-fn not_there(why: String) -> Status {
-    with_code(Code::FailedPrecondition, ErrorCode::NOT_FOUND, why)
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        with_code(Code::FailedPrecondition, ErrorCode::NOT_FOUND, error.to_string())
+    }
 }
 
 /// A replica of a job by its short name, or the first one.
-fn of_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, String> {
-    let job = state.job(id).ok_or("the job is gone")?;
+fn of_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Error> {
+    let job = state.job(id).ok_or(Error::JobGone)?;
     let mut ranks = job.gang.ranks();
     let found = ranks.find(|(rank, ..)| {
         name.is_empty()
@@ -61,9 +83,9 @@ fn of_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Strin
     let Some((rank, ..)) = found else {
         let known: Vec<_> =
             job.gang.ranks().take(8).map(|(rank, ..)| job.gang.rank_name(rank)).collect();
-        return Err(format!("there is no replica {name:?}; there are: {}", known.join(", ")));
+        return Err(Error::UnknownReplica { name: name.to_owned(), known });
     };
-    running(state, ReplicaId { job: id, rank })
+    Ok(running(state, ReplicaId { job: id, rank })?)
 }
 
 /// The replica that a rank means by a host name.
@@ -71,35 +93,37 @@ fn of_peer(
     state: &State,
     target: &wire::ExecTarget,
     caller: &Caller,
-) -> Result<ReplicaLocation, String> {
+) -> Result<ReplicaLocation, Error> {
     let from = target.from.clone().unwrap_or_default();
-    let over = "the generation that this rank belongs to is over";
-    let job = state.job_by_uid(&Uid(from.job_uid)).ok_or(over)?;
+    let job = state.job_by_uid(&Uid(from.job_uid)).ok_or(Error::StaleGeneration)?;
     let fence = Fence { attempt: Attempt(from.attempt), generation: Generation(from.generation) };
-    let asks = state.replica(ReplicaId { job, rank: Rank(from.rank) }).ok_or(over)?;
+    let asks =
+        state.replica(ReplicaId { job, rank: Rank(from.rank) }).ok_or(Error::StaleGeneration)?;
     if asks.fence != fence {
-        return Err(over.into());
+        return Err(Error::StaleGeneration);
     }
     // An agent speaks for the ranks on its own node.
     if let Caller::Agent { node, .. } = caller
         && state.node(asks.node).is_none_or(|of| of.name.as_str() != node)
     {
-        return Err("that rank is not on this node".into());
+        return Err(Error::WrongNode);
     }
-    let record = state.job(job).ok_or(over)?;
+    let record = state.job(job).ok_or(Error::StaleGeneration)?;
     let host = target.host.split('.').next().unwrap_or_default();
     let named = |rank: Rank| {
         record.gang.replica_name(&record.key.name, rank).is_some_and(|name| name == host)
     };
-    let (rank, ..) = record.gang.ranks().find(|(rank, ..)| named(*rank)).ok_or_else(|| {
-        format!("{} is no host of this job; /etc/mpi/hostfile lists them", target.host)
-    })?;
+    let (rank, ..) = record
+        .gang
+        .ranks()
+        .find(|(rank, ..)| named(*rank))
+        .ok_or_else(|| Error::UnknownHost(target.host.clone()))?;
     let id = ReplicaId { job, rank };
     // All ranks of a generation start together, so that one which is not known to run is about to.
     match state.replica(id) {
         Some(replica) if replica.fence == fence && !replica.phase.is_exited() => {
             Ok(ReplicaLocation { node: replica.node, id, fence })
         }
-        _ => Err(format!("{host} has ended")),
+        _ => Err(Error::HostEnded(host.to_owned())),
     }
 }

@@ -31,7 +31,7 @@ pub(super) async fn stacks(
     let nodes: BTreeSet<NodeId> =
         context.read(|state| state.replicas_of(job).map(|(_, one)| one.node).collect()).await?;
     let about = nodes.into_iter().map(|node| (node, question::About::Stacks(job.0)));
-    let answers = context.questions.ask_each(about.collect(), ANSWERS_WITHIN).await;
+    let answers = context.calls.ask_each(about.collect(), ANSWERS_WITHIN).await;
     let json =
         context.render(move |state| shown(state, job, &answers).to_string().into_bytes()).await?;
     Ok(wire::StacksReply { json })

@@ -33,7 +33,7 @@ pub(super) async fn usage(
     // Agents only talk to the leader; another member says who that is.
     context.read(|_| ()).await?;
     let about = question::About::Usage(wire::UsageWanted {});
-    let answers = context.questions.ask(about, ANSWERS_WITHIN).await.into_iter();
+    let answers = context.calls.ask_all(about, ANSWERS_WITHIN).await.into_iter();
     let usage = |(node, answer)| match answer {
         answer::What::Usage(measured) => Some((node, measured)),
         _ => None,

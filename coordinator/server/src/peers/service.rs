@@ -7,7 +7,7 @@ use muster_apiserver::{forwarded_program, status_of};
 use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
-use muster_sessions::Outputs;
+use muster_sessions::ExecOutputs;
 use muster_state::{Accepted, AddMember, AnnounceMember, Body};
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
@@ -53,7 +53,7 @@ impl PeerService {
 #[tonic::async_trait]
 impl wire::peers_server::Peers for PeerService {
     type ForwardStream = ReceiverStream<Result<wire::ForwardAnswer, Status>>;
-    type ExecStream = Outputs;
+    type ExecStream = ExecOutputs;
 
     async fn exec(
         &self,

@@ -1,7 +1,7 @@
 //! What an agent says of its replicas. A report that is about another node's replica or carries
 //! an old fence is dropped: its order has been overtaken, and the agent learns so from its next orders.
 
-use muster_model::{JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity};
+use muster_model::{JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs};
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
 use crate::draft::Draft;
@@ -45,7 +45,12 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
         }
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
         Reported::Progress(progress) => return set_progress(draft, id.job, progress),
+        // Shims and agents of 0.2 report outputs as metrics.
+        Reported::Metrics(metrics) if draft.the_job(id.job).gang.has_outputs() => {
+            return set_outputs(draft, id.job, StepOutputs::from_metrics(metrics));
+        }
         Reported::Metrics(metrics) => return set_metrics(draft, id.job, metrics),
+        Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
         Reported::Training(report) => return training::reported(draft, id, report),
         Reported::Notice(text) => {
             let name = draft.the_job(id.job).gang.rank_name(id.rank);
@@ -79,6 +84,14 @@ fn set_metrics(draft: &mut Draft<'_>, job: JobId, metrics: &[Metric]) {
     if draft.supports_or_warn(job, Feature::Metrics) {
         let of = draft.base.measured_for(draft.the_job(job));
         draft.set_metrics(of, Some(metrics.to_vec()));
+    }
+}
+
+fn set_outputs(draft: &mut Draft<'_>, job: JobId, outputs: StepOutputs) {
+    if draft.supports(Feature::StepOutputs) {
+        draft.set_outputs(job, Some(outputs));
+    } else {
+        set_metrics(draft, job, &outputs.into_metrics());
     }
 }
 

@@ -1,7 +1,7 @@
 //! What changes about replicas while they run.
 
-use muster_model::{ExitStatus, Metric, Progress, Rank, ReplicaId, Timestamp};
-use muster_state::Reported;
+use muster_model::{ExitStatus, Metric, Progress, Rank, ReplicaId, StepOutputs, Timestamp};
+use muster_state::{Accepted, Apply, Body, Reported};
 
 use crate::world::{Shape, World};
 
@@ -53,4 +53,45 @@ fn metrics_last_as_long_as_the_job_that_nobody_owns() {
     world.delete("ddp").expect("it may go");
     world.settle();
     assert_eq!(world.state.tables().metrics.get(&uid), None);
+}
+
+#[test]
+fn the_outputs_of_a_step_are_the_same_from_old_and_new_agents_and_members() {
+    let values = [("sum".to_owned(), "3".to_owned())].into();
+    let outputs = StepOutputs { values, error: Some("too large".into()) };
+    let metric = |name: &str, value: &str| Metric::new(name.into(), Timestamp(1), value.into());
+    let from_old_agent =
+        Reported::Metrics(vec![metric("sum", "3"), metric("/trouble", "too large")]);
+    for (version, rows) in [("0.2.0", (1, 0)), ("0.3.0", (0, 1))] {
+        for report in [from_old_agent.clone(), Reported::Outputs(outputs.clone())] {
+            let mut world = World::with_nodes(&[2]);
+            crate::owners::announce(&mut world, version).expect("it may");
+            let mut body = world.create("step", &Shape::ddp(0));
+            let Body::Apply(all) = &mut body else { panic!("it applies") };
+            let Apply::Create(create) = &mut all[0] else { panic!("it creates") };
+            create.gang.metrics =
+                Some(StepOutputs::request([("sum".into(), "/out/sum".into())].into()));
+            let Ok(Accepted::Applied(jobs)) = world.command(body).into_result() else {
+                panic!("it is accepted")
+            };
+            let job = jobs[0];
+            world.settle();
+            let id = ReplicaId { job, rank: Rank(0) };
+            let replica = world.state.replica(id).expect("it is placed").clone();
+            world.report(replica.node, id, replica.fence, report);
+            assert_eq!(
+                world.state.step_outputs(world.state.job(job).expect("it is there")),
+                outputs
+            );
+
+            let stored = |world: &World| {
+                (world.state.tables().metrics.len(), world.state.tables().outputs.len())
+            };
+            assert_eq!(stored(&world), rows, "members of {version}");
+            world.end(id, ExitStatus::Code(0));
+            world.delete("step").expect("it may go");
+            world.settle();
+            assert_eq!(stored(&world), (0, 0));
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use muster_agent_core::{Observation, Order, Update};
 use muster_model::{
     Attempt, Exit, ExitStatus, Fence, Generation, GenerationContext, JobId, LaunchSpec, Metric,
-    Millis, Peer, Progress, Rank, ReplicaId, Resources, Sample,
+    Millis, Peer, Progress, Rank, ReplicaId, Resources, Sample, StepOutputs,
 };
 use muster_proto::v1 as wire;
 use tracing::warn;
@@ -50,6 +50,9 @@ pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Repor
         }
         Update::Training(report) => {
             What::Training(serde_json::to_vec(&report).expect("a report has only strings as keys"))
+        }
+        Update::Outputs(StepOutputs { values, error }) => {
+            What::Outputs(wire::StepOutputs { values: values.into_iter().collect(), error })
         }
         Update::Metrics(metrics) => {
             let metrics = metrics.into_iter().map(metric).collect();

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
-use muster_agent_core::{Action, Beat, Deadline, Promise, Replicas, Standing};
+use muster_agent_core::{Action, Beat, Deadline, Promise, Replicas, Standing, Update};
 use muster_blobs::BlobService;
 use muster_model::{Fence, Millis, ReplicaId, ResourceName, Topology, Uid};
+use muster_proto::legacy;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
 use muster_proto::v1::coordinator_message::Body as FromCoordinator;
@@ -26,6 +27,7 @@ use super::all_reduce::AllReduces;
 use super::asking::{self, Told};
 use super::blobs::local_images;
 use super::caches::NodeCaches;
+use super::calls::{Calls, Rpc};
 use super::config::{Config, Error as ConfigError};
 use super::containers::{Containers, NO_CONTAINERS};
 use super::convert;
@@ -38,7 +40,6 @@ use super::link::{InvalidAddress, Link, LinkEvent};
 use super::own_images::{OwnImages, images_folder};
 use super::programs;
 use super::sent_folders::SentFolders;
-use super::uploads::Uploads;
 use super::usage::Meter;
 use super::witness::{PeerListener, SharedStanding};
 use crate::machine::{self, Machine};
@@ -107,11 +108,12 @@ pub struct Agent {
     events: Events,
     link: Link,
     tasks: Tasks,
-    uploads: Uploads,
-    folders: SentFolders,
+    calls: Calls,
     /// With the moment at which its first message was sent.
     session: Option<(mpsc::Sender<wire::AgentMessage>, Millis)>,
     lease: Duration,
+    /// Whether the coordinator of this session has said that it understands the outputs of steps.
+    accepts_outputs: bool,
     /// Orders whose last piece has not come yet.
     pieces: wire::Orders,
     data: PathBuf,
@@ -200,7 +202,7 @@ impl Agent {
         let mut replicas = Replicas::new();
         for found in adopted {
             info!(replica = %found.spec.name, fence = %found.spec.fence, "took over a replica");
-            replicas.adopt(found.spec, found.seen, found.metrics);
+            replicas.adopt(found.spec, found.seen, found.updates);
         }
         let promise = config.promise();
         let (agreed, members) = identity.agreed();
@@ -252,6 +254,7 @@ impl Agent {
         });
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
+            calls: Calls::new(Arc::clone(&runtime), folders, link.clone(), tasks.clone()),
             meter: Meter::new(&machine.gpus, Arc::clone(&runtime)),
             lost_gpus,
             topology,
@@ -262,10 +265,9 @@ impl Agent {
             events,
             link,
             tasks,
-            uploads: Uploads::default(),
-            folders,
             session: None,
             lease: FIRST_LEASE,
+            accepts_outputs: false,
             pieces: wire::Orders::default(),
             data: config.data,
             disk_full: false,
@@ -360,24 +362,27 @@ impl Agent {
 
     async fn take_link_event(&mut self, event: LinkEvent) {
         match event {
-            LinkEvent::Up(session, sent) => self.session = Some((session, sent)),
+            LinkEvent::Up(session, sent) => {
+                self.session = Some((session, sent));
+                self.accepts_outputs = false;
+            }
             LinkEvent::Down => {
                 self.session = None;
                 self.pieces = wire::Orders::default();
-                self.uploads.close_all();
+                self.calls.close_uploads();
             }
             LinkEvent::Message(message) => match message.body {
                 Some(FromCoordinator::Welcome(welcome)) => self.welcome(welcome).await,
                 Some(FromCoordinator::Orders(orders)) => self.obey(orders).await,
-                Some(FromCoordinator::LogOpen(order)) => {
-                    let client = self.link.client();
-                    self.uploads.open(order, &self.runtime, &self.folders, client, &self.tasks);
+                Some(FromCoordinator::Call(call)) => self.calls.open(call, Rpc::ServeCall),
+                Some(FromCoordinator::LogOpen(open)) => {
+                    self.calls.open(legacy::decode_log_open(open), Rpc::SendLog);
                 }
-                Some(FromCoordinator::ExecConnect(order)) => {
-                    programs::connect(order, &self.runtime, &self.link, &self.tasks);
+                Some(FromCoordinator::ExecConnect(connect)) => {
+                    self.calls.open(legacy::decode_exec_connect(connect), Rpc::Exec);
                 }
                 Some(FromCoordinator::Question(question)) => self.answer(question),
-                Some(FromCoordinator::LogClose(close)) => self.uploads.close(close.stream),
+                Some(FromCoordinator::LogClose(close)) => self.calls.close(close.stream),
                 Some(FromCoordinator::Members(members)) => {
                     self.members_are(members.addresses).await
                 }
@@ -477,6 +482,7 @@ impl Agent {
 
     async fn welcome(&mut self, welcome: wire::Welcome) {
         self.lease = Duration::from_millis(welcome.lease_ms.max(100));
+        self.accepts_outputs = welcome.accepts_outputs;
         // A coordinator that answers no heartbeats knows nothing of promises either.
         let promise = if welcome.answers { self.promise } else { Promise::Nothing };
         if let Some((_, sent)) = self.session {
@@ -528,6 +534,13 @@ impl Agent {
                 Action::Stop(id, fence, grace) => self.runtime.stop(id, fence, grace),
                 Action::Remove(id, fence) => self.runtime.remove(id, fence),
                 Action::Report(id, fence, seen) => reports.push(convert::report(id, fence, &seen)),
+                Action::Update(id, fence, Update::Outputs(outputs)) if !self.accepts_outputs => {
+                    reports.push(convert::update(
+                        id,
+                        fence,
+                        Update::Metrics(outputs.into_metrics()),
+                    ));
+                }
                 Action::Update(id, fence, update) => {
                     reports.push(convert::update(id, fence, update));
                 }
@@ -569,6 +582,7 @@ fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
         cut_off_ms: None,
         witness: String::new(),
         members: Vec::new(),
+        serves_calls: true,
     }
 }
 

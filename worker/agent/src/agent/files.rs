@@ -1,27 +1,47 @@
-//! Files that ranks wrote, on their way to whoever wants them: a tar archive in the text of a log's lines.
+//! Files that ranks wrote, on their way to the coordinator as a tar archive.
 
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Component, Path};
+use std::sync::Arc;
 
 use muster_folders::List;
 use muster_proto::v1 as wire;
+use muster_proto::v1::call_output::Body as Output;
 use tar::Builder;
 use tokio::sync::mpsc;
 
-use crate::runtime::WorkingFolder;
+use super::logs;
+use super::sent_folders::SentFolders;
+use crate::runtime::{Runtime, WorkingFolder};
 
-/// Bytes of a message.
-const PIECE: usize = 256 << 10;
+const MESSAGE_BYTES: usize = 256 << 10;
 
-/// Sends what somebody wants of the folder in which a replica runs. `sent`: what was sent of it. Blocks.
-pub(super) fn send(
+/// Sends files of the folder in which a replica runs, or ran.
+pub(super) async fn send(
+    call: wire::FilesCall,
+    runtime: Arc<dyn Runtime>,
+    folders: SentFolders,
+    outputs: mpsc::Sender<Output>,
+) -> io::Result<()> {
+    let wanted = call.files.unwrap_or_default();
+    let query = logs::query(call.job_uid, &call.replica, call.generation);
+    let folder =
+        runtime.working_folder(&query, Path::new(&wanted.directory)).map_err(io::Error::other)?;
+    let archiving = tokio::task::spawn_blocking(move || {
+        let sent = folder.sent.as_ref().and_then(|name| folders.list(name));
+        write_archive(&folder, sent.as_ref(), &wanted, &outputs)
+    });
+    archiving.await?
+}
+
+/// Archives the wanted files of a folder. `sent` lists the files that were sent to the node with the job. Blocks.
+fn write_archive(
     folder: &WorkingFolder,
     sent: Option<&List>,
     wanted: &wire::FilesWanted,
-    stream: u64,
-    to: &mpsc::Sender<wire::LogUpload>,
+    to: &mpsc::Sender<Output>,
 ) -> io::Result<()> {
     let path = Path::new(&wanted.path);
     if path.components().any(|one| !matches!(one, Component::Normal(_) | Component::CurDir)) {
@@ -35,7 +55,7 @@ pub(super) fn send(
     let from = fs::canonicalize(&from)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", from.display())))?;
     let sent = sent.filter(|_| wanted.written);
-    let mut archive = Builder::new(Messages { stream, bytes: Vec::with_capacity(PIECE), to });
+    let mut archive = Builder::new(Messages { bytes: Vec::with_capacity(MESSAGE_BYTES), to });
     archive.follow_symlinks(false);
     append(&mut archive, &from, Path::new(&wanted.name), &|file| {
         let inside = file.strip_prefix(&from).unwrap_or(file);
@@ -79,15 +99,14 @@ fn append(
 
 /// Collects bytes to messages.
 struct Messages<'t> {
-    stream: u64,
     bytes: Vec<u8>,
-    to: &'t mpsc::Sender<wire::LogUpload>,
+    to: &'t mpsc::Sender<Output>,
 }
 
 impl Write for Messages<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes.extend_from_slice(bytes);
-        if self.bytes.len() >= PIECE {
+        if self.bytes.len() >= MESSAGE_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
@@ -97,10 +116,8 @@ impl Write for Messages<'_> {
         if self.bytes.is_empty() {
             return Ok(());
         }
-        let text = std::mem::replace(&mut self.bytes, Vec::with_capacity(PIECE)).into();
-        let lines = vec![wire::LogLine { text, ..wire::LogLine::default() }];
-        let upload = wire::LogUpload { stream: self.stream, lines, ..wire::LogUpload::default() };
-        let sent = self.to.blocking_send(upload);
+        let data = std::mem::replace(&mut self.bytes, Vec::with_capacity(MESSAGE_BYTES));
+        let sent = self.to.blocking_send(Output::Data(data.into()));
         sent.map_err(|_| io::Error::other("nobody wants these files any more"))
     }
 }

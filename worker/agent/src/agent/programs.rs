@@ -9,13 +9,14 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::v1 as wire;
 use muster_proto::v1::exec_end::How;
 use muster_proto::v1::exec_output::Body;
+use muster_proto::v1::{call_input, call_output};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::frame::{Frames, encode};
 use muster_shim::machine::socket;
@@ -25,19 +26,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Response, Status, Streaming};
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Code, Response, Status};
 use tracing::warn;
 
+use super::calls::{CHANNEL_CAPACITY, Inputs, Responder};
+use super::convert;
 use super::link::{Link, explain};
-use super::{convert, port};
 use crate::runtime::Runtime;
 
 /// The folder has nothing else in it: containers are shown it.
 const RANKS: &str = "ranks";
 const RANKS_SOCKET: &str = "agent.sock";
 
-/// How many messages may wait for the network.
-const WAITING: usize = 4;
 /// What one side may still say when the other has said everything.
 const LAST_WORDS: Duration = Duration::from_secs(5);
 /// How many ranks may talk through this agent at a time.
@@ -54,40 +55,49 @@ pub(super) fn variables(data: &Path) -> Vec<(String, String)> {
     variables
 }
 
-/// Connects whoever runs a program in a replica with its shim.
-pub(super) fn connect(
-    order: wire::ExecConnect,
-    runtime: &Arc<dyn Runtime>,
-    link: &Link,
-    tasks: &Tasks,
-) {
-    let socket = match convert::replica(order.replica) {
+/// Connects to the shim of a replica that runs on this node.
+pub(super) fn shim_of(
+    runtime: &dyn Runtime,
+    replica: Option<wire::ReplicaRef>,
+) -> io::Result<UnixStream> {
+    let socket = match convert::replica(replica) {
         Some((id, fence)) => runtime.programs(id, fence).and_then(as_async),
         None => Err(io::ErrorKind::NotFound.into()),
     };
-    let mut client = link.client();
-    let port = u16::try_from(order.port).unwrap_or_default();
-    tasks.spawn(PROGRAM, async move {
-        let (outbound, outputs) = mpsc::channel(WAITING);
-        let first = wire::ExecOutput { body: Some(Body::Stream(order.stream)) };
-        // There is room for both.
-        let _ = outbound.try_send(first);
-        let answer = client.exec(ReceiverStream::new(outputs));
-        match socket {
-            Ok(_) if port > 0 => port::carry(port, outbound, answer).await,
-            Ok(socket) => {
-                // The coordinator's own troubles are no business of the shim's.
-                let _ = carry(socket, Frames::default(), outbound, answer, |_| None).await;
-            }
-            Err(error) => {
-                let why = format!("the replica does not run on this node any more ({error})");
-                let _ = outbound.try_send(ended(How::Gone(why)));
-                drop(outbound);
-                let _ = answer.await;
-            }
+    socket.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("the replica does not run on this node any more ({error})"),
+        )
+    })
+}
+
+/// Connects a caller to a shim. If `shim` is an error, the caller gets it.
+pub(super) async fn serve(shim: io::Result<UnixStream>, responder: Responder) {
+    let (sender, outputs) = mpsc::channel(CHANNEL_CAPACITY);
+    let inputs = responder.respond(ReceiverStream::new(outputs).map(call_output::Body::Exec));
+    match shim {
+        Ok(shim) => {
+            let inputs = async { inputs.await.map(|inputs| Response::new(exec_inputs(inputs))) };
+            // The shim is not told about errors of the coordinator.
+            let _ = carry(shim, Frames::default(), sender, inputs, |_| None).await;
         }
-        Ok::<(), Infallible>(())
-    });
+        Err(error) => {
+            let _ = sender.try_send(ended(How::Gone(error.to_string())));
+            drop(sender);
+            let _ = inputs.await;
+        }
+    }
+}
+
+fn exec_inputs(
+    inputs: Inputs,
+) -> Pin<Box<dyn Stream<Item = Result<wire::ExecInput, Status>> + Send>> {
+    Box::pin(inputs.filter_map(|input| match input {
+        Ok(call_input::Body::Exec(input)) => Some(Ok(input)),
+        Ok(_) => None,
+        Err(status) => Some(Err(status)),
+    }))
 }
 
 /// Opens the socket at which ranks of this node ask for programs in other replicas of their gangs. Containers may run as any
@@ -121,7 +131,7 @@ pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
             let mut client = link.client();
             inner.spawn(PROGRAM, async move {
                 let _permit = permit;
-                let (outbound, inputs) = mpsc::channel(WAITING);
+                let (outbound, inputs) = mpsc::channel(CHANNEL_CAPACITY);
                 let answer = client.exec_in_peer(ReceiverStream::new(inputs));
                 let _ = carry(stream, Frames::default(), outbound, answer, refusal).await;
                 Ok::<(), Infallible>(())
@@ -155,16 +165,17 @@ fn refusal(status: &Status) -> Option<wire::ExecOutput> {
 }
 
 /// Carries messages between a socket and the coordinator until either side is gone.
-pub(super) async fn carry<In, Out>(
+pub(super) async fn carry<In, Out, S>(
     socket: UnixStream,
     mut frames: Frames,
     outbound: mpsc::Sender<Out>,
-    answer: impl Future<Output = Result<Response<Streaming<In>>, Status>>,
+    answer: impl Future<Output = Result<Response<S>, Status>>,
     refusal: impl Fn(&Status) -> Option<In>,
 ) -> io::Result<()>
 where
     In: Message,
     Out: Message + Default,
+    S: Stream<Item = Result<In, Status>> + Unpin,
 {
     let (mut read, mut write) = socket.into_split();
     let up = async move {
@@ -184,7 +195,7 @@ where
     let down = async move {
         let ended = async {
             let mut inbound = answer.await?.into_inner();
-            while let Some(message) = inbound.message().await? {
+            while let Some(message) = inbound.try_next().await? {
                 if write.write_all(&encode(&message)).await.is_err() {
                     break;
                 }

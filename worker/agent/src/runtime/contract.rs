@@ -18,8 +18,7 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::{Observation, Update};
 use muster_model::{
-    Fence, GenerationContext, JobId, LaunchSpec, Metric, Millis, Rank, ReplicaId, Stack,
-    TrainingOrder, Uid,
+    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, Stack, TrainingOrder, Uid,
 };
 use tokio::sync::mpsc;
 
@@ -150,8 +149,8 @@ pub struct Adopted {
     pub spec: LaunchSpec,
     /// How far it is; `None` while it is being prepared.
     pub seen: Option<Observation>,
-    /// What its program had measured, if it has ended.
-    pub metrics: Vec<Metric>,
+    /// Its metrics and outputs, if it has ended.
+    pub updates: Vec<Update>,
 }
 
 /// A runtime that was opened.

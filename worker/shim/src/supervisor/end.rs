@@ -188,6 +188,7 @@ impl Supervisor {
             self.control.notice(notice);
         }
         let metrics = self.finish_measuring();
+        let outputs = self.collect_outputs();
         self.execs.finish();
         if let Some(store) = self.store.take() {
             store.close();
@@ -198,7 +199,7 @@ impl Supervisor {
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or(self.output.exception.take().filter(|_| has_failed));
         let exit = Exit { status, after_stop: self.stopped_first, message };
-        let record = ExitRecord { exit: exit.clone(), metrics };
+        let record = ExitRecord { exit: exit.clone(), metrics, outputs };
         let mut written = record::write(&self.directory, EXIT, &record);
         self.control.stage(Stage::Exited(exit.clone()));
         if let Err(error) = &written {

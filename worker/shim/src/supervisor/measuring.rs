@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use muster_model::{ExitStatus, HostPathKind, Metric, MetricsSource, VolumeSource};
+use muster_model::{ExitStatus, HostPathKind, Metric, MetricsSource, StepOutputs, VolumeSource};
 
 use super::{Phase, Supervisor};
 use crate::collector::Collector;
@@ -88,25 +88,35 @@ impl Supervisor {
         }
     }
 
+    /// Reads and reports the outputs of a step of a pipeline, before the replica's end is reported.
+    pub(super) fn collect_outputs(&mut self) -> Option<StepOutputs> {
+        let main = self.main();
+        let succeeded = self.exit_status.as_ref().is_some_and(ExitStatus::is_success);
+        let collector = self.metrics.as_ref().filter(|collector| collector.reads_at_end())?;
+        // Of a container of an engine only the volumes can be seen.
+        let has_engine = self.launch.containers[main].engine.is_some();
+        let mounts = &self.launch.spec.role.pod.main_container().mounts;
+        let volumes = self.namespaces.volumes();
+        let find = |path: &str| {
+            let mut mounts = mounts.iter().filter(|_| has_engine);
+            mounts.find_map(|mount| volumes.outside(mount, path)).unwrap_or(path.into())
+        };
+        match self.namespaces.within(main, || collector.read_outputs(succeeded, find)) {
+            Ok(outputs) => {
+                self.control.outputs(outputs.clone());
+                Some(outputs)
+            }
+            Err(error) => {
+                self.control.notice(format!("what the program gives cannot be read: {error}"));
+                None
+            }
+        }
+    }
+
     /// Reports the last of it, before the replica's end is told. Answers all.
     pub(super) fn finish_measuring(&mut self) -> Vec<Metric> {
         let main = self.main();
-        let succeeded = self.exit_status.as_ref().is_some_and(ExitStatus::is_success);
         let Some(collector) = &mut self.metrics else { return Vec::new() };
-        if collector.reads_at_end() {
-            // Of a container of an engine only the volumes can be seen.
-            let has_engine = self.launch.containers[main].engine.is_some();
-            let mounts = &self.launch.spec.role.pod.main_container().mounts;
-            let volumes = self.namespaces.volumes();
-            let find = |path: &str| {
-                let mut mounts = mounts.iter().filter(|_| has_engine);
-                mounts.find_map(|mount| volumes.outside(mount, path)).unwrap_or(path.into())
-            };
-            let read = self.namespaces.within(main, || collector.read_at_end(succeeded, find));
-            if let Err(error) = read {
-                self.control.notice(format!("what the program gives cannot be read: {error}"));
-            }
-        }
         if collector.reads_files() {
             let read = self.namespaces.within(main, || collector.read_files());
             if let Err(error) = read {

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::HeaderMap;
+use futures_util::FutureExt as _;
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_model::{ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::exec_end::How;
 use muster_proto::v1::exec_input::Body as Input;
 use muster_proto::v1::exec_output::Body as Output;
-use muster_sessions::{Inputs, Outputs, ReplicaLocation, first_input, running};
+use muster_sessions::{
+    Call, CallInputs, CallOutputs, ExecInputs, ExecOutputs, ReplicaLocation, first_input,
+    port_from_member, port_to_member, running,
+};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -75,23 +79,38 @@ pub(super) fn target_of(target: &Target) -> wire::ExecTarget {
     }
 }
 
-/// Connects with a program or a port in a pod, wherever the leader is.
-pub(super) async fn connect(
+/// Connects with a program in a pod, wherever the leader is.
+async fn connect(
     context: &RestContext,
     caller: &Caller,
     open: wire::ExecOpen,
-) -> Result<(mpsc::Sender<wire::ExecInput>, Outputs), ApiStatus> {
+) -> Result<(mpsc::Sender<wire::ExecInput>, ExecOutputs), ApiStatus> {
     let (inputs, stream) = mpsc::channel(WAITING);
     // It has room.
     let _ = inputs.try_send(wire::ExecInput { body: Some(Input::Open(open.clone())) });
+    let stream = Box::pin(ReceiverStream::new(stream));
     let outputs = match forward::leader(context) {
         Some(leader) => at_leader(context, &leader, caller, stream).await,
-        None => {
-            let stream = Box::pin(ReceiverStream::new(stream).map(Ok));
-            here(context, caller, &open, stream).await
-        }
+        None => here(context, caller, &open, stream).await,
     }?;
     Ok((inputs, outputs))
+}
+
+/// Connects with a port of a pod, wherever the leader is.
+pub(super) async fn connect_port(
+    context: &RestContext,
+    request: &ConnectRequest,
+    port: u32,
+    inputs: CallInputs,
+) -> Result<CallOutputs, ApiStatus> {
+    let target = target_of(&request.target);
+    if let Some(leader) = forward::leader(context) {
+        let inputs = port_to_member(target, port, inputs);
+        return at_leader(context, &leader, &request.caller, inputs).await.map(port_from_member);
+    }
+    let replica = place(context, &request.caller, &target).await?;
+    let outputs = context.calls.open(replica.node, Call::Port { replica, port, inputs }).await;
+    outputs.map_err(|error| ApiStatus::unavailable(error.to_string(), 1))
 }
 
 /// Lets the leader run it: the agents talk with that one.
@@ -99,20 +118,21 @@ async fn at_leader(
     context: &RestContext,
     leader: &str,
     caller: &Caller,
-    stream: mpsc::Receiver<wire::ExecInput>,
-) -> Result<Outputs, ApiStatus> {
+    inputs: ExecInputs,
+) -> Result<ExecOutputs, ApiStatus> {
     let away = |why: &dyn std::fmt::Display| {
         ApiStatus::unavailable(format!("the leader at {leader} cannot be reached: {why}"), 1)
     };
     let mut client = context.dial.client(leader).map_err(|error| away(&error))?;
-    let mut request = Request::new(ReceiverStream::new(stream));
+    let mut request = Request::new(inputs);
     if let Caller::User { name, .. } = caller {
         request.metadata_mut().insert_bin(USER, MetadataValue::from_bytes(name.as_bytes()));
     }
     for group in caller.named_groups() {
         request.metadata_mut().append_bin(GROUP, MetadataValue::from_bytes(group.as_bytes()));
     }
-    let answer = client.exec(request).await.map_err(|status| {
+    // Without the box, the compiler cannot prove that a future that holds `inputs` is `Send`.
+    let answer = client.exec(request).boxed().await.map_err(|status| {
         let reason = match status.code() {
             Code::NotFound => StatusReason::NotFound,
             Code::PermissionDenied => StatusReason::Forbidden,
@@ -121,7 +141,7 @@ async fn at_leader(
         };
         ApiStatus::new(reason, status.message())
     })?;
-    Ok(context.exec_relay.until_stop(answer.into_inner()))
+    Ok(context.calls.until_stop(answer.into_inner()))
 }
 
 /// Runs a program for a client of another member.
@@ -131,7 +151,7 @@ async fn at_leader(
 pub async fn forwarded_program(
     context: &RestContext,
     request: Request<Streaming<wire::ExecInput>>,
-) -> Result<Outputs, Status> {
+) -> Result<ExecOutputs, Status> {
     let named = request.metadata().get_bin(USER).and_then(|value| value.to_bytes().ok());
     let name = named.map(|name| String::from_utf8_lossy(&name).into_owned());
     let groups: Vec<String> = request
@@ -158,12 +178,15 @@ async fn here(
     context: &RestContext,
     caller: &Caller,
     open: &wire::ExecOpen,
-    inputs: Inputs,
-) -> Result<Outputs, ApiStatus> {
+    inputs: ExecInputs,
+) -> Result<ExecOutputs, ApiStatus> {
     let named = open.target.clone().unwrap_or_default();
     let place = place(context, caller, &named).await?;
-    let met = context.exec_relay.connect(place, open.port, inputs).await;
-    met.map_err(|status| ApiStatus::unavailable(status.message(), 1))
+    let outputs = match open.port {
+        0 => context.calls.exec(place, inputs).await,
+        port => context.calls.port_for_member(place, port, inputs).await,
+    };
+    outputs.map_err(|status| ApiStatus::unavailable(status.message(), 1))
 }
 
 /// Where a pod runs. Only the leader can say it.
@@ -188,14 +211,19 @@ pub(super) async fn place(
         // A job that is a pod has one replica.
         let alone =
             || Some(ReplicaId { job: state.job_by_uid(&uid)?, rank: muster_model::Rank(0) });
-        let id = replica.or_else(alone).ok_or("the pod is gone")?;
-        running(state, id)
+        replica.or_else(alone).map(|id| running(state, id))
     });
-    place.await.map_err(|error| driver_status(&error))?.map_err(ApiStatus::bad_request)
+    let place = place.await.map_err(|error| driver_status(&error))?;
+    let place = place.ok_or_else(|| ApiStatus::bad_request("the pod is gone"))?;
+    place.map_err(|error| ApiStatus::bad_request(error.to_string()))
 }
 
 /// Carries everything between the client and the program.
-async fn carry(mut socket: WebSocket, inputs: mpsc::Sender<wire::ExecInput>, mut outputs: Outputs) {
+async fn carry(
+    mut socket: WebSocket,
+    inputs: mpsc::Sender<wire::ExecInput>,
+    mut outputs: ExecOutputs,
+) {
     let mut alive = tokio::time::interval(ALIVE);
     let mut received = wire::ExecReceived::default();
     let (mut told, mut given, mut taken) = (0, 0, 0);

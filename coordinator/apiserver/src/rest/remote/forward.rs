@@ -7,18 +7,17 @@ use std::sync::Arc;
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use muster_apimachinery::ApiStatus;
-use muster_proto::v1 as wire;
-use muster_proto::v1::exec_end::How;
-use muster_proto::v1::exec_input::Body as Input;
-use muster_proto::v1::exec_output::Body as Output;
+use muster_proto::v1::call_input::Body as Input;
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_sessions::CallOutput;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::super::answer::Answer;
 use super::super::context::RestContext;
 use super::channels;
-use super::exec::{connect, target_of};
+use super::exec::connect_port;
 use super::request::ConnectRequest;
 use super::spdy::{self, Frame, Spdy};
 
@@ -78,13 +77,11 @@ fn open<Key: Copy + Send + 'static>(
     let (context, wanted, answers) = (context.clone(), Arc::clone(wanted), answers.clone());
     let tasks = context.tasks.clone();
     tasks.spawn(PORT, async move {
-        let open = wire::ExecOpen {
-            target: Some(target_of(&wanted.target)),
-            port: port.into(),
-            ..wire::ExecOpen::default()
-        };
-        let failed = |why: &str| Said::End(Some(format!("error forwarding port {port} to pod: {why}")));
-        let (inputs, mut outputs) = match connect(&context, &wanted.caller, open).await {
+        let (inputs, stream) = mpsc::channel(WAITING);
+        let stream = Box::pin(ReceiverStream::new(stream));
+        let failed =
+            |why: &str| Said::End(Some(format!("error forwarding port {port} to pod: {why}")));
+        let mut outputs = match connect_port(&context, &wanted, port.into(), stream).await {
             Ok(connected) => connected,
             Err(status) => {
                 let _ = answers.send((key, failed(&status.message))).await;
@@ -95,19 +92,16 @@ fn open<Key: Copy + Send + 'static>(
             let answer = tokio::select! {
                 input = said.recv() => {
                     let Some(input) = input else { break };
-                    if inputs.send(wire::ExecInput { body: Some(input) }).await.is_err() {
+                    if inputs.send(input).await.is_err() {
                         break;
                     }
                     continue;
                 }
-                output = outputs.next() => match output.and_then(Result::ok).and_then(|one| one.body) {
-                    Some(Output::Stdout(bytes)) => Said::Data(bytes.into()),
-                    Some(Output::End(wire::ExecEnd { how: Some(How::Code(0)) })) => Said::End(None),
-                    Some(Output::End(wire::ExecEnd {
-                        how: Some(How::NotStarted(why) | How::Gone(why)),
-                    })) => failed(&why),
-                    Some(_) => continue,
-                    None => failed("the connection broke"),
+                output = outputs.next() => match output {
+                    Some(Ok(CallOutput::Data(bytes))) => Said::Data(bytes.into()),
+                    Some(Ok(_)) => continue,
+                    Some(Err(error)) => failed(&error.to_string()),
+                    None => Said::End(None),
                 },
             };
             let ends = matches!(answer, Said::End(_));
@@ -188,10 +182,10 @@ impl Tunnel {
                 Frame::Data { stream, bytes, last } => {
                     if let Some((port, _)) = self.ports.get(&stream) {
                         if !bytes.is_empty() {
-                            let _ = port.send(Input::Stdin(bytes.into())).await;
+                            let _ = port.send(Input::Data(bytes.into())).await;
                         }
                         if last {
-                            let _ = port.send(Input::StdinEnd(true)).await;
+                            let _ = port.send(Input::DataEnd(true)).await;
                         }
                     }
                 }
@@ -248,7 +242,7 @@ async fn by_channels(
                 };
                 let port = bytes.first().and_then(|one| open_ports.get(usize::from(one / 2)));
                 if let Some(Some(port)) = port {
-                    let _ = port.send(Input::Stdin(bytes.slice(1..))).await;
+                    let _ = port.send(Input::Data(bytes.slice(1..))).await;
                 }
             }
             Some((channel, said)) = said.recv() => {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_agent_core::Observation;
+use muster_agent_core::{Observation, Update};
 use muster_shim::protocol::{Report, Stage};
 use muster_shim::record::{self, EXIT, ExitRecord, LAUNCH, Launch, SHIM, ShimProcess};
 use thiserror::Error;
@@ -92,7 +92,10 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<Adopted>, Error> {
             }
             Found::Ended(launch, record) => {
                 let seen = Observation::Exited(record.exit);
-                adopted.push(Adopted { metrics: record.metrics, ..ended(shared, launch, seen) });
+                let outputs = record.outputs.map(Update::Outputs);
+                let updates =
+                    [Update::Metrics(record.metrics)].into_iter().chain(outputs).collect();
+                adopted.push(Adopted { updates, ..ended(shared, launch, seen) });
             }
             Found::Listening(launch, stream) => {
                 let link = ShimLink::new(stream).ok();
@@ -172,7 +175,7 @@ fn is_nobody(error: &io::Error) -> bool {
 fn ended(shared: &Arc<Shared>, launch: Box<Launch>, seen: Observation) -> Adopted {
     let spec = launch.spec.clone();
     replica::begin(shared, Origin::Ended(launch));
-    Adopted { spec, seen: Some(seen), metrics: Vec::new() }
+    Adopted { spec, seen: Some(seen), updates: Vec::new() }
 }
 
 async fn lost(shared: &Arc<Shared>, path: &Path, launch: Box<Launch>) -> Adopted {
@@ -217,7 +220,7 @@ fn follow(shared: &Arc<Shared>, launch: Box<Launch>, link: ShimLink, stage: Stag
     shared.devices().note((spec.id, spec.fence), launch.gpus());
     let told = seen.clone();
     replica::begin(shared, Origin::Live { launch, link, told });
-    Adopted { spec, seen, metrics: Vec::new() }
+    Adopted { spec, seen, updates: Vec::new() }
 }
 
 fn remove(path: &Path) {

@@ -317,6 +317,10 @@ impl Replica {
                 self.shared.tell(self.key, Seen::Update(Update::Metrics(metrics))).await;
                 return None;
             }
+            Report::Outputs(outputs) => {
+                self.shared.tell(self.key, Seen::Update(Update::Outputs(outputs))).await;
+                return None;
+            }
             Report::Training(report) => {
                 self.shared.tell(self.key, Seen::Update(Update::Training(report))).await;
                 return None;

@@ -48,7 +48,7 @@ pub(super) async fn sweep(directory: &Path, launch: &Launch, after_stop: bool) -
             after_stop,
 message: None,
         };
-        let record = ExitRecord { exit: exit.clone(), metrics: Vec::new() };
+        let record = ExitRecord { exit: exit.clone(), metrics: Vec::new(), outputs: None };
         if let Err(error) = record::write(directory, EXIT, &record) {
             tracing::warn!(directory = %directory.display(), %error, "cannot note that a replica is lost");
         }

@@ -1,0 +1,61 @@
+//! What a step of a pipeline returns.
+//!
+//! Version 0.2 requests, reports and stores outputs as metrics. All conversions from and to that form are here.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{GangSpec, Metric, MetricsSource, MetricsSpec, Millis, Rank, Timestamp};
+
+/// The metric that holds [`StepOutputs::error`] for version 0.2.
+const ERROR_METRIC: &str = "/trouble";
+
+/// The outputs of a step, which its shim reads when the main container has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct StepOutputs {
+    /// The contents of the requested files that exist, by their names. A folder reads as its entries, joined by `/`.
+    pub values: BTreeMap<String, String>,
+    /// Why the values are incomplete: the last lines of a program that has failed, or that a file is too large.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl StepOutputs {
+    /// Returns the specification that makes a shim read these paths, by name. Shims of 0.2 understand it, too.
+    #[must_use]
+    pub fn request(paths: BTreeMap<String, String>) -> MetricsSpec {
+        MetricsSpec {
+            rank: Rank(0),
+            names: paths.keys().cloned().chain([ERROR_METRIC.to_owned()]).collect(),
+            source: MetricsSource::Files { paths, error_metric: ERROR_METRIC.into() },
+            every: Millis(0),
+        }
+    }
+
+    /// Reads outputs that version 0.2 has reported or stored.
+    #[must_use]
+    pub fn from_metrics(metrics: &[Metric]) -> Self {
+        let values =
+            metrics.iter().map(|metric| (metric.name.clone(), metric.latest.value.clone()));
+        let mut values: BTreeMap<_, _> = values.collect();
+        let error = values.remove(ERROR_METRIC);
+        Self { values, error }
+    }
+
+    /// Converts the outputs for a coordinator of version 0.2, which ignores their times.
+    #[must_use]
+    pub fn into_metrics(self) -> Vec<Metric> {
+        let error = self.error.map(|error| (ERROR_METRIC.to_owned(), error));
+        let values = self.values.into_iter().chain(error);
+        values.map(|(name, value)| Metric::new(name, Timestamp(0), value)).collect()
+    }
+}
+
+impl GangSpec {
+    /// Whether the gang reports [`StepOutputs`] in place of metrics.
+    #[must_use]
+    pub fn has_outputs(&self) -> bool {
+        self.metrics.as_ref().is_some_and(|spec| matches!(spec.source, MetricsSource::Files { .. }))
+    }
+}

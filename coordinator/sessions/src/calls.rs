@@ -1,0 +1,302 @@
+//! Calls to agents: logs, files, programs, ports and questions.
+//!
+//! The coordinator does not dial agents. It announces a call in the agent's session, and the agent answers with a stream of its
+//! own, which is handed to the caller as it is. Nothing is stored in between, so a slow caller slows only its own call. The
+//! answer to a question is small and comes back in the session.
+
+mod downloads;
+mod exec;
+mod legacy;
+mod questions;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt as _};
+use muster_model::NodeId;
+use muster_proto::legacy::Payload;
+use muster_proto::v1 as wire;
+use muster_proto::v1::call::Kind;
+use muster_proto::v1::{answer, call_input, call_output, question};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::{Status, Streaming};
+use uuid::Uuid;
+
+pub use self::downloads::LogReader;
+pub use self::exec::{ExecInputs, ExecOutputs, first_input};
+pub use self::legacy::{port_from_member, port_to_member};
+use crate::convert;
+use crate::hub::{Hub, Inbox, SessionChanges};
+use crate::location::ReplicaLocation;
+
+/// How long an agent may take to open the stream for a program or a port.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a caller sends to a program or a port.
+pub type CallInputs = BoxStream<'static, call_input::Body>;
+
+/// What an agent sends to a caller. Dropping it cancels a log or a transfer of files.
+pub type CallOutputs = BoxStream<'static, Result<CallOutput, CallError>>;
+
+/// A request to an agent.
+pub enum Call {
+    /// Yields [`CallOutput::Lines`].
+    Log(wire::LogCall),
+    /// Yields a tar archive as [`CallOutput::Data`].
+    Files(wire::FilesCall),
+    /// Runs a program, and yields [`CallOutput::Exec`]. The call ends when `inputs` ends.
+    Exec { replica: ReplicaLocation, inputs: CallInputs },
+    /// Connects to a TCP port, and yields [`CallOutput::Data`]. The call ends when `inputs` ends.
+    Port { replica: ReplicaLocation, port: u32, inputs: CallInputs },
+    /// Yields one [`CallOutput::Answer`]. An agent that does not know the question stays silent.
+    Question(question::About),
+}
+
+/// A part of an agent's response.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CallOutput {
+    Lines(Vec<wire::LogLine>),
+    Data(Bytes),
+    Exec(wire::ExecOutput),
+    Answer(answer::What),
+}
+
+/// Why a call has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    #[error("the agent of the replica's node is not connected")]
+    NotConnected,
+    #[error("the connection to the replica's node was lost")]
+    Disconnected,
+    /// The agent cannot do what was asked, and has said why.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// What a session has to tell its agent about a call.
+#[derive(Debug)]
+pub enum CallOrder {
+    Open {
+        id: u64,
+        kind: Kind,
+    },
+    Ask(wire::Question),
+    /// Nobody reads this log or these files any more.
+    Close {
+        id: u64,
+    },
+}
+
+/// The calls that this member makes to agents.
+pub struct AgentCalls {
+    hub: Arc<Hub>,
+    stop: CancellationToken,
+    pending: Mutex<BTreeMap<u64, PendingCall>>,
+}
+
+/// A call that depends on its agent's session: a download until it ends, any other call until the agent has responded.
+struct PendingCall {
+    session: Arc<Inbox<SessionChanges>>,
+    is_download: bool,
+    /// Taken when the agent responds.
+    caller: Option<Caller>,
+    /// Ends both streams of a download when the call is removed.
+    _close: DropGuard,
+}
+
+struct Caller {
+    payload: Payload,
+    inputs: CallInputs,
+    outputs: oneshot::Sender<CallOutputs>,
+}
+
+/// Removes a call from the table when it is dropped.
+struct Registration {
+    calls: Arc<AgentCalls>,
+    id: u64,
+}
+
+// === impl AgentCalls ===
+
+impl AgentCalls {
+    /// Creates an empty table. All streams end when `stop` is cancelled.
+    #[must_use]
+    pub fn new(hub: Arc<Hub>, stop: CancellationToken) -> Self {
+        Self { hub, stop, pending: Mutex::default() }
+    }
+
+    /// Calls the agent of a node, and waits until it responds.
+    ///
+    /// # Errors
+    /// If the agent has no session, or the session ends first.
+    pub async fn open(
+        self: &Arc<Self>,
+        node: NodeId,
+        call: Call,
+    ) -> Result<CallOutputs, CallError> {
+        // The id is random, so that no other agent can respond.
+        let (id, _) = Uuid::new_v4().as_u64_pair();
+        let is_download = matches!(call, Call::Log(_) | Call::Files(_));
+        let is_interactive = matches!(call, Call::Exec { .. } | Call::Port { .. });
+        let (order, inputs) = call.into_order(id);
+        let payload = match &order {
+            CallOrder::Open { kind, .. } => Payload::of(kind),
+            CallOrder::Ask(_) | CallOrder::Close { .. } => Payload::Native,
+        };
+        let closed = CancellationToken::new();
+        let until_closed =
+            || stream::pending().take_until(closed.clone().cancelled_owned()).boxed();
+        let inputs = inputs.unwrap_or_else(until_closed);
+        let (outputs, response) = oneshot::channel();
+        {
+            // The lookup happens under the lock, so that `session_ended` cannot miss this call.
+            let mut pending = self.pending.lock();
+            let session = self.hub.session(node).ok_or(CallError::NotConnected)?;
+            session.put(|changes| changes.calls.push(order));
+            let caller = Some(Caller { payload, inputs, outputs });
+            let _close = closed.clone().drop_guard();
+            pending.insert(id, PendingCall { session, is_download, caller, _close });
+        }
+        let registration = Registration { calls: Arc::clone(self), id };
+        let response = match is_interactive {
+            true => {
+                timeout(CONNECT_TIMEOUT, response).await.map_err(|_| CallError::NotConnected)?
+            }
+            // An old agent responds with the first line of a log, which may take any time.
+            false => response.await,
+        };
+        let outputs = response.map_err(|_| CallError::Disconnected)?;
+        if !is_download {
+            return Ok(outputs);
+        }
+        let download = stream::unfold(Some((outputs, closed, registration)), |state| async {
+            let (mut outputs, closed, registration) = state?;
+            match closed.run_until_cancelled(outputs.next()).await {
+                Some(output) => Some((output?, Some((outputs, closed, registration)))),
+                None => Some((Err(CallError::Disconnected), None)),
+            }
+        });
+        Ok(download.fuse().boxed())
+    }
+
+    /// Accepts the stream with which an agent responds to a call, and returns what its caller sends.
+    pub async fn accept(
+        &self,
+        mut outputs: Streaming<wire::CallOutput>,
+    ) -> Result<BoxStream<'static, Result<wire::CallInput, Status>>, Status> {
+        let Some(call_output::Body::Call(id)) = first_message(&mut outputs).await?.body else {
+            return Err(Status::invalid_argument("the first message must name the call"));
+        };
+        let bodies = until_error(outputs).filter_map(|output| std::future::ready(output.body));
+        let inputs = self.connect(id, |_| decode(bodies))?;
+        Ok(inputs.map(|body| Ok(wire::CallInput { body: Some(body) })).boxed())
+    }
+
+    /// Hands an agent's outputs to the caller that waits for them, and returns the caller's inputs.
+    fn connect(
+        &self,
+        id: u64,
+        outputs: impl FnOnce(Payload) -> CallOutputs,
+    ) -> Result<CallInputs, Status> {
+        let cancelled = || Status::cancelled("nobody waits for this call any more");
+        let caller = self.pending.lock().get_mut(&id).and_then(|call| call.caller.take());
+        let caller = caller.ok_or_else(cancelled)?;
+        caller.outputs.send(outputs(caller.payload)).map_err(|_| cancelled())?;
+        Ok(self.until_stop(caller.inputs))
+    }
+
+    /// Fails the calls that depend on a session. Programs and ports that are connected go on.
+    pub fn session_ended(&self, session: &Arc<Inbox<SessionChanges>>) {
+        self.pending.lock().retain(|_, call| !Arc::ptr_eq(&call.session, session));
+    }
+
+    /// Returns how many logs and archives are being read.
+    pub fn download_count(&self) -> usize {
+        self.pending.lock().values().filter(|call| call.is_download).count()
+    }
+
+    /// Ends a stream when this member stops, so that its client turns to another member.
+    pub fn until_stop<S: Stream + Send + 'static>(&self, stream: S) -> BoxStream<'static, S::Item> {
+        stream.take_until(self.stop.clone().cancelled_owned()).boxed()
+    }
+}
+
+impl fmt::Debug for AgentCalls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AgentCalls").finish_non_exhaustive()
+    }
+}
+
+// === impl Call ===
+
+impl Call {
+    fn into_order(self, id: u64) -> (CallOrder, Option<CallInputs>) {
+        let (kind, inputs) = match self {
+            Self::Log(log) => (Kind::Log(log), None),
+            Self::Files(files) => (Kind::Files(files), None),
+            Self::Exec { replica, inputs } => (
+                Kind::Exec(wire::ExecCall {
+                    replica: Some(convert::reference(replica.id, replica.fence)),
+                }),
+                Some(inputs),
+            ),
+            Self::Port { replica, port, inputs } => (
+                Kind::Port(wire::PortCall {
+                    replica: Some(convert::reference(replica.id, replica.fence)),
+                    port,
+                }),
+                Some(inputs),
+            ),
+            Self::Question(about) => {
+                return (CallOrder::Ask(wire::Question { number: id, about: Some(about) }), None);
+            }
+        };
+        (CallOrder::Open { id, kind }, inputs)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let call = self.calls.pending.lock().remove(&self.id);
+        if let Some(call) = call.filter(|call| call.is_download) {
+            call.session.put(|changes| changes.calls.push(CallOrder::Close { id: self.id }));
+        }
+    }
+}
+
+async fn first_message<T: Default>(stream: &mut Streaming<T>) -> Result<T, Status> {
+    let first = timeout(CONNECT_TIMEOUT, stream.message()).await;
+    let first = first.map_err(|_| Status::deadline_exceeded("the agent has not named its call"))?;
+    Ok(first?.unwrap_or_default())
+}
+
+/// The messages of a gRPC stream, up to its end or its first error.
+fn until_error<T>(stream: impl Stream<Item = Result<T, Status>>) -> impl Stream<Item = T> {
+    tokio_stream::StreamExt::map_while(stream, Result::ok)
+}
+
+/// Reads an agent's messages up to `CallEnd`. A stream that ends without it was broken.
+fn decode(bodies: impl Stream<Item = call_output::Body> + Send + 'static) -> CallOutputs {
+    use call_output::Body;
+    let outputs = stream::unfold(Some(bodies.boxed()), |bodies| async {
+        let mut bodies = bodies?;
+        let output = match bodies.next().await {
+            Some(Body::Lines(log)) => CallOutput::Lines(log.lines),
+            Some(Body::Data(bytes)) => CallOutput::Data(bytes),
+            Some(Body::Exec(output)) => CallOutput::Exec(output),
+            Some(Body::End(end)) => return Some((Err(CallError::Failed(end.error?)), None)),
+            Some(Body::Call(_)) | None => return Some((Err(CallError::Disconnected), None)),
+        };
+        Some((Ok(output), Some(bodies)))
+    });
+    outputs.fuse().boxed()
+}

@@ -1,0 +1,190 @@
+//! Calls from the coordinator: logs, files, programs and ports. Each is served by a task and a stream of its own.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use muster_proto::legacy::{self, Payload};
+use muster_proto::v1 as wire;
+use muster_proto::v1::call::Kind;
+use muster_proto::v1::call_input::Body as Input;
+use muster_proto::v1::call_output::Body as Output;
+use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::Status;
+
+use super::link::{Client, Link};
+use super::sent_folders::SentFolders;
+use super::{files, logs, port, programs};
+use crate::runtime::Runtime;
+
+/// How many messages of a call may wait for the network.
+pub(super) const CHANNEL_CAPACITY: usize = 4;
+
+const CALL: TaskKind = TaskKind { name: "call", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+
+/// What a caller sends. The call is over when this stream ends.
+pub(super) type Inputs = Pin<Box<dyn Stream<Item = Result<Input, Status>> + Send>>;
+
+/// The RPC that carries a call. A coordinator gets its response in the form in which it has asked.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Rpc {
+    ServeCall,
+    /// For a coordinator of 0.1 or 0.2.
+    SendLog,
+    /// For a coordinator of 0.1 or 0.2.
+    Exec,
+}
+
+/// Serves calls.
+pub(super) struct Calls {
+    runtime: Arc<dyn Runtime>,
+    folders: SentFolders,
+    link: Link,
+    tasks: Tasks,
+    /// The logs and files that are being sent. Dropping a sender cancels its call.
+    uploads: BTreeMap<u64, oneshot::Sender<Infallible>>,
+}
+
+/// Opens the stream of one call.
+pub(super) struct Responder {
+    id: u64,
+    rpc: Rpc,
+    payload: Payload,
+    client: Client,
+}
+
+// === impl Calls ===
+
+impl Calls {
+    pub(super) fn new(
+        runtime: Arc<dyn Runtime>,
+        folders: SentFolders,
+        link: Link,
+        tasks: Tasks,
+    ) -> Self {
+        Self { runtime, folders, link, tasks, uploads: BTreeMap::new() }
+    }
+
+    /// Starts to serve a call.
+    pub(super) fn open(&mut self, call: wire::Call, rpc: Rpc) {
+        let payload = call.kind.as_ref().map_or(Payload::Native, Payload::of);
+        let responder = Responder { id: call.id, rpc, payload, client: self.link.client() };
+        let runtime = Arc::clone(&self.runtime);
+        match call.kind {
+            Some(Kind::Log(log)) => self.upload(responder, |to| logs::send(log, runtime, to)),
+            Some(Kind::Files(wanted)) => {
+                let folders = self.folders.clone();
+                self.upload(responder, |to| files::send(wanted, runtime, folders, to));
+            }
+            Some(Kind::Exec(exec)) => {
+                self.spawn(programs::serve(programs::shim_of(&*runtime, exec.replica), responder));
+            }
+            Some(Kind::Port(wire::PortCall { replica, port })) => {
+                // The port is the replica's only while the replica runs.
+                let port = programs::shim_of(&*runtime, replica).map(|_| port);
+                self.spawn(port::serve(port, responder));
+            }
+            None => self.upload(responder, |_| async {
+                Err(io::Error::other("the agent of this node does not know this call; upgrade it"))
+            }),
+        }
+    }
+
+    /// Cancels a log or files that nobody reads any more.
+    pub(super) fn close(&mut self, id: u64) {
+        self.uploads.remove(&id);
+    }
+
+    /// Cancels all logs and files when the session ends. Programs and ports go on.
+    pub(super) fn close_uploads(&mut self) {
+        self.uploads.clear();
+    }
+
+    /// Serves a call without inputs: sends what `produce` writes, and then its result.
+    fn upload<F>(&mut self, responder: Responder, produce: impl FnOnce(mpsc::Sender<Output>) -> F)
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        self.uploads.retain(|_, cancel| !cancel.is_closed());
+        let (cancel, cancelled) = oneshot::channel();
+        self.uploads.insert(responder.id, cancel);
+        let (sender, outputs) = mpsc::channel(CHANNEL_CAPACITY);
+        let producing = produce(sender.clone());
+        let sending = async move {
+            let _ = sender.send(end(producing.await)).await;
+            drop(sender);
+            // The stream stays open until the caller has read all of it.
+            std::future::pending::<()>().await;
+        };
+        let responding = async move {
+            // If the stream breaks, the coordinator tells the caller.
+            let Ok(mut inputs) = responder.respond(ReceiverStream::new(outputs)).await else {
+                return;
+            };
+            while let Some(Ok(_)) = inputs.next().await {}
+        };
+        self.spawn(async move {
+            tokio::select! {
+                () = sending => {}
+                () = responding => {}
+                _ = cancelled => {}
+            }
+        });
+    }
+
+    fn spawn(&self, call: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(CALL, async move {
+            call.await;
+            Ok::<(), Infallible>(())
+        });
+    }
+}
+
+// === impl Responder ===
+
+impl Responder {
+    /// Sends `outputs` to the caller, and returns what the caller sends.
+    pub(super) fn respond(
+        self,
+        outputs: impl Stream<Item = Output> + Send + 'static,
+    ) -> Pin<Box<dyn Future<Output = Result<Inputs, Status>> + Send>> {
+        let Self { id, rpc, payload, mut client } = self;
+        let outputs = tokio_stream::once(Output::Call(id)).chain(outputs);
+        Box::pin(async move {
+            let inputs: Inputs = match rpc {
+                Rpc::ServeCall => {
+                    let outputs = outputs.map(|body| wire::CallOutput { body: Some(body) });
+                    let inputs = client.serve_call(outputs).await?.into_inner();
+                    Box::pin(inputs.filter_map(|input| input.map(|input| input.body).transpose()))
+                }
+                Rpc::SendLog => {
+                    client
+                        .send_log(
+                            outputs.filter_map(move |body| legacy::encode_log_upload(id, body)),
+                        )
+                        .await?;
+                    Box::pin(tokio_stream::empty())
+                }
+                Rpc::Exec => {
+                    let inputs = client
+                        .exec(outputs.filter_map(legacy::encode_exec_output))
+                        .await?
+                        .into_inner();
+                    let decode = move |input| legacy::decode_exec_input(payload, input);
+                    Box::pin(inputs.filter_map(move |input| input.map(decode).transpose()))
+                }
+            };
+            Ok(inputs)
+        })
+    }
+}
+
+/// The last message of a log, of files, or of a port.
+pub(super) fn end(result: io::Result<()>) -> Output {
+    Output::End(wire::CallEnd { error: result.err().map(|error| error.to_string()) })
+}

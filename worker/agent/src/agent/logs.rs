@@ -1,0 +1,71 @@
+//! Logs on their way to the coordinator.
+
+use std::io;
+use std::sync::Arc;
+
+use muster_model::{Generation, Uid};
+use muster_proto::v1 as wire;
+use muster_proto::v1::call_output::Body as Output;
+use tokio::sync::mpsc;
+
+use crate::runtime::{Entry, LogQuery, Runtime, Stream};
+
+const MAX_LINES_PER_MESSAGE: usize = 512;
+
+/// Sends a log until it ends, or nobody reads it any more.
+pub(super) async fn send(
+    call: wire::LogCall,
+    runtime: Arc<dyn Runtime>,
+    outputs: mpsc::Sender<Output>,
+) -> io::Result<()> {
+    let query = LogQuery {
+        follow: call.follow,
+        tail: call.tail,
+        container: call.container,
+        ..query(call.job_uid, &call.replica, call.generation)
+    };
+    let mut log = runtime.logs(&query).map_err(io::Error::other)?;
+    let send = |lines| outputs.send(Output::Lines(wire::LogLines { lines }));
+    while let Some(chunk) = log.next().await.map_err(io::Error::other)? {
+        if chunk.gap {
+            send(vec![gap(chunk.entries.first())]).await.map_err(io::Error::other)?;
+        }
+        for entries in chunk.entries.chunks(MAX_LINES_PER_MESSAGE) {
+            send(entries.iter().map(line).collect()).await.map_err(io::Error::other)?;
+        }
+    }
+    Ok(())
+}
+
+/// Selects the whole log of a replica in one generation. Generation 0 is the latest.
+pub(super) fn query(job_uid: String, replica: &str, generation: u32) -> LogQuery {
+    let generation = (generation > 0).then_some(Generation(generation));
+    LogQuery { generation, ..LogQuery::whole(Uid(job_uid), replica) }
+}
+
+/// Stands for lines that were deleted to keep the log within its limit before they were read.
+fn gap(next: Option<&Entry>) -> wire::LogLine {
+    let text = "muster: lines are missing here: the log outgrew its limit before they were read";
+    wire::LogLine {
+        time_ns: next.map_or(0, |entry| entry.stamp.0),
+        stderr: true,
+        text: text.as_bytes().to_vec().into(),
+        ..wire::LogLine::default()
+    }
+}
+
+fn line(entry: &Entry) -> wire::LogLine {
+    let source = match (&entry.container, entry.local_rank) {
+        (Some(container), Some(rank)) => format!("{container}.{rank}"),
+        (Some(container), None) => container.clone(),
+        (None, Some(rank)) => rank.to_string(),
+        (None, None) => String::new(),
+    };
+    wire::LogLine {
+        time_ns: entry.stamp.0,
+        stderr: entry.stream == Stream::Stderr,
+        text: entry.text.clone().into(),
+        partial: !entry.whole,
+        source,
+    }
+}
