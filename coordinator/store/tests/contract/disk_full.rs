@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use muster_store::{Batch, Entry, Error, Index, LogStore, Options};
+use muster_tests::skip;
 
 use crate::scratch::{
     Scratch, append, at, bootstrap, entries, entry, meta, options, snapshot, state, vote,
@@ -116,8 +117,9 @@ fn a_full_disk_is_a_retryable_error_and_votes_are_still_written() {
     match unshare(&["sh", "-c", mount, disk_text]).output() {
         Ok(tried) if tried.status.success() => {}
         tried => {
-            eprintln!(
-                "skipped: a full disk needs a mount namespace, which this user cannot have: {tried:?}"
+            skip!(
+                Machine,
+                "a full disk needs a mount namespace, which this user cannot have: {tried:?}"
             );
             return;
         }

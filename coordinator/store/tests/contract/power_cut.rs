@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_store::{Batch, Error};
+use muster_tests::skip;
 
 use crate::history::{History, Mismatch};
 use crate::scratch::{Scratch, state, try_open};
@@ -44,9 +45,7 @@ impl Power {
         match built {
             Ok(status) => assert!(status.success(), "the C compiler refuses {}", source.display()),
             Err(error) => {
-                eprintln!(
-                    "skipped: the power cut needs a C compiler, and `cc` does not run: {error}"
-                );
+                skip!(Package, "the power cut needs a C compiler, and `cc` does not run: {error}");
                 return None;
             }
         }
