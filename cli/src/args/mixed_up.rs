@@ -180,16 +180,7 @@ fn ordered(typed: &[String]) -> String {
         program.insert(0, "bash");
     }
     let all = [&["muster"], &own[..], &["--"], &program, &strays].concat();
-    all.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
-}
-
-/// A word as it is typed in a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./=:,@%+".contains(&byte);
-    match !word.is_empty() && word.bytes().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
+    crate::output::shell_line(&all)
 }
 
 #[cfg(test)]

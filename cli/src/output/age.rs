@@ -13,16 +13,7 @@ pub(crate) fn age(since_ms: u64) -> String {
 
 /// A span in at most two units.
 pub(crate) fn elapsed(span: Duration) -> String {
-    let seconds = span.as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
-    match seconds {
-        0..120 => format!("{seconds}s"),
-        120..600 => format!("{minutes}m{}s", seconds % 60),
-        600..7200 => format!("{minutes}m"),
-        7200..36_000 => format!("{hours}h{}m", minutes % 60),
-        36_000..172_800 => format!("{hours}h"),
-        _ => format!("{days}d"),
-    }
+    muster_apimachinery::age(span.as_secs())
 }
 
 #[cfg(test)]
@@ -31,10 +22,10 @@ mod tests {
 
     #[test]
     fn spans_read_as_in_kubectl() {
-        let shown: Vec<String> = [0, 119, 125, 599, 3000, 7300, 40_000, 200_000]
+        let shown: Vec<String> = [0, 119, 120, 125, 3000, 8000, 14_700, 40_000, 200_000]
             .map(|seconds| elapsed(Duration::from_secs(seconds)))
             .into();
-        assert_eq!(shown, ["0s", "119s", "2m5s", "9m59s", "50m", "2h1m", "11h", "2d"]);
+        assert_eq!(shown, ["0s", "119s", "2m", "2m5s", "50m", "133m", "4h5m", "11h", "2d7h"]);
         assert_eq!(age(0), "-");
     }
 }

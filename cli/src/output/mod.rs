@@ -5,6 +5,7 @@ mod objects;
 mod picture;
 mod progress;
 mod ranks;
+mod shell;
 mod tables;
 
 pub(crate) use age::{age, elapsed};
@@ -12,6 +13,7 @@ pub(crate) use objects::{print_list, print_one, print_value};
 pub(crate) use picture::Picture;
 pub(crate) use progress::{Board, QUICK, Spinner};
 pub(crate) use ranks::Painter;
+pub(crate) use shell::shell_line;
 pub(crate) use tables::{Rows, TableOptions, print_rows, print_table, table_lines, table_of};
 
 use std::io::{self, IsTerminal, Write};
