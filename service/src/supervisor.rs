@@ -67,8 +67,9 @@ impl fmt::Display for Stopped {
     }
 }
 
-/// What a task does, and the text of its error.
-type Task = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+/// A task whose type and error type are erased.
+type Task = Pin<Box<dyn Future<Output = Result<(), TaskError>> + Send>>;
+type TaskError = Box<dyn fmt::Display + Send>;
 
 /// Spawns tasks under a supervisor; cheap to clone.
 #[derive(Debug, Clone)]
@@ -95,7 +96,10 @@ impl Tasks {
         E: fmt::Display + Send + 'static,
     {
         // Boxed, because tokio's tasks are large and would be compiled for each future.
-        self.spawn_boxed(kind, Box::pin(async { future.await.map_err(|error| error.to_string()) }));
+        self.spawn_boxed(
+            kind,
+            Box::pin(async { future.await.map_err(|error| Box::new(error) as TaskError) }),
+        );
     }
 
     #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
@@ -114,9 +118,11 @@ impl Tasks {
         };
         let (ended, token) = (self.ended.clone(), self.token.clone());
         tokio::spawn(async move {
-            let why = match inner.await {
+            let outcome = inner.await;
+            let succeeded = matches!(outcome, Ok(Ok(())));
+            let why = match outcome {
                 Ok(Ok(())) => "it returned".to_owned(),
-                Ok(Err(error)) => error,
+                Ok(Err(error)) => error.to_string(),
                 Err(join) if join.is_cancelled() => return,
                 Err(join) => format!("it panicked: {join}"),
             };
@@ -126,7 +132,7 @@ impl Tasks {
                     error!(task = kind.name, %why, "a task that must run has ended");
                     let _ = ended.try_send(Stopped::TaskEnded { task: kind.name, why });
                 }
-                _ if why == "it returned" => debug!(task = kind.name, "task ended"),
+                _ if succeeded => debug!(task = kind.name, "task ended"),
                 _ => warn!(task = kind.name, %why, "task ended"),
             }
         });

@@ -3,15 +3,24 @@
 //! They are sent when `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` names a collector, in the clear. The
 //! libraries read the others: service name, resource attributes, sampler, headers, time limits, batches.
 
-use std::env;
+use std::{env, io};
 
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_otlp::SpanExporter;
+use opentelemetry_otlp::{ExporterBuildError, SpanExporter};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SdkTracerProvider, Tracer};
 use tokio::runtime::Runtime;
 
 const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"];
+
+/// Why traces cannot be exported.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Runtime(#[from] io::Error),
+    #[error(transparent)]
+    Exporter(#[from] ExporterBuildError),
+}
 
 /// Sends what is traced, until it is dropped.
 #[derive(Debug)]
@@ -35,16 +44,14 @@ impl Traces {
     }
 
     /// Begins to send. A collector that is not there yet is no error.
-    pub(crate) fn start() -> Result<Self, String> {
+    pub(crate) fn start() -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("traces")
             .enable_all()
-            .build()
-            .map_err(|error| error.to_string())?;
+            .build()?;
         let within = runtime.enter();
-        let exporter = SpanExporter::builder().with_tonic().build();
-        let exporter = exporter.map_err(|error| error.to_string())?;
+        let exporter = SpanExporter::builder().with_tonic().build()?;
         let mut resource = Resource::builder();
         if variable("OTEL_SERVICE_NAME").is_none() {
             resource = resource.with_service_name("muster");

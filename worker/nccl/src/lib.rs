@@ -3,6 +3,7 @@
 //! It runs as a process of its own, which the agent can kill: calls of CUDA and NCCL hang on the faults that it looks for.
 
 mod cuda;
+mod error;
 mod library;
 mod node;
 mod ring;

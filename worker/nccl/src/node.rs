@@ -8,18 +8,19 @@ use std::time::Duration;
 use muster_model::all_reduce::{Listening, Plan};
 use serde_json::json;
 
+use crate::error::Error;
 use crate::{cuda, ring};
 
 /// Takes part at this address, with the GPUs of `CUDA_VISIBLE_DEVICES`.
 #[must_use]
 pub fn run(host: &str) -> ExitCode {
     let outcome = take_part(host);
-    say(&json!(outcome));
+    say(&json!(outcome.as_ref().map_err(Error::to_string)));
     if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn take_part(host: &str) -> Result<u64, String> {
-    let cannot_listen = |error| format!("cannot listen at its address {host}: {error}");
+fn take_part(host: &str) -> Result<u64, Error> {
+    let cannot_listen = |source| Error::Listen { host: host.to_owned(), source };
     let listener = TcpListener::bind((host, 0)).map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
     let visible = std::env::var("CUDA_VISIBLE_DEVICES").unwrap_or_default();
@@ -34,8 +35,7 @@ fn take_part(host: &str) -> Result<u64, String> {
     }
     say(&json!({"Ok": listening}));
     let line = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-    let plan: Plan =
-        serde_json::from_str(&line).map_err(|error| format!("the plan cannot be read: {error}"))?;
+    let plan: Plan = serde_json::from_str(&line).map_err(Error::Plan)?;
     // Also before NCCL, which would wait much longer for a node that it cannot reach.
     let took = ring::all_reduce(listener, &plan)?;
     Ok(match &plan.nccl {

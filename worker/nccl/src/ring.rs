@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use muster_model::all_reduce::Plan;
 
+use crate::error::Error;
+
 /// How much is reduced.
 pub(crate) const BYTES: usize = 8 << 20;
 
@@ -19,28 +21,23 @@ struct Ring {
 }
 
 /// Runs it and checks the sums. Answers how long it took.
-pub(crate) fn all_reduce(listener: TcpListener, plan: &Plan) -> Result<Duration, String> {
+pub(crate) fn all_reduce(listener: TcpListener, plan: &Plan) -> Result<Duration, Error> {
     let ring = Ring::join(listener, plan)?;
-    let broken = |error| format!("the ring broke or stood still: {error}");
     let pattern = |factor: usize| {
         (0..=250_u8).map(|byte| byte.wrapping_mul(factor as u8)).collect::<Vec<_>>()
     };
     let mut data = pattern(ring.position + 1).repeat(BYTES / 251);
     // The clock starts when all nodes are there.
-    ring.reduce(&mut vec![0; ring.size]).map_err(broken)?;
+    ring.reduce(&mut vec![0; ring.size]).map_err(Error::Ring)?;
     let began = Instant::now();
-    ring.reduce(&mut data).map_err(broken)?;
+    ring.reduce(&mut data).map_err(Error::Ring)?;
     let took = began.elapsed();
     let sums = pattern(ring.size * (ring.size + 1) / 2);
-    if data.chunks(251).all(|chunk| chunk == sums) {
-        Ok(took)
-    } else {
-        Err("the sums are wrong".into())
-    }
+    if data.chunks(251).all(|chunk| chunk == sums) { Ok(took) } else { Err(Error::WrongSums) }
 }
 
 impl Ring {
-    fn join(listener: TcpListener, plan: &Plan) -> Result<Self, String> {
+    fn join(listener: TcpListener, plan: &Plan) -> Result<Self, Error> {
         let timeout = Duration::from_millis(plan.timeout.0);
         let connect = || -> io::Result<TcpStream> {
             let mut to = TcpStream::connect_timeout(&plan.next, timeout)?;
@@ -49,8 +46,7 @@ impl Ring {
             to.write_all(plan.token.0.as_bytes())?;
             Ok(to)
         };
-        let to =
-            connect().map_err(|error| format!("cannot connect to {}: {error}", plan.next.ip()))?;
+        let to = connect().map_err(|source| Error::Connect { address: plan.next.ip(), source })?;
         let (found, accepted) = mpsc::sync_channel(1);
         let token = plan.token.0.clone().into_bytes();
         // Threads that wait in vain end with the process. A stranger who connects and says nothing holds nobody up.
@@ -68,8 +64,7 @@ impl Ring {
                 });
             }
         });
-        let from =
-            accepted.recv_timeout(timeout).map_err(|_| "the node before it has not connected")?;
+        let from = accepted.recv_timeout(timeout).map_err(|_| Error::NoPredecessor)?;
         Ok(Self { from, to, position: plan.position as usize, size: plan.size as usize })
     }
 
