@@ -145,6 +145,44 @@ fn a_program_is_told_before_its_time_is_up() {
 }
 
 #[test]
+fn failures_name_flags_for_a_command_line_and_fields_for_its_manifest() {
+    let project = Project::new("fail.sh", "exit 3");
+    let fails = ["--", "sh", "fail.sh"];
+    for (options, program, flag_text, field_text) in [
+        (
+            &[][..],
+            &fails[..],
+            "; --max-restarts would start it again.",
+            "; restartPolicy ExitCode takes",
+        ),
+        (&["--max-restarts", "0"], &fails, "; --max-restarts is 0.", "; restartPolicy is Never."),
+        (&["--max-restarts", "1"], &fails, "as --max-restarts allows.", "as backoffLimit allows."),
+        (
+            &["--time", "1s"],
+            &["--", "sleep", "600"],
+            "longer than --time (",
+            "longer than activeDeadlineSeconds (",
+        ),
+        (
+            &[],
+            &["--", "absent"],
+            "`absent` is not in PATH on node",
+            "`absent` of container pytorch is not in PATH",
+        ),
+    ] {
+        let words = [options, program].concat();
+        let outcome = project.run(&words);
+        assert!(outcome.code == 1 && outcome.stderr.contains(flag_text), "{outcome:#?}");
+        assert!(!outcome.stderr.contains("annotation"), "{outcome:#?}");
+
+        let printed = project.run(&[&["--dry-run"], &words[..]].concat()).ok();
+        project.write("job.yaml", &printed.stdout);
+        let outcome = project.run(&["job.yaml"]);
+        assert!(outcome.code == 1 && outcome.stderr.contains(field_text), "{outcome:#?}");
+    }
+}
+
+#[test]
 fn a_python_that_is_named_and_not_there_is_a_failure_at_once() {
     let project = Project::new("a.py", "print('with another Python')\n");
     let outcome = project.run(&["--python", "3.99", "--", "python", "a.py"]);

@@ -215,9 +215,11 @@ impl Processes {
                 return (shim.seen(), Some(ends));
             }
             Step::Prepared | Step::Started => return (None, None),
-            Step::NotPrepared { permanent } => {
-                ExitStatus::StartFailed { why: "no such thing".into(), permanent: *permanent }
-            }
+            Step::NotPrepared { permanent } => ExitStatus::StartFailed {
+                why: "no such thing".into(),
+                permanent: *permanent,
+                cause: None,
+            },
             Step::Ends(ending) | Step::Stopped(ending) => ending.status(),
         };
         shim.stage = Stage::Exited(Exit { status, after_stop: shim.stopping, message: None });

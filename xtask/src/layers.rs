@@ -63,7 +63,8 @@ const ASSEMBLED: &[&str] = &[
 ];
 
 /// All that muster-shim may depend on from outside: it starts once for each replica, and must stay small.
-const SHIM: &[&str] = &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json"];
+const SHIM: &[&str] =
+    &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "thiserror"];
 
 /// What forbids clippy to let a pure crate read a clock, a file or a hash table's order. Each has a copy.
 const PURE_CLIPPY: &str = "coordinator/model/clippy.toml";

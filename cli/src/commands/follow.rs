@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::interrupts::Interrupts;
 use super::printed::Printed;
-use super::run::{Reconnect, by_options};
+use super::run::Reconnect;
 use super::suspend;
 use crate::exit::Failure;
 use crate::output::{Board, Painter, elapsed};
@@ -49,8 +49,6 @@ pub(super) struct Follower {
     prefix: String,
     printed: Printed,
     summary: api::JobSummary,
-    /// Whether it was made from a command line, in whose words it is told then.
-    is_program: bool,
     is_deleted: bool,
     /// Phase, generation and detail when the status was last printed.
     printed_status: (String, u32, String),
@@ -94,7 +92,6 @@ impl Follower {
             board,
             printed: Printed::default(),
             summary: api::JobSummary::default(),
-            is_program: false,
             is_deleted: false,
             printed_status: Default::default(),
             printed_line: String::new(),
@@ -115,11 +112,6 @@ impl Follower {
     /// The job is deleted when this has ended.
     pub(super) fn of_deleted(self, is_deleted: bool) -> Self {
         Self { is_deleted, ..self }
-    }
-
-    /// Speaks of options, not of a manifest's fields.
-    pub(super) fn of_program(self, is_program: bool) -> Self {
-        Self { is_program, ..self }
     }
 
     pub(super) async fn run(mut self, reconnect: &Reconnect) -> Result<Ended, Failure> {
@@ -211,15 +203,11 @@ impl Follower {
             && !is_told
             && self.warned.insert(text("message").to_owned())
         {
-            let message = self.worded(text("message").to_owned());
+            let message = text("message");
             if message != self.summary.detail {
                 self.board.lock().await.say(&format!("{}warning: {message}", self.prefix));
             }
         }
-    }
-
-    fn worded(&self, text: String) -> String {
-        if self.is_program { by_options(&text) } else { text }
     }
 
     async fn open_logs(&self, client: &Client) -> Result<Option<LogStream>, WatchError> {
@@ -255,12 +243,10 @@ impl Follower {
             _ if !ours => return false,
             _ => {}
         }
-        if let Some(api::Object { summary: Some(mut summary), json, .. }) = event.object {
-            summary.detail = self.worded(summary.detail);
+        if let Some(api::Object { summary: Some(summary), json, .. }) = event.object {
             if summary.restarts > self.summary.restarts
                 && let Some(why) = why_restarted(&json)
             {
-                let why = self.worded(why);
                 self.board.lock().await.say(&format!("{}{why}", self.prefix));
             }
             self.summary = summary;

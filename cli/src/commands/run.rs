@@ -12,15 +12,14 @@ pub(super) mod nodes;
 mod program;
 mod pty;
 mod record;
+mod refusals;
 mod script;
 mod size;
 mod uv;
 mod variables;
-mod wording;
 
 pub(super) use earlier::{Earlier, Kept};
 pub(super) use record::Record;
-pub(super) use wording::by_options;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -354,12 +353,11 @@ async fn follow(
     interrupts: Interrupts,
 ) -> Result<Vec<Ended>, Failure> {
     let board = Arc::new(Mutex::new(Board::new()));
-    let is_program = args.manifests()?.is_empty();
     let mut followers = JoinSet::new();
     for (position, job) in jobs.iter().enumerate() {
         let follower =
             Follower::new(job.clone(), args.quiet, Arc::clone(&board), interrupts.clone());
-        let mut follower = follower.of_program(is_program).of_deleted(args.rm);
+        let mut follower = follower.of_deleted(args.rm);
         if jobs.len() > 1 {
             follower = follower.with_prefix();
         }

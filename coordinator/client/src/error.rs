@@ -62,13 +62,10 @@ pub enum Error {
     },
 }
 
-/// What h2 says of an alert of TLS: its first bytes would be a frame of more than a megabyte.
-const NO_FRAME: &str = "frame with invalid size";
-
 impl Error {
     pub(crate) fn of(status: &Status, address: &str) -> Self {
         let code = status.metadata().get("muster-code").and_then(|value| value.to_str().ok());
-        if address.starts_with("http://") && deepest(status).contains(NO_FRAME) {
+        if address.starts_with("http://") && is_tls_alert(status) {
             return Self::SpeaksTls { address: address.to_owned() };
         }
         if code.is_none() && (is_broken(status) || is_distrust(status)) {
@@ -132,6 +129,12 @@ impl Error {
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { kind: Code::NotFound, .. })
     }
+}
+
+/// Whether the server answered with a TLS alert. As HTTP/2, its first bytes announce a frame of more than a megabyte.
+fn is_tls_alert(error: &(dyn std::error::Error + 'static)) -> bool {
+    let reason = error.downcast_ref::<h2::Error>().and_then(h2::Error::reason);
+    reason == Some(h2::Reason::FRAME_SIZE_ERROR) || error.source().is_some_and(is_tls_alert)
 }
 
 /// The innermost cause, which says what really happened.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{EventId, JobId};
+use crate::ids::{EventId, JobId, Rank};
 use crate::time::Timestamp;
 
 /// The type of an event.
@@ -43,6 +43,9 @@ pub struct Event {
     pub id: EventId,
     /// The job that it is about.
     pub job: JobId,
+    /// The rank that reported it first, if it is the notice of a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank: Option<Rank>,
     /// Its type.
     pub severity: Severity,
     /// Its machine-readable cause.

@@ -25,6 +25,9 @@ pub enum ExitStatus {
         /// Whether a retry without changes is pointless: for a command that does not exist, but not for a package that
         /// could not be downloaded.
         permanent: bool,
+        /// The cause as data, if it is one that other components act on. Nodes before version 0.3 send none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<StartFailure>,
     },
     /// One of its init containers failed, so the program was never started.
     InitFailed {
@@ -38,6 +41,18 @@ pub enum ExitStatus {
     /// Its agent has no record of its end: the machine restarted, or the shim was killed before it could store the exit
     /// status.
     Lost,
+}
+
+/// A cause of [`ExitStatus::StartFailed`] that other components act on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartFailure {
+    /// The path of a `hostPath` volume does not exist on the node.
+    HostPathMissing {
+        /// The name of the volume.
+        volume: String,
+        /// The missing path.
+        path: String,
+    },
 }
 
 /// An ended replica.

@@ -101,6 +101,8 @@ pub enum Problem {
     },
     /// There is no such field.
     Unknown,
+    /// The field can never change.
+    Immutable,
 }
 
 /// An error in a field.
@@ -120,26 +122,38 @@ impl FieldError {
     pub fn new(path: FieldPath, problem: Problem, advice: impl Into<String>) -> Self {
         Self { path, problem, advice: advice.into() }
     }
+
+    /// The problem and the advice, without the path.
+    #[must_use]
+    pub fn description(&self) -> String {
+        match &*self.advice {
+            "" => self.problem.to_string(),
+            advice => format!("{}: {advice}", self.problem),
+        }
+    }
 }
 
 impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.path)?;
-        match &self.problem {
-            Problem::Required => f.write_str("required")?,
-            Problem::Invalid { value } => write!(f, "invalid value {value}")?,
-            Problem::WrongType { expected, found } => {
-                write!(f, "must be {expected}, found {found}")?;
+        write!(f, "{}: {}", self.path, self.description())
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Required => f.write_str("required"),
+            Self::Invalid { value } => write!(f, "invalid value {value}"),
+            Self::WrongType { expected, found } => write!(f, "must be {expected}, found {found}"),
+            Self::NotSupported { value, supported } => {
+                write!(f, "unsupported value {value:?}; use one of: {}", supported.join(", "))
             }
-            Problem::NotSupported { value, supported } => {
-                write!(f, "unsupported value {value:?}; use one of: {}", supported.join(", "))?;
-            }
-            Problem::Forbidden => f.write_str("forbidden")?,
-            Problem::Duplicate { value } => write!(f, "duplicate value {value:?}")?,
-            Problem::TooLong { limit } => write!(f, "too long, at most {limit} are allowed")?,
-            Problem::Unknown => f.write_str("unknown field")?,
+            Self::Forbidden => f.write_str("forbidden"),
+            Self::Duplicate { value } => write!(f, "duplicate value {value:?}"),
+            Self::TooLong { limit } => write!(f, "too long, at most {limit} are allowed"),
+            Self::Unknown => f.write_str("unknown field"),
+            Self::Immutable => f.write_str("forbidden: is immutable"),
         }
-        if self.advice.is_empty() { Ok(()) } else { write!(f, ": {}", self.advice) }
     }
 }
 

@@ -25,6 +25,7 @@ mod lighthouse;
 mod metrics;
 mod names;
 mod node_rules;
+mod origin;
 mod outputs;
 mod phase;
 mod policy;
@@ -58,7 +59,7 @@ pub use early_signal::{EarlySignal, EarlySignalError};
 pub use elastic::Elastic;
 pub use error_code::ErrorCode;
 pub use event::{Event, EventReason, Severity};
-pub use exit::{Cause, Exit, ExitStatus};
+pub use exit::{Cause, Exit, ExitStatus, StartFailure};
 pub use field_error::{FieldError, FieldPath, Problem};
 pub use gang::{
     GangSpec, Naming, Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
@@ -78,6 +79,7 @@ pub use names::{
 pub use node_rules::{
     Excluded, LabelRule, NameRule, NodeFacts, NodeRules, NodeTerm, Obstacle, Rule,
 };
+pub use origin::JobOrigin;
 pub use outputs::StepOutputs;
 pub use phase::{AfterStop, GangPhase, JobPhase, ReplicaPhase};
 pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, SchedulingPolicy, Verdict};

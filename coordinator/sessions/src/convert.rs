@@ -4,7 +4,7 @@ use muster_coordinator_core::Beat;
 use muster_kinds::replica_labels;
 use muster_model::{
     Attempt, Exit, ExitStatus, Fence, Generation, JobId, Metric, Millis, NodeName, Peer, Progress,
-    Rank, ReplicaId, ResourceName, Sample, StepOutputs, Timestamp,
+    Rank, ReplicaId, ResourceName, Sample, StartFailure, StepOutputs, Timestamp,
 };
 use muster_proto::v1 as wire;
 use muster_state::{Order, Ordered, RegisterNode, ReplicaReport, Reported, State};
@@ -72,7 +72,13 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
         Status::OutOfMemory(_) => ExitStatus::OutOfMemory,
         Status::Unhealthy(why) => ExitStatus::Unhealthy { why },
         Status::StartFailed(failed) => {
-            ExitStatus::StartFailed { why: failed.why, permanent: failed.permanent }
+            let cause = failed.cause.map(|cause| match cause {
+                wire::start_failed::Cause::HostPathMissing(wire::HostPathMissing {
+                    volume,
+                    path,
+                }) => StartFailure::HostPathMissing { volume, path },
+            });
+            ExitStatus::StartFailed { why: failed.why, permanent: failed.permanent, cause }
         }
         Status::NeverStarted(_) => ExitStatus::NeverStarted,
         Status::Lost(_) => ExitStatus::Lost,

@@ -506,6 +506,18 @@ impl<'a> Draft<'a> {
         reason: EventReason,
         message: String,
     ) {
+        self.rank_event(job, None, severity, reason, message);
+    }
+
+    /// Like [`Self::event`], and stores the rank that has reported it.
+    pub(crate) fn rank_event(
+        &mut self,
+        job: JobId,
+        rank: Option<Rank>,
+        severity: Severity,
+        reason: EventReason,
+        message: String,
+    ) {
         let now = self.now;
         let last = self.newest_events(job).first().copied();
         if let Some(last) = last
@@ -515,7 +527,8 @@ impl<'a> Draft<'a> {
         }
         let id = self.meta.next_event;
         self.meta.next_event = id.next();
-        let event = Event { id, job, severity, reason, message, first: now, last: now, count: 1 };
+        let event =
+            Event { id, job, rank, severity, reason, message, first: now, last: now, count: 1 };
         self.events.set((job, id), Some(event));
         self.drop_old_events(job);
     }

@@ -117,6 +117,8 @@ pub enum Feature {
     StepOutputs,
     /// What a replica says about its own end.
     TerminationMessages,
+    /// The cause of a failed start and the rank behind an event, as data beside their messages.
+    TypedCauses,
 }
 
 impl Feature {
@@ -136,7 +138,7 @@ impl Feature {
             | Self::ResourceEvents
             | Self::ResourceStatus
             | Self::TerminationMessages => Level::V0_2,
-            Self::StepOutputs => Level::V0_3,
+            Self::StepOutputs | Self::TypedCauses => Level::V0_3,
         }
     }
 
@@ -175,6 +177,7 @@ impl fmt::Display for Feature {
             Self::ResourceStatus => "the status of resources",
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
+            Self::TypedCauses => "typed causes",
         })
     }
 }

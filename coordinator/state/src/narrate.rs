@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, ConditionType, Exit, ExitStatus, JobId, Millis, NodeId, NodeName, ReplicaId, Severity,
+    Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName, ReplicaId,
+    RestartPolicy, Severity,
 };
 
 use crate::draft::Draft;
@@ -13,6 +14,11 @@ use crate::training;
 
 fn subject(draft: &Draft<'_>, job: JobId) -> String {
     draft.the_job(job).key.to_string()
+}
+
+fn origin(draft: &Draft<'_>, job: JobId) -> JobOrigin {
+    let role = draft.the_job(job).gang.roles.first();
+    role.map(|role| role.pod.options().origin()).unwrap_or_default()
 }
 
 fn tell(
@@ -62,9 +68,12 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
         0..=8 => String::new(),
         all => format!(" and {} more", all - 8),
     };
-    let message = match places.len() {
-        1 => format!("Placed 1 replica on {}.", shown.join(", ").trim_end_matches(" (1)")),
-        replicas => format!("Placed {replicas} replicas on {}{more}.", shown.join(", ")),
+    let message = match places {
+        [node] => {
+            let name = draft.node(*node).map(|node| node.name.to_string()).unwrap_or_default();
+            format!("Placed 1 replica on {name}.")
+        }
+        _ => format!("Placed {} replicas on {}{more}.", places.len(), shown.join(", ")),
     };
     draft.event(job, Severity::Normal, "Scheduled".into(), message);
     let replicas = places.len();
@@ -195,13 +204,17 @@ pub(crate) fn failure_is_final(draft: &Draft<'_>, job: JobId) -> String {
         return format!("{} has failed.", subject(draft, job));
     };
     let spec = &draft.the_job(job).gang;
-    let policy = spec.place(failure.rank).map_or("", |(role, _)| spec.role(role).restart.as_str());
-    let why = if failure.status.is_permanent() {
-        "it is not tried again".to_owned()
-    } else if policy == "ExitCode" {
-        "restartPolicy ExitCode takes exit codes 1 to 127 as permanent".to_owned()
-    } else {
-        format!("restartPolicy is {policy}")
+    let policy = spec.place(failure.rank).map(|(role, _)| spec.role(role).restart);
+    let why = match (origin(draft, job), policy) {
+        _ if failure.status.is_permanent() => "it is not tried again".to_owned(),
+        (origin, Some(RestartPolicy::ExitCode)) => origin
+            .choose(
+                "restartPolicy ExitCode takes exit codes 1 to 127 as permanent",
+                "--max-restarts would start it again",
+            )
+            .to_owned(),
+        (JobOrigin::CommandLine, Some(RestartPolicy::Never)) => "--max-restarts is 0".to_owned(),
+        (_, policy) => format!("restartPolicy is {}", policy.map_or("", |policy| policy.as_str())),
     };
     format!("{}; {why}.", blamed(draft, job, failure))
 }
@@ -213,12 +226,18 @@ pub(crate) fn limit_reached(
     limit: u32,
 ) -> String {
     let blamed = blamed(draft, job, failure);
+    let origin = origin(draft, job);
+    let setting = origin.choose("backoffLimit", "--max-restarts");
     match limit {
-        0 => format!("{blamed}; no restarts are allowed (backoffLimit: 0)."),
-        1 => format!("{blamed}; the gang was restarted once, as often as backoffLimit allows."),
-        _ => format!(
-            "{blamed}; the gang was restarted {limit} times, as often as backoffLimit allows."
-        ),
+        0 => {
+            let why =
+                origin.choose("no restarts are allowed (backoffLimit: 0)", "--max-restarts is 0");
+            format!("{blamed}; {why}.")
+        }
+        1 => format!("{blamed}; the gang was restarted once, as often as {setting} allows."),
+        _ => {
+            format!("{blamed}; the gang was restarted {limit} times, as often as {setting} allows.")
+        }
     }
 }
 
@@ -229,8 +248,9 @@ pub(crate) fn fails_in_a_row(
     streak: u32,
 ) -> String {
     format!(
-        "{}; the program has failed {streak} times in a row. Set runPolicy.backoffLimit to allow more.",
-        blamed(draft, job, failure)
+        "{}; the program has failed {streak} times in a row. Set {} to allow more.",
+        blamed(draft, job, failure),
+        origin(draft, job).choose("runPolicy.backoffLimit", "--max-restarts")
     )
 }
 
@@ -266,5 +286,6 @@ pub(crate) fn restarting(
 
 pub(crate) fn deadline_passed(draft: &Draft<'_>, job: JobId) -> String {
     let span = draft.the_job(job).gang.run_policy.active_deadline.unwrap_or_default();
-    format!("{} was active for longer than activeDeadlineSeconds ({span}).", subject(draft, job))
+    let setting = origin(draft, job).choose("activeDeadlineSeconds", "--time");
+    format!("{} was active for longer than {setting} ({span}).", subject(draft, job))
 }

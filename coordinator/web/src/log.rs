@@ -17,6 +17,8 @@ use super::view::{MAX_STREAM_DURATION, View};
 
 /// How many lines a page begins with.
 const TAIL: u64 = 300;
+/// Separates the output from the reason why the log broke off (ASCII record separator). `log.js` has it, too.
+const FAILURE_MARK: u8 = 0x1e;
 
 pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) -> Result<Answer> {
     let subject = Subject::of(query)?;
@@ -54,10 +56,14 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
     let pieces = stream::unfold(Some(reader), move |reader| async move {
         let mut reader = reader?;
         Some(match reader.next().await {
-            Ok(lines) => (Ok(text(&lines?)), Some(reader)),
+            Ok(lines) => {
+                let mut text = text(&lines?);
+                text.retain(|byte| is_whole || *byte != FAILURE_MARK);
+                (Ok(text), Some(reader))
+            }
             // A part must not be saved as if it were all.
             Err(why) if is_whole => (Err(why), None),
-            Err(why) => (Ok(format!("[muster: {why}]\n").into_bytes()), None),
+            Err(why) => (Ok([&[FAILURE_MARK], why.to_string().as_bytes()].concat()), None),
         })
     });
     // A page opens its log again whenever it has opened its stream again.

@@ -9,7 +9,7 @@ use muster_apiserver::{
 use muster_driver::{Clock, DriverError};
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
 use muster_model::Namespace;
-use muster_model::annotations::RUN;
+use muster_model::annotations::{ORIGIN, RUN};
 use muster_scheduler::{Policy, plan};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -183,6 +183,7 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
         ),
         ("/spec/runPolicy", &["suspend"]),
         ("/metadata/annotations", &["kubectl.kubernetes.io/last-applied-configuration", RUN]),
+        ("/spec/pytorchReplicaSpecs/Worker/template/metadata/annotations", &[ORIGIN]),
     ];
     for (place, fields) in of_the_old_run {
         if let Some(object) = old.pointer_mut(place).and_then(Value::as_object_mut) {

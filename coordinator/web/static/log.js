@@ -8,6 +8,8 @@ const LONGEST_LINE = 2000;
 const MOST_CHARACTERS = 40000;
 const PAUSE_MS = 100;
 const RETRY_MS = 2000;
+/** The server sends this after the output, followed by the reason, if the log breaks off. */
+const FAILURE_MARK = '\x1e';
 const ESCAPES = /\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|\([A-Z])/g;
 
 let open;
@@ -27,8 +29,12 @@ function show(log, lines) {
 async function read(log, query) {
   let lines = [''];
   let timer;
+  let failure;
   try {
-    for await (const text of pieces(await call('log', query, { signal: log.signal }))) {
+    for await (const piece of pieces(await call('log', query, { signal: log.signal }))) {
+      const [text, reason] =
+        failure === undefined ? piece.split(FAILURE_MARK) : ['', failure + piece];
+      failure = reason;
       const added = (lines.pop() + text).split('\n').slice(-MOST_LINES);
       lines = lines.concat(added.map(lastState)).slice(-MOST_LINES);
       timer ??= setTimeout(() => {
@@ -38,11 +44,14 @@ async function read(log, query) {
     }
   } catch (error) {
     if (log.signal.aborted) return;
-    lines.push(`[muster: ${error.message}]`, '');
+    failure = error.message;
+  }
+  if (failure !== undefined) {
+    lines.push(`${lines.pop()}[muster: ${failure}]`, '');
+    // The node may come back, or find the new leader.
+    setTimeout(() => read(log, query), RETRY_MS);
   }
   show(log, lines);
-  // The node may come back, or find the new leader.
-  if (lines.at(-2)?.includes('[muster: ')) setTimeout(() => read(log, query), RETRY_MS);
 }
 
 async function save(query) {

@@ -185,16 +185,29 @@ impl Findings {
         self.error(path, problem, advice);
     }
 
-    pub(crate) fn wrong_type(&mut self, path: &FieldPath, expected: &str, found: &Value) {
+    /// Reports a value that should be a string.
+    pub(crate) fn not_a_string(&mut self, path: &FieldPath, found: &Value) {
         let advice = match found {
-            Value::Bool(_) | Value::Number(_) if expected == "a string" => {
+            Value::Bool(_) | Value::Number(_) => {
                 format!("put it in quotes: \"{}\"", shorten(&found.to_string(), 40))
-            }
-            Value::String(text) if expected != "a string" && text.parse::<i64>().is_ok() => {
-                "leave out the quotes".to_owned()
             }
             _ => String::new(),
         };
+        self.type_error(path, "a string", found, &advice);
+    }
+
+    /// Reports a value that should be of another type than a string.
+    pub(crate) fn wrong_type(&mut self, path: &FieldPath, expected: &str, found: &Value) {
+        let is_quoted_number = found.as_str().is_some_and(|text| text.parse::<i64>().is_ok());
+        self.type_error(
+            path,
+            expected,
+            found,
+            if is_quoted_number { "leave out the quotes" } else { "" },
+        );
+    }
+
+    fn type_error(&mut self, path: &FieldPath, expected: &str, found: &Value, advice: &str) {
         let problem = Problem::WrongType {
             expected: expected.to_owned(),
             found: match found {

@@ -67,11 +67,14 @@ pub(crate) fn immutable(stored: &Value, new: &Value, kind: &dyn Kind) -> Vec<Fie
     let mut errors = differences(stored, new, &mutable(stored, kind));
     for error in &mut errors {
         let path = error.path.as_str();
-        if path == WORKERS {
-            error.advice = "can change only while the job is suspended, or within the range of an elasticPolicy".into();
+        let advice = if path == WORKERS {
+            "can change only while the job is suspended, or within the range of an elasticPolicy"
         } else if path == FOLDER_PATH || more.iter().any(|more| path.starts_with(more)) {
-            error.advice = "can change only while the job is suspended".into();
-        }
+            "can change only while the job is suspended"
+        } else {
+            continue;
+        };
+        *error = FieldError::new(error.path.clone(), Problem::Forbidden, advice);
     }
     errors
 }
@@ -125,6 +128,6 @@ fn compare(
                 compare(Some(old), Some(new), &path.index(index), mutable, errors);
             }
         }
-        _ => errors.push(FieldError::new(path.clone(), Problem::Forbidden, "is immutable")),
+        _ => errors.push(FieldError::new(path.clone(), Problem::Immutable, "")),
     }
 }

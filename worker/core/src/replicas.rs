@@ -239,7 +239,7 @@ impl Replicas {
             Order::Clear => self.clear(key, actions),
             // One that runs goes on: it was understood when it was begun.
             Order::Unreadable(why) if !self.known.contains_key(&key) => {
-                let status = ExitStatus::StartFailed { why, permanent: true };
+                let status = ExitStatus::StartFailed { why, permanent: true, cause: None };
                 let exit = Exit { status, after_stop: false, message: None };
                 actions.push(Action::Report(id, fence, Observation::Exited(exit)));
             }

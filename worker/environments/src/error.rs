@@ -4,6 +4,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use muster_model::JobOrigin;
 use thiserror::Error;
 
 use crate::process::ProcessId;
@@ -75,10 +76,7 @@ pub enum Error {
         output: Output,
     },
     /// No set of versions fits.
-    #[error(
-        "the packages {} cannot be installed together for Python {python}; change the versions in the image's rule or in the annotation muster.dev/packages{output}",
-        requirements.join(", ")
-    )]
+    #[error("{}", unsatisfiable(requirements, python, output, JobOrigin::Manifest))]
     Unsatisfiable {
         /// What was asked for.
         requirements: Vec<String>,
@@ -160,7 +158,34 @@ pub enum Error {
     },
 }
 
+fn unsatisfiable(
+    requirements: &[String],
+    python: &PythonMinor,
+    output: &Output,
+    origin: JobOrigin,
+) -> String {
+    let place = origin.choose(
+        "the image's rule or in the annotation muster.dev/packages",
+        "--packages or your requirements",
+    );
+    format!(
+        "the packages {} cannot be installed together for Python {python}; change the versions in {place}{output}",
+        requirements.join(", ")
+    )
+}
+
 impl Error {
+    /// The message for the owner of a job with this origin.
+    #[must_use]
+    pub fn describe(&self, origin: JobOrigin) -> String {
+        match self {
+            Self::Unsatisfiable { requirements, python, output } => {
+                unsatisfiable(requirements, python, output, origin)
+            }
+            _ => self.to_string(),
+        }
+    }
+
     /// Whether a retry fails in the same way unless somebody changes the job or the machine.
     #[must_use]
     pub fn is_permanent(&self) -> bool {

@@ -16,6 +16,8 @@ pub use annotations::{
 pub use file::{Error, Mistake, Mistakes};
 pub use node::Place;
 
+use muster_model::JobOrigin;
+
 use crate::image::ImageReference;
 use crate::pattern::{Captures, ImagePattern};
 use crate::requirement::Requirement;
@@ -110,7 +112,7 @@ impl ImageMap {
     /// What a container with this image and these wishes runs in.
     pub fn resolve(&self, image: &str, wishes: &Wishes) -> Result<Resolution, AnnotationError> {
         let mut resolution = match wishes.environment.as_deref() {
-            None => self.by_image(&ImageReference::parse(image)),
+            None => self.by_image(&ImageReference::parse(image), wishes.origin),
             Some("host") => Resolution {
                 target: Target::Host { variables: BTreeMap::new() },
                 origin: format!("annotation {ANNOTATION_ENVIRONMENT}: host"),
@@ -155,19 +157,26 @@ impl ImageMap {
         Ok(resolution)
     }
 
-    fn by_image(&self, image: &ImageReference) -> Resolution {
+    fn by_image(&self, image: &ImageReference, origin: JobOrigin) -> Resolution {
         let hit = self.rules.iter().find_map(|rule| {
             let captures = rule.patterns.iter().find_map(|p| p.matches(image))?;
             Some(rule.resolve(&captures))
         });
+        let advice = match origin {
+            JobOrigin::Manifest => format!(
+                "set the annotation {ANNOTATION_PACKAGES} (packages to install) or {ANNOTATION_ENVIRONMENT} (host, if this \
+                 is meant) on the pod template"
+            ),
+            JobOrigin::CommandLine => {
+                "name packages to install with --packages, or leave out --image".to_owned()
+            }
+        };
         hit.unwrap_or_else(|| Resolution {
             target: Target::Host { variables: BTreeMap::new() },
             origin: "no rule fits the image".to_owned(),
             warning: Some(format!(
                 "image {image} is not mapped to an environment, so the container runs with the \
-                 machine's own programs; add a rule for {name} to the image map, or set the \
-                 annotation {ANNOTATION_PACKAGES} (packages to install) or \
-                 {ANNOTATION_ENVIRONMENT} (host, if this is meant) on the pod template",
+                 machine's own programs; add a rule for {name} to the image map, or {advice}",
                 name = image.name(),
             )),
         })

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use muster_agent_core::launch::Reports;
 use muster_model::{JobKey, LighthouseSettings};
 use muster_shim::record::Launch;
-use muster_shim::{Network, Pushed};
+use muster_shim::{Network, NetworkError, Pushed};
 
 use crate::{command_probe, grpc_probe, lighthouse, progress, pushed_metrics};
 
@@ -22,8 +22,8 @@ impl Network for Clients {
         port: u16,
         service: &str,
         deadline: Instant,
-    ) -> Result<(), String> {
-        grpc_probe::check(host, port, service, deadline).map_err(|error| error.to_string())
+    ) -> Result<(), NetworkError> {
+        grpc_probe::check(host, port, service, deadline).map_err(Into::into)
     }
 
     fn run_in_container(
@@ -32,8 +32,8 @@ impl Network for Clients {
         container: &str,
         command: &[String],
         timeout: Duration,
-    ) -> Result<(), String> {
-        command_probe::check(engine, container, command, timeout).map_err(|error| error.to_string())
+    ) -> Result<(), NetworkError> {
+        command_probe::check(engine, container, command, timeout).map_err(Into::into)
     }
 
     fn serve_progress(
@@ -41,15 +41,15 @@ impl Network for Clients {
         job: &JobKey,
         directory: &Path,
         report: Box<dyn Fn(String) + Send + Sync>,
-    ) -> Result<Reports, String> {
-        progress::serve(job, directory, report).map_err(|error| error.to_string())
+    ) -> Result<Reports, NetworkError> {
+        progress::serve(job, directory, report).map_err(Into::into)
     }
 
     fn serve_metrics(
         &self,
         take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
-    ) -> Result<Ipv4Addr, String> {
-        pushed_metrics::serve(take).map_err(|error| error.to_string())
+    ) -> Result<Ipv4Addr, NetworkError> {
+        pushed_metrics::serve(take).map_err(Into::into)
     }
 
     fn serve_lighthouse(

@@ -11,7 +11,7 @@ use muster_model::{
     Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, StepOutputs, Timestamp,
 };
 
-use crate::metrics::Metrics;
+use crate::metrics::{InvalidFilter, Metrics};
 
 /// How often files and endpoints are looked at.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ struct Tail {
 impl Collector {
     /// # Errors
     /// What cannot be read of the specification.
-    pub(crate) fn new(spec: &MetricsSpec) -> Result<Self, String> {
+    pub(crate) fn new(spec: &MetricsSpec) -> Result<Self, InvalidFilter> {
         let now = Instant::now();
         Ok(Self {
             metrics: Metrics::new(spec)?,

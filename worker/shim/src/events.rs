@@ -9,6 +9,7 @@ use muster_model::ProbeKind;
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::network::Pushed;
+use crate::probe;
 
 /// More events than come between two reads; a sender waits when the queue is full.
 const CAPACITY: usize = 64;
@@ -23,7 +24,7 @@ pub(super) enum Event {
         /// The probe.
         kind: ProbeKind,
         /// Why it failed, if it did.
-        result: Result<(), String>,
+        result: Result<(), probe::Error>,
     },
     /// The program has reported its progress, as JSON.
     Progress(String),

@@ -6,6 +6,7 @@
 //! of the coordinator between it and its client. It ends with the replica at the latest.
 
 mod connection;
+mod error;
 mod program;
 mod replay;
 
@@ -25,6 +26,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 
 use self::connection::Connection;
+pub(super) use self::error::StartError;
 use self::program::Program;
 pub(super) use self::program::{Streams, window_size};
 use crate::control::is_allowed;
@@ -104,12 +106,12 @@ impl Execs {
     }
 
     /// A program was started, or failed to start.
-    pub(super) fn started(&mut self, id: &str, started: Result<(Pid, Streams), String>) {
+    pub(super) fn started(&mut self, id: &str, started: Result<(Pid, Streams), StartError>) {
         let Some(program) = self.programs.get_mut(id) else { return };
         match started {
             Ok((pid, streams)) => program.started(pid, streams),
-            Err(why) => {
-                program.ended(How::NotStarted(why));
+            Err(error) => {
+                program.ended(How::NotStarted(error.to_string()));
                 // Its client hears of it now: the main loop may have nothing else to do for long.
                 self.poll();
             }

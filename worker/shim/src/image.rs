@@ -8,6 +8,15 @@ use muster_model::SecurityContext;
 
 use crate::record::{ImagePlan, Launch};
 
+/// Why the user of a container cannot be found in its image.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum UserError {
+    #[error("the image's user {0} is not in its /etc/passwd")]
+    UnknownUser(String),
+    #[error("the image's group {0} is not in its /etc/group")]
+    UnknownGroup(String),
+}
+
 /// Who runs a program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct User {
@@ -59,7 +68,7 @@ pub(super) fn complete(environment: &mut Vec<(String, String)>, user: &User) {
 }
 
 /// The user that the manifest or else the image names, by the files of the file system that this thread sees.
-pub(super) fn user(image: &str, security: &SecurityContext) -> Result<User, String> {
+pub(super) fn user(image: &str, security: &SecurityContext) -> Result<User, UserError> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let mut user = find(&wanted(image, security), &read("/etc/passwd"), &read("/etc/group"))?;
     user.groups.extend(&security.groups);
@@ -93,7 +102,7 @@ fn wanted(image: &str, security: &SecurityContext) -> String {
     [Some(name), group].into_iter().flatten().collect::<Vec<_>>().join(":")
 }
 
-fn find(text: &str, passwd: &str, group: &str) -> Result<User, String> {
+fn find(text: &str, passwd: &str, group: &str) -> Result<User, UserError> {
     let (name, own_group) = match text.split_once(':') {
         Some((name, group)) => (name, Some(group)),
         None => (text, None),
@@ -107,16 +116,14 @@ fn find(text: &str, passwd: &str, group: &str) -> Result<User, String> {
     });
     let field = |at: usize| known.as_ref().and_then(|fields| fields.get(at)).copied();
     let uid = field(2).and_then(number).or(number(name));
-    let uid = uid.ok_or_else(|| format!("the image's user {name} is not in its /etc/passwd"))?;
+    let uid = uid.ok_or_else(|| UserError::UnknownUser(name.to_owned()))?;
     let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let gid = match own_group {
         None => field(3).and_then(number).unwrap_or(0),
         Some(wanted) => {
             let named = groups().find(|fields| fields[0] == wanted);
             let named = named.and_then(|fields| fields.get(2).copied().and_then(number));
-            named
-                .or(number(wanted))
-                .ok_or_else(|| format!("the image's group {wanted} is not in its /etc/group"))?
+            named.or(number(wanted)).ok_or_else(|| UserError::UnknownGroup(wanted.to_owned()))?
         }
     };
     let mut all = vec![gid];
@@ -148,8 +155,8 @@ mod tests {
         assert_eq!(found("1000"), user(1000, 100, &[100, 44], "/home/ann"));
         assert_eq!(found("ann:video"), user(1000, 44, &[44], "/home/ann"));
         assert_eq!(found("7:8"), user(7, 8, &[8], "/"));
-        assert!(found("bob").is_err_and(|why| why.contains("bob")));
-        assert!(found("ann:nobody").is_err());
+        assert_eq!(found("bob"), Err(UserError::UnknownUser("bob".into())));
+        assert_eq!(found("ann:nobody"), Err(UserError::UnknownGroup("nobody".into())));
     }
 
     #[test]

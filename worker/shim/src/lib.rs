@@ -43,7 +43,7 @@ pub mod warm;
 
 pub use failure::Failure;
 pub use image::names_file_in;
-pub use network::{Network, Pushed};
+pub use network::{Network, NetworkError, Pushed};
 pub use probe::{NO_ANSWER, PROBE_AGENT, last_line};
 pub use remote_shell::{AGENT_SOCKET, BINARY};
 pub use shim::{log_error, run};

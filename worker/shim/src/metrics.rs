@@ -10,6 +10,7 @@ use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Timestamp}
 
 use last_lines::LastLines;
 use text::Filters;
+pub(crate) use text::InvalidFilter;
 
 /// All that was measured so far.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ impl Metrics {
     ///
     /// # Errors
     /// Which regular expression cannot be read, and why.
-    pub(crate) fn new(spec: &MetricsSpec) -> Result<Self, String> {
+    pub(crate) fn new(spec: &MetricsSpec) -> Result<Self, InvalidFilter> {
         let filters = match &spec.source {
             MetricsSource::Output { filters }
             | MetricsSource::File { format: MetricsFormat::Text { filters }, .. } => &filters[..],

@@ -412,7 +412,7 @@ fn mount_all(
                 "volume {} cannot be mounted at {} in container {}: {}",
                 mount.volume, mount.path, wanted.container.name, failure.why
             ),
-            permanent: failure.permanent,
+            ..failure
         })?;
     }
     table.finish()

@@ -1,12 +1,15 @@
 //! Probes over the network. Each runs on a thread of its own, so that a server that does not answer does not hold up the
 //! shim.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use muster_model::host_of;
+use muster_model::{ExitStatus, host_of};
+
+use crate::failure::Failure;
+use crate::network::NetworkError;
 
 /// Why a probe has failed that takes too long.
 pub const NO_ANSWER: &str = "no answer in time";
@@ -20,8 +23,31 @@ const MOST_READ: u64 = 10 << 10;
 /// Of an answer with metrics so much.
 const MOST_SCRAPED: u64 = 8 << 20;
 
+/// Why a probe has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("{}", NO_ANSWER)]
+    Timeout,
+    #[error("{0} has no address")]
+    NoAddress(String),
+    #[error("{}:{port}: {source}", host_of(host))]
+    Connect { host: String, port: u16, source: io::Error },
+    #[error("HTTP status {0}")]
+    HttpStatus(u16),
+    #[error("the answer is not HTTP")]
+    NotHttp,
+    #[error("{status}{}", last_line.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
+    Command { status: ExitStatus, last_line: Option<String> },
+    #[error(transparent)]
+    Start(#[from] Failure),
+    #[error(transparent)]
+    Network(NetworkError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// Tries something on a thread of its own.
-pub(super) fn begin(attempt: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+pub(super) fn begin(attempt: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().name("probe".into()).spawn(attempt).map(drop)
 }
 
@@ -32,7 +58,7 @@ pub fn last_line(text: &str) -> Option<&str> {
 }
 
 /// Whether a port accepts connections.
-pub(super) fn tcp(host: &str, port: u16, until: Instant) -> Result<(), String> {
+pub(super) fn tcp(host: &str, port: u16, until: Instant) -> Result<(), Error> {
     connect(host, port, until).map(drop)
 }
 
@@ -43,16 +69,16 @@ pub(super) fn http(
     path: &str,
     headers: &[(String, String)],
     until: Instant,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let request = Request { version: "1.1", path, headers, most_read: MOST_READ };
     match status(&get(host, port, &request, until)?)? {
         200..400 => Ok(()),
-        code => Err(format!("HTTP status {code}")),
+        code => Err(Error::HttpStatus(code)),
     }
 }
 
 /// What stands behind a URL of the replica.
-pub(super) fn scrape(host: &str, port: u16, path: &str, until: Instant) -> Result<String, String> {
+pub(super) fn scrape(host: &str, port: u16, path: &str, until: Instant) -> Result<String, Error> {
     // Answers of the older version come in one piece.
     let request = Request { version: "1.0", path, headers: &[], most_read: MOST_SCRAPED };
     let answer = get(host, port, &request, until)?;
@@ -61,7 +87,7 @@ pub(super) fn scrape(host: &str, port: u16, path: &str, until: Instant) -> Resul
             let answer = String::from_utf8_lossy(&answer);
             Ok(answer.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.into()))
         }
-        code => Err(format!("HTTP status {code}")),
+        code => Err(Error::HttpStatus(code)),
     }
 }
 
@@ -73,14 +99,14 @@ struct Request<'a> {
     most_read: u64,
 }
 
-fn left(until: Instant) -> Result<Duration, String> {
+fn left(until: Instant) -> Result<Duration, Error> {
     let left = until.saturating_duration_since(Instant::now());
-    if left.is_zero() { Err(NO_ANSWER.into()) } else { Ok(left) }
+    if left.is_zero() { Err(Error::Timeout) } else { Ok(left) }
 }
 
-fn connect(host: &str, port: u16, until: Instant) -> Result<TcpStream, String> {
-    let named = |error: std::io::Error| format!("{}:{port}: {error}", host_of(host));
-    let mut last = format!("{host} has no address");
+fn connect(host: &str, port: u16, until: Instant) -> Result<TcpStream, Error> {
+    let named = |source| Error::Connect { host: host.to_owned(), port, source };
+    let mut last = Error::NoAddress(host.to_owned());
     for address in (host, port).to_socket_addrs().map_err(named)? {
         match TcpStream::connect_timeout(&address, left(until)?) {
             Ok(stream) => return Ok(stream),
@@ -91,12 +117,12 @@ fn connect(host: &str, port: u16, until: Instant) -> Result<TcpStream, String> {
 }
 
 /// The whole answer, with its head.
-fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<Vec<u8>, String> {
+fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<Vec<u8>, Error> {
     let Request { version, path, headers, most_read } = *request;
     let mut stream = connect(host, port, until)?;
-    let failed = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => NO_ANSWER.into(),
-        _ => error.to_string(),
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::WouldBlock => Error::Timeout,
+        _ => Error::Io(error),
     };
     let has = |name: &str| headers.iter().any(|(have, _)| have.eq_ignore_ascii_case(name));
     let mut request = format!("GET {path} HTTP/{version}\r\nConnection: close\r\n");
@@ -127,14 +153,14 @@ fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<V
             Ok(length) => answer.extend_from_slice(&piece[..length]),
             // The rest does not matter.
             Err(_) if answer.contains(&b'\n') => break,
-            Err(why) => return Err(why),
+            Err(error) => return Err(error),
         }
     }
     Ok(answer)
 }
 
 /// The status code of an answer.
-fn status(answer: &[u8]) -> Result<u16, String> {
+fn status(answer: &[u8]) -> Result<u16, Error> {
     let line =
         String::from_utf8_lossy(answer.split(|byte| *byte == b'\n').next().unwrap_or_default());
     let mut words = line.split_ascii_whitespace();
@@ -142,7 +168,7 @@ fn status(answer: &[u8]) -> Result<u16, String> {
         .next()
         .filter(|word| word.starts_with("HTTP/"))
         .and_then(|_| words.next()?.parse().ok());
-    code.ok_or_else(|| "the answer is not HTTP".into())
+    code.ok_or(Error::NotHttp)
 }
 
 #[cfg(test)]
@@ -158,7 +184,7 @@ mod tests {
     }
 
     /// What a GET yields of a server that answers so; and what the server was asked.
-    fn asked(answer: &'static str) -> (Result<(), String>, String) {
+    fn asked(answer: &'static str) -> (Result<(), Error>, String) {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
         let serving = thread::spawn(move || {
@@ -179,23 +205,25 @@ mod tests {
     #[test]
     fn an_answer_counts_by_its_code() {
         let (result, request) = asked("HTTP/1.1 204 No Content\r\n\r\n");
-        assert_eq!(result, Ok(()));
+        result.unwrap();
         assert!(request.starts_with("GET /healthz HTTP/1.1\r\n"), "{request}");
         assert_eq!(request.matches("Host:").count(), 1, "{request}");
         assert!(request.contains("Host: me\r\n"), "{request}");
-        assert_eq!(asked("HTTP/1.0 503 no\r\n\r\n").0, Err("HTTP status 503".into()));
-        assert_eq!(asked("SSH-2.0\r\n").0, Err("the answer is not HTTP".into()));
+        assert!(matches!(asked("HTTP/1.0 503 no\r\n\r\n").0, Err(Error::HttpStatus(503))));
+        assert!(matches!(asked("SSH-2.0\r\n").0, Err(Error::NotHttp)));
     }
 
     #[test]
     fn a_port_counts_when_it_accepts() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
-        assert_eq!(tcp("127.0.0.1", port, soon()), Ok(()));
+        tcp("127.0.0.1", port, soon()).unwrap();
         drop(server);
         // A process that another test is just starting may still have a copy of the socket.
         until("it is refused", || {
-            tcp("127.0.0.1", port, soon()).err().filter(|why| why.contains("refused"))
+            tcp("127.0.0.1", port, soon()).err().filter(|error| {
+ matches!(error, Error::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
+})
         });
     }
 
@@ -204,6 +232,6 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
         let until = Instant::now() + Duration::from_millis(30);
-        assert_eq!(http("127.0.0.1", port, "/", &[], until), Err("no answer in time".into()));
+        assert!(matches!(http("127.0.0.1", port, "/", &[], until), Err(Error::Timeout)));
     }
 }

@@ -5,7 +5,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{self, Inputs, Start, value_of};
-use muster_model::{ContainerSpec, GenerationContext};
+use muster_model::annotations::EnvironmentChoice;
+use muster_model::{ContainerSpec, GenerationContext, JobOrigin};
 use rustix::fs::{Access, access};
 
 use crate::failure::Failure;
@@ -111,12 +112,13 @@ fn locate(
     }
     training::announce(&mut environment, container.plan, &own.with_file_name(TRAINING));
     crate::hosts::announce(&mut environment, launch, namespaces.has_hosts);
-    check_lengths(&container.spec.name, &argv, &environment)?;
+    check_lengths(launch, &container.spec.name, &argv, &environment)?;
     let look = || -> Result<Program, Failure> {
         let (user, directory, notice) = match &container.plan.image {
             Some(image) => {
                 let security = &container.spec.security;
-                let mut user = image::user(&image.user, security).map_err(Failure::permanent)?;
+                let mut user = image::user(&image.user, security)
+                    .map_err(|error| Failure::permanent(error.to_string()))?;
                 let is_root = rustix::process::geteuid().is_root();
                 if is_root && security.non_root && user.uid == 0 {
                     return Err(Failure::permanent(format!(
@@ -170,6 +172,7 @@ fn directory_in(
 
 /// The kernel says "argument list too long" of a single one, too.
 fn check_lengths(
+    launch: &Launch,
     container: &str,
     argv: &[String],
     environment: &[(String, String)],
@@ -182,8 +185,9 @@ fn check_lengths(
     match arguments.chain(variables).find(|(length, _)| *length >= MAX_STRING) {
         None => Ok(()),
         Some((length, what)) => Err(Failure::permanent(format!(
-            "{what} of container {container} has {length} bytes; Linux accepts at most {}: put the text into a file, \
+            "{what}{} has {length} bytes; Linux accepts at most {}: put the text into a file, \
              for instance with a ConfigMap as a volume",
+            launch.spec.role.pod.options().origin().container_phrase("of", container),
             MAX_STRING - 1
         ))),
     }
@@ -295,15 +299,18 @@ fn find(
         unusable = unusable.or(Some(format!("{candidate} {why}")));
     }
     let (name, node) = (&container.spec.name, &launch.node.name);
+    let options = launch.spec.role.pod.options();
+    let [in_container, of_container] =
+        ["in", "of"].map(|word| options.origin().container_phrase(word, name));
     if let Some(unusable) = unusable {
         return Err(Failure::permanent(format!(
-            "cannot run `{program}` in container {name}: {unusable}"
+            "cannot run `{program}`{in_container}: {unusable}"
         )));
     }
     if program.contains(char::is_whitespace) {
         let words: Vec<&str> = program.split_whitespace().collect();
         return Err(Failure::permanent(format!(
-            "command not found: `{program}` of container {name} is a single element of the list; write one for each \
+            "command not found: `{program}`{of_container} is a single element of the list; write one for each \
              word: {words:?}"
         )));
     }
@@ -318,6 +325,11 @@ fn find(
         format!("is not in image {}", container.spec.image)
     } else if program.contains('/') {
         format!("does not exist on node {node}")
+    } else if options.origin() == JobOrigin::CommandLine
+        && options.environment() == Some(EnvironmentChoice::Host)
+    {
+        // The image in the generated manifest is a placeholder.
+        format!("is not in PATH on node {node} (the machine's programs)")
     } else {
         format!(
             "is not in PATH on node {node} (image {}: {})",
@@ -325,7 +337,7 @@ fn find(
         )
     };
     Err(Failure::permanent(format!(
-        "command not found: `{program}` of container {name} {place}; checked: {}",
+        "command not found: `{program}`{of_container} {place}; checked: {}",
         checked.join(", ")
     )))
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::earlier::Earlier;
 use super::manifest::Training;
-use super::wording::refusals;
+use super::refusals::with_flags;
 use super::{existing, is_name_taken, node_files, replace};
 use crate::args::Global;
 use crate::commands::submit::{How, refused, show_warnings, submit};
@@ -60,7 +60,7 @@ pub(super) async fn create(
             return Ok(job.unwrap_or_default());
         };
         let Some(job) = refusal.r#ref.clone().filter(|_| is_name_taken(&refusal.code)) else {
-            return Err(refused(&manifest, &refusals(reply.refused)));
+            return Err(refused(&manifest, &with_flags(reply.refused)));
         };
         match holder(client, &job, &training).await? {
             Holder::Gone => continue,

@@ -132,8 +132,7 @@ fn progress(experiment: &Value) -> String {
     if let Some(best) = best(experiment) {
         text += &format!("; best so far: {best}");
     }
-    let running = condition(experiment, "Running").unwrap_or_default();
-    if let Some((_, why)) = running.split_once("waits: ") {
+    if let Some(why) = status["waitingFor"].as_str() {
         text += &format!("; waits: {why}");
     }
     text

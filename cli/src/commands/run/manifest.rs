@@ -1,7 +1,8 @@
 //! The manifest that a command line stands for: a PyTorchJob with one replica for each node, in which the agent starts the
 //! processes.
 
-use muster_model::annotations::{FOLDER, LAUNCHER, RUN, SIGNAL, SPREAD, SUBMIT_DIR};
+use muster_model::JobOrigin;
+use muster_model::annotations::{FOLDER, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR};
 use serde_json::{Map, Value, json};
 
 use super::limits::Limits;
@@ -38,6 +39,7 @@ pub(super) struct Training {
     pub(super) env: Vec<(String, String)>,
     pub(super) environment: Environment,
     pub(super) limits: Limits,
+    pub(super) origin: JobOrigin,
 }
 
 impl Training {
@@ -123,6 +125,9 @@ impl Training {
         }
         if let Some(signal) = &self.limits.signal {
             template["metadata"]["annotations"][SIGNAL] = signal.to_string().into();
+        }
+        if self.origin == JobOrigin::CommandLine {
+            template["metadata"]["annotations"][ORIGIN] = JobOrigin::COMMAND_LINE.into();
         }
         if self.nodes > 1 {
             template["metadata"]["annotations"][SPREAD] = "true".into();

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::pty::HOLD;
-use super::wording::by_options;
 
 /// One run of `muster run -- PROGRAM`. Stored, so fields are only ever added, with defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,11 +56,7 @@ impl Record {
             command,
             directory: options.submit_dir.unwrap_or_default().to_owned(),
             phase: if is_interrupted { "Interrupted".to_owned() } else { summary.phase.clone() },
-            detail: if summary.phase == "Failed" {
-                by_options(&summary.detail)
-            } else {
-                String::new()
-            },
+            detail: if summary.phase == "Failed" { summary.detail.clone() } else { String::new() },
             created_ms: summary.created_ms,
             // It has had this condition since its ranks ran for the first time.
             started_ms: since("Running").map(|_| started),
@@ -78,22 +73,13 @@ impl Record {
 
     /// The command as a shell takes it, on one line.
     pub(in crate::commands) fn command_line(&self) -> String {
-        let words: Vec<String> = self.command.iter().map(|word| quoted(word)).collect();
-        words.join(" ")
+        crate::output::shell_line(&self.command)
     }
 }
 
 /// A word as it was typed, where a manifest has `$$` for `$`.
 fn typed(word: &str) -> String {
     if word.contains("$$") { word.replace("$$", "$") } else { word.to_owned() }
-}
-
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "_-+=./:,@%".contains(c);
-    match word {
-        word if !word.is_empty() && word.chars().all(is_plain) => word.to_owned(),
-        word => format!("'{}'", word.replace('\'', r"'\''").replace('\n', r"\n")),
-    }
 }
 
 #[cfg(test)]

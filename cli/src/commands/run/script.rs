@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
-use muster_model::{NameError, is_dns1035_label};
+use muster_model::{JobOrigin, NameError, is_dns1035_label};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
@@ -13,9 +13,9 @@ use super::limits::Limits;
 use super::manifest::Training;
 use super::nodes::{self, Node};
 use super::program::Program;
+use super::refusals::with_flags;
 use super::size::Size;
 use super::variables;
-use super::wording::refusals;
 use crate::args::{Format, Global, Run};
 use crate::commands::folder;
 use crate::commands::submit::{How, is_bad_manifest, refused, show_warnings, submit};
@@ -155,6 +155,8 @@ pub(super) fn training(args: &Run, there: &[Node], is_seen: bool) -> Result<Trai
         env,
         environment: found.environment,
         limits,
+        // Whoever saves the printed manifest goes on with its fields.
+        origin: if asked.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
     })
 }
 
@@ -182,7 +184,7 @@ async fn check(client: &Client, global: &Global, manifest: &Value) -> Result<(),
     let mut reply = submit(client, &manifest, &global.namespace, how).await?;
     reply.refused.retain(is_bad_manifest);
     if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &refusals(reply.refused)));
+        return Err(refused(&manifest, &with_flags(reply.refused)));
     }
     reply.applied.iter().for_each(show_warnings);
     Ok(())

@@ -143,6 +143,8 @@ pub(super) fn cause(error: &FieldError) -> Cause {
             ("FieldValueNotSupported", what)
         }
         Problem::Forbidden => ("FieldValueForbidden", "Forbidden".to_owned()),
+        // Deployment tools look for these words before they recreate an object.
+        Problem::Immutable => ("FieldValueForbidden", "Forbidden: field is immutable".to_owned()),
         Problem::Duplicate { value } => {
             ("FieldValueDuplicate", format!("Duplicate value: {value:?}"))
         }
@@ -152,8 +154,6 @@ pub(super) fn cause(error: &FieldError) -> Cause {
     };
     let message = match &*error.advice {
         "" => what,
-        // Deployment tools look for these words before they make an object anew.
-        "is immutable" => format!("{what}: field is immutable"),
         advice => format!("{what}: {advice}"),
     };
     Cause { reason: reason.into(), message, field: error.path.to_string() }

@@ -22,6 +22,9 @@ pub(super) struct ExperimentStatus {
     start_time: Option<String>,
     completion_time: Option<String>,
     conditions: Conditions,
+    /// Why a running experiment cannot start trials at the moment. Katib has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting_for: Option<String>,
     current_optimal_trial: Optimal,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pareto_front: Vec<OnFront>,
@@ -172,10 +175,12 @@ impl ExperimentStatus {
             Some(why) => format!("Experiment is running, and waits: {why}"),
         };
         self.conditions.set("Running", true, ("ExperimentRunning", &message), now);
+        self.waiting_for = waits.map(str::to_owned);
     }
 
     fn end(&mut self, kind: &str, why: (&str, &str), now: Timestamp) {
         self.conditions.end("Running", now);
+        self.waiting_for = None;
         self.conditions.set(kind, true, why, now);
         self.completion_time = Some(rfc3339(now));
     }

@@ -64,7 +64,9 @@ fn record(state: &State, id: JobId) -> Record {
                         .map(|last| last.message.clone())
                         .unwrap_or_default(),
                 };
-            let message = storage::explain(&message).unwrap_or(message);
+            let failure = state.gang(id).and_then(|gang| gang.failure.as_ref());
+            let message =
+                failure.and_then(|failure| storage::explain(&failure.status)).unwrap_or(message);
             let last_lines = state.step_outputs(job).error.unwrap_or_default();
             let why = match &*last_lines {
                 "" => message,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_model::{ExitStatus, StartFailure};
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket};
 use serde_json::{Value, json};
 
@@ -84,10 +85,14 @@ fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), String> {
 }
 
 /// The failure of a job in the words of pipelines, if an input artifact was not there.
-pub(super) fn explain(failure: &str) -> Option<String> {
-    let (_, rest) = failure.split_once(&format!("volume {INPUT}"))?;
-    let (path, _) = rest.split_once("hostPath ")?.1.split_once(" does not exist")?;
-    Some(format!(
+pub(super) fn explain(status: &ExitStatus) -> Option<String> {
+    let ExitStatus::StartFailed {
+        cause: Some(StartFailure::HostPathMissing { volume, path }), ..
+    } = status
+    else {
+        return None;
+    };
+    volume.starts_with(INPUT).then(|| format!(
         "its input artifact {path} is not on its node. Put it there and retry, or start a new run; on several nodes, the \
          pipeline root has to be a bucket or a folder that all of them share"
     ))

@@ -319,6 +319,7 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
     world.member.reply = Answer::Unavailable("nobody listens".into());
     world.member.settle();
     assert!(world.stands().1.ends_with("and waits: nobody listens"), "{:?}", world.stands());
+    assert_eq!(world.status()["waitingFor"], "nobody listens");
     let proposal = |rate: &str| muster_controllers::Proposal {
         name: String::new(),
         assignments: [("lr".to_owned(), rate.to_owned())].into(),

@@ -2,8 +2,13 @@
 
 use muster_controllers::{Answer, Controller, Manager, Runs};
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
-use muster_model::{ObjectKey, Uid};
-use muster_state::{Body, Job, PutObject, Quota};
+use muster_model::{
+    Exit, ExitStatus, HostPathKind, MemberId, ObjectKey, Rank, ReplicaId, StartFailure, Uid,
+    VolumeSource,
+};
+use muster_state::{
+    AnnounceMember, Body, Job, PutObject, Quota, ReplicaReport, ReportReplicas, Reported,
+};
 use serde_json::{Value, json};
 
 use crate::member::{Member, key};
@@ -123,6 +128,55 @@ fn a_retry_runs_only_the_step_that_failed() {
     let retried = status(&member, "a");
     assert_eq!((&*retried.state, &*retried.error), (state::SUCCEEDED, ""));
     assert_eq!(arguments(&member), ["a", "a+", "a+"]);
+}
+
+#[test]
+fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
+    let mut spec = two_steps();
+    let model =
+        json!({"taskOutputArtifact": {"producerTask": "first", "outputArtifactKey": "model"}});
+    spec["pipelineSpec"]["root"]["dag"]["tasks"]["second"]["inputs"]["artifacts"] =
+        json!({"model": model});
+    spec["pipelineSpec"]["components"]["echo"]["inputDefinitions"]["artifacts"] =
+        json!({"model": {"artifactType": {"schemaTitle": "system.Model"}, "isOptional": true}});
+    // The step's own folder is a hostPath volume, too.
+    for (missing_kind, is_input) in
+        [(HostPathKind::Any, true), (HostPathKind::DirectoryOrCreate, false)]
+    {
+        let (mut member, mut node) = start(&spec);
+        let announce =
+            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
+        member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+        while arguments(&member).len() < 2 {
+            assert!(node.advance(&mut member, echo), "{:?}", status(&member, "a"));
+            member.settle();
+        }
+        // This places the second step, which then fails to prepare.
+        node.advance(&mut member, echo);
+        let (_, job) = member.state.tables().jobs.iter().next_back().unwrap();
+        let missing =
+            job.gang.roles[0].pod.volumes.iter().find_map(|volume| match &volume.source {
+                VolumeSource::HostPath { path, kind } if *kind == missing_kind => {
+                    Some((volume.name.clone(), path.clone()))
+                }
+                _ => None,
+            });
+        let (volume, path) = missing.expect("the step has such a volume");
+        let explanation = format!("its input artifact {path} is not on its node");
+        let cause = Some(StartFailure::HostPathMissing { volume, path });
+        let failed = ExitStatus::StartFailed { why: "any wording".into(), permanent: true, cause };
+        let id = ReplicaId { job: job.id, rank: Rank(0) };
+        let replica = member.state.replica(id).unwrap();
+        let what = Reported::Exited(Exit { status: failed, after_stop: false, message: None });
+        let reports = vec![ReplicaReport { id, fence: replica.fence, what }];
+        member
+            .command(Body::ReportReplicas(ReportReplicas { node: replica.node, reports }))
+            .into_result()
+            .unwrap();
+        node.finish(&mut member, echo);
+        let error = status(&member, "a").error;
+        assert!(error.contains(if is_input { &*explanation } else { "any wording" }), "{error}");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::registry::{self as keys, Key};
 use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, count};
 use crate::early_signal::EarlySignal;
 use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
+use crate::origin::JobOrigin;
 use crate::time::Millis;
 
 /// The options of a pod.
@@ -47,6 +48,15 @@ impl<'a> PodOptions<'a> {
     #[must_use]
     pub fn spread(self) -> bool {
         self.text(keys::SPREAD) == Some("true")
+    }
+
+    /// How the pod's job was submitted.
+    #[must_use]
+    pub fn origin(self) -> JobOrigin {
+        match self.text(keys::ORIGIN) {
+            Some(JobOrigin::COMMAND_LINE) => JobOrigin::CommandLine,
+            _ => JobOrigin::Manifest,
+        }
     }
 
     /// Whether the gang's nodes are checked before it starts.

@@ -187,6 +187,12 @@ keys! {
         description: "Only in a `PyTorchJob`. `agent`: Muster starts `nprocPerNode` processes per replica, as torchrun \
             would. `command`: the command starts a launcher itself.",
     }
+    ORIGIN = "muster.dev/origin" {
+        scopes: POD,
+        value_type: ValueType::Choice(&[crate::JobOrigin::COMMAND_LINE]),
+        default: "",
+        description: "Set by `muster run -- PROGRAM`. Messages about the job then name flags instead of manifest fields.",
+    }
     FOLDER = "muster.dev/folder" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PodTemplate],
         value_type: ValueType::Folder,

@@ -241,7 +241,7 @@ fn field(error: &FieldError) -> wire::FieldProblem {
         Problem::Invalid { .. } => "Invalid",
         Problem::WrongType { .. } => "WrongType",
         Problem::NotSupported { .. } => "NotSupported",
-        Problem::Forbidden => "Forbidden",
+        Problem::Forbidden | Problem::Immutable => "Forbidden",
         Problem::Duplicate { .. } => "Duplicate",
         Problem::TooLong { .. } => "TooLong",
         Problem::Unknown => "Unknown",
@@ -249,6 +249,7 @@ fn field(error: &FieldError) -> wire::FieldProblem {
     wire::FieldProblem {
         path: error.path.to_string(),
         problem: problem.into(),
+        description: error.description(),
         message: error.to_string(),
     }
 }

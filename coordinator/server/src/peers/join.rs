@@ -124,11 +124,7 @@ pub(super) fn cause(status: &Status) -> Option<String> {
         deepest = Some(error.to_string());
         source = error.source();
     }
-    deepest.map(|cause| {
-        let is_of_time = ["not valid yet", "expired"].iter().any(|text| cause.contains(text));
-        let hint = if is_of_time { "; compare the clocks of the two machines" } else { "" };
-        format!("{cause}{hint}")
-    })
+    deepest
 }
 
 /// A failed connection with its cause.

@@ -1,7 +1,9 @@
 //! What an agent says of its replicas. A report that is about another node's replica or carries
 //! an old fence is dropped: its order has been overtaken, and the agent learns so from its next orders.
 
-use muster_model::{JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs};
+use muster_model::{
+    ExitStatus, JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
+};
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
 use crate::draft::Draft;
@@ -41,6 +43,10 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Exited(exit) => {
             let mut exit = exit.clone();
             exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
+            if let ExitStatus::StartFailed { cause, .. } = &mut exit.status {
+                // The message says the same, so the job's owner needs no warning.
+                cause.take_if(|_| !draft.supports(Feature::TypedCauses));
+            }
             ReplicaPhase::Exited { exit, at: draft.now }
         }
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
@@ -52,24 +58,28 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Metrics(metrics) => return set_metrics(draft, id.job, metrics),
         Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
         Reported::Training(report) => return training::reported(draft, id, report),
-        Reported::Notice(text) => {
-            let name = draft.the_job(id.job).gang.rank_name(id.rank);
-            // What several ranks say is one event, which names the first.
-            let said = draft
-                .newest_events(id.job)
-                .into_iter()
-                .take_while(|one| one.reason.0 == REASON)
-                .find(|one| one.message.split_once(": ").is_some_and(|(_, said)| said == text));
-            match said.cloned() {
-                Some(said) => draft.repeat_event(said),
-                None => {
-                    draft.event(id.job, Severity::Warning, REASON.into(), format!("{name}: {text}"))
-                }
-            }
-            return;
-        }
+        Reported::Notice(text) => return record_notice(draft, id, text),
     };
     lifecycle::replica_moved(draft, id, phase);
+}
+
+/// The same notice from several ranks is one event, which names the first of them.
+fn record_notice(draft: &mut Draft<'_>, id: ReplicaId, text: &str) {
+    let gang = &draft.the_job(id.job).gang;
+    let message_from = |rank| format!("{}: {text}", gang.rank_name(rank));
+    let message = message_from(id.rank);
+    let mut notices =
+        draft.newest_events(id.job).into_iter().take_while(|event| event.reason.0 == REASON);
+    match notices
+        .find(|event| event.message == message_from(event.rank.unwrap_or(id.rank)))
+        .cloned()
+    {
+        Some(earlier) => draft.repeat_event(earlier),
+        None => {
+            let rank = draft.supports(Feature::TypedCauses).then_some(id.rank);
+            draft.rank_event(id.job, rank, Severity::Warning, REASON.into(), message);
+        }
+    }
 }
 
 fn set_serving(draft: &mut Draft<'_>, id: ReplicaId, serving: bool) {

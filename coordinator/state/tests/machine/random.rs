@@ -43,7 +43,7 @@ fn status() -> impl Strategy<Value = ExitStatus> {
         1 => Just(ExitStatus::Signal(9)),
         1 => Just(ExitStatus::Signal(11)),
         1 => Just(ExitStatus::OutOfMemory),
-        1 => any::<bool>().prop_map(|permanent| ExitStatus::StartFailed { why: "x".into(), permanent }),
+        1 => any::<bool>().prop_map(|permanent| ExitStatus::StartFailed { why: "x".into(), permanent, cause: permanent.then(|| muster_model::StartFailure::HostPathMissing { volume: "v".into(), path: "/p".into() }) }),
     ]
 }
 

@@ -241,7 +241,7 @@ fn never_fails_at_once_and_stops_the_survivors() {
 fn a_command_that_does_not_exist_is_not_tried_again() {
     let (mut world, job) = running(&Shape::ddp(1));
     let why = "command not found: trainn".to_owned();
-    world.end(rank(job, 1), ExitStatus::StartFailed { why, permanent: true });
+    world.end(rank(job, 1), ExitStatus::StartFailed { why, permanent: true, cause: None });
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Failed));
     assert!(world.message(job, ConditionType::Failed).contains("trainn"));
@@ -574,6 +574,7 @@ fn a_placement_that_no_longer_fits_is_refused() {
 #[test]
 fn events_are_counted_when_they_repeat_and_bounded_in_number() {
     let mut world = World::with_nodes(&[4]);
+    crate::owners::announce(&mut world, "0.3.0").unwrap();
     let job = world.submit("ddp", &Shape::ddp(2));
     world.settle();
     for round in 0..300 {

@@ -1,6 +1,6 @@
 //! What users are told while members of different versions run side by side.
 
-use muster_model::{Rank, ReplicaId};
+use muster_model::{ExitStatus, Rank, ReplicaId, StartFailure};
 use muster_state::{AddMember, Body, Level, NodeTopology, Reported};
 
 use crate::owners::announce;
@@ -63,4 +63,28 @@ fn the_level_follows_the_oldest_member_and_then_keeps_older_ones_out() {
     assert_eq!(world.state.meta().level, Level::V0_3);
     let refusal = world.command(add("0.2.0")).into_result().unwrap_err().to_string();
     assert!(refusal.contains("needs version 0.3 or newer"), "{refusal}");
+}
+
+#[test]
+fn typed_causes_are_stored_only_when_every_member_reads_them() {
+    for (version, is_stored) in [("0.2.0", false), ("0.3.0", true)] {
+        let mut world = World::with_nodes(&[4]);
+        announce(&mut world, version).unwrap();
+        let job = world.submit("ddp", &Shape::ddp(0));
+        world.settle();
+        let id = ReplicaId { job, rank: Rank(0) };
+        let replica = world.state.replica(id).unwrap().clone();
+        for _ in 0..2 {
+            world.report(replica.node, id, replica.fence, Reported::Notice("slow disk".into()));
+        }
+        let (_, event) = world.state.tables().events.iter().next_back().unwrap();
+        assert_eq!((event.rank, event.count), (is_stored.then_some(id.rank), 2));
+
+        let cause = StartFailure::HostPathMissing { volume: "data".into(), path: "/data".into() };
+        let failed =
+            |cause| ExitStatus::StartFailed { why: "no /data".into(), permanent: true, cause };
+        world.end(id, failed(Some(cause.clone())));
+        let failure = world.state.gang(job).unwrap().failure.as_ref().unwrap();
+        assert_eq!(failure.status, failed(is_stored.then_some(cause)));
+    }
 }

@@ -50,10 +50,8 @@ fn advance(place: &mut Place, text: &str) {
 /// The sentence of a parser error without the place that `serde_json` appends.
 fn message(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    match text.rsplit_once(" at line ") {
-        Some((sentence, _)) => sentence.to_owned(),
-        None => text,
-    }
+    let place = format!(" at line {} column {}", error.line(), error.column());
+    text.strip_suffix(&place).unwrap_or(&text).to_owned()
 }
 
 fn read(text: &str, start: Place) -> Result<Value, Error> {

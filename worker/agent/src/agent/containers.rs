@@ -174,7 +174,8 @@ impl Containers {
             }
         });
         let found = found.map_err(|error| Failure::passing(error.to_string())).flatten();
-        let image = found.map_err(|Failure { why, permanent }| ImageError { why, permanent })?;
+        let image =
+            found.map_err(|Failure { why, permanent, .. }| ImageError { why, permanent })?;
         Ok(Some(ExecutionEnvironment {
             description: format!("container image {}", image.id),
             source: Source::Engine { socket: socket.to_owned(), image: image.id },

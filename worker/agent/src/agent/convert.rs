@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use muster_agent_core::{Observation, Order, Update};
 use muster_model::{
     Attempt, Exit, ExitStatus, Fence, Generation, GenerationContext, JobId, LaunchSpec, Metric,
-    Millis, Peer, Progress, Rank, ReplicaId, Resources, Sample, StepOutputs,
+    Millis, Peer, Progress, Rank, ReplicaId, Resources, Sample, StartFailure, StepOutputs,
 };
 use muster_proto::v1 as wire;
 use tracing::warn;
@@ -96,8 +96,20 @@ fn exited(exit: &Exit) -> wire::Exited {
         ExitStatus::Signal(signal) => Status::Signal(u32::from(*signal)),
         ExitStatus::OutOfMemory => Status::OutOfMemory(true),
         ExitStatus::Unhealthy { why } => Status::Unhealthy(why.clone()),
-        ExitStatus::StartFailed { why, permanent } => {
-            Status::StartFailed(wire::StartFailed { why: why.clone(), permanent: *permanent })
+        ExitStatus::StartFailed { why, permanent, cause } => {
+            let cause = cause.clone().map(|cause| match cause {
+                StartFailure::HostPathMissing { volume, path } => {
+                    wire::start_failed::Cause::HostPathMissing(wire::HostPathMissing {
+                        volume,
+                        path,
+                    })
+                }
+            });
+            Status::StartFailed(wire::StartFailed {
+                why: why.clone(),
+                permanent: *permanent,
+                cause,
+            })
         }
         // An init container has none of its own.
         ExitStatus::NeverStarted | ExitStatus::InitFailed { .. } => Status::NeverStarted(true),

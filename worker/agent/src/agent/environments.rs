@@ -6,6 +6,7 @@ use muster_environments::{
     BuildContext, EnvironmentStore, Error as BuildError, Gpu, ImageMap, MapError, Phase, Target,
     Version, Wishes,
 };
+use muster_model::annotations::PodOptions;
 use muster_model::{LaunchSpec, VIRTUAL_ENVIRONMENT};
 use thiserror::Error;
 use tracing::warn;
@@ -143,11 +144,12 @@ impl MappedImages {
         progress: &mut dyn FnMut(String),
     ) -> Result<ExecutionEnvironment, ImageError> {
         let ImageRequest { image, annotations, directory, .. } = *request;
+        let origin = PodOptions::new(annotations).origin();
         let permanent = |why: String| ImageError { why, permanent: true };
         let wishes = Wishes::from_annotations(annotations, directory.map(Path::new))
-            .map_err(|error| permanent(error.to_string()))?;
+            .map_err(|error| permanent(error.describe(origin)))?;
         let resolved =
-            self.map.resolve(image, &wishes).map_err(|error| permanent(error.to_string()))?;
+            self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
         let wish = self.containers.wants(request, warning.is_some())?;
         if wish != Wish::Environment {
@@ -199,8 +201,10 @@ impl MappedImages {
                     }
                 };
                 let built = self.store.ensure(&spec, &context, &mut tell).map_err(|error| {
-                    let why =
-                        format!("the environment of image {image} could not be built: {error}");
+                    let why = format!(
+                        "the environment of image {image} could not be built: {}",
+                        error.describe(origin)
+                    );
                     ImageError { why, permanent: error.is_permanent() }
                 })?;
                 if warning.is_none() {

@@ -282,10 +282,12 @@ pub(super) fn explain(status: &Status) -> String {
         deepest = Some(error.to_string());
         source = error.source();
     }
+    // The status of a failed transport only repeats its outermost error, which says little.
+    let outermost = std::error::Error::source(status).map(ToString::to_string);
+    let adds_nothing =
+        status.message().is_empty() || outermost.as_deref() == Some(status.message());
     match deepest {
-        Some(deepest) if status.message() == "transport error" || status.message().is_empty() => {
-            deepest
-        }
+        Some(deepest) if adds_nothing => deepest,
         _ => status.message().to_owned(),
     }
 }

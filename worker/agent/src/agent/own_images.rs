@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use muster_engine::login;
 use muster_images::{Error, Image, Login, Patience, Progress, Registries, Sharing, Source, Store};
 use muster_model::PullPolicy;
+use muster_model::annotations::PodOptions;
 use muster_trust::Credentials;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -118,10 +119,13 @@ impl OwnImages {
             // Without the note, a registry that is away for a moment would count as one that is not there.
             _ => drop(note.map(|note| std::fs::write(note, ""))),
         }
+        let advice = PodOptions::new(request.annotations).origin().choose(
+            "set the annotation muster.dev/environment: host on the pod template",
+            "leave out --image",
+        );
         let found = found.map_err(|error| ImageError {
             why: format!(
-                "image {} cannot be had: {error}. To run the command with the node's own programs, set the annotation \
-                 muster.dev/environment: host on the pod template",
+                "image {} cannot be had: {error}. To run the command with the node's own programs, {advice}",
                 request.image
             ),
             permanent: error.is_permanent(),

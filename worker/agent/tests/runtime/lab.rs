@@ -254,7 +254,7 @@ impl Node {
     /// Runs a replica that cannot be started, and answers why.
     pub(crate) async fn fail(&mut self, spec: &LaunchSpec) -> (String, bool) {
         match self.run(spec).await {
-            ExitStatus::StartFailed { why, permanent } => (why, permanent),
+            ExitStatus::StartFailed { why, permanent, .. } => (why, permanent),
             other => panic!("it was started: {other:?}"),
         }
     }

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use muster_model::{
-    ContainerSpec, Content, Datum, EnvSource, EnvVar, HostPathKind, KeyPath, LaunchSpec,
-    Projection, SourceKind, SourceRef, Volume, VolumeMount, VolumeSource,
+    ContainerSpec, Content, Datum, EnvSource, EnvVar, ExitStatus, HostPathKind, KeyPath,
+    LaunchSpec, Projection, SourceKind, SourceRef, StartFailure, Volume, VolumeMount, VolumeSource,
 };
 use muster_tests::skip;
 
@@ -202,6 +202,14 @@ async fn paths_of_the_machine_are_checked_made_and_mounted() {
         let (why, permanent) = node.fail(&spec).await;
         assert!(why.contains(words) && why.contains("hostPath") && permanent, "{why}");
     }
+    let missing = folder.join("none");
+    let main = mounted(script("main", "true"), vec![at("v", "/v")]);
+    let spec = at_rank(with_volumes(&lab, main, vec![host("v", &missing, HostPathKind::Any)]), 15);
+    let ExitStatus::StartFailed { cause, .. } = node.run(&spec).await else {
+        panic!("it was started")
+    };
+    let path = missing.display().to_string();
+    assert_eq!(cause, Some(StartFailure::HostPathMissing { volume: "v".into(), path }));
     node.finish(&lab).await;
 }
 

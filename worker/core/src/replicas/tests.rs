@@ -146,7 +146,8 @@ fn a_running_order_for_an_unknown_replica_reports_it_lost() {
 #[test]
 fn an_order_that_cannot_be_read_fails_the_start_and_leaves_what_runs_alone() {
     let unreadable = || (ID, fence(1), Order::Unreadable("a newer version".into()));
-    let status = ExitStatus::StartFailed { why: "a newer version".into(), permanent: true };
+    let status =
+        ExitStatus::StartFailed { why: "a newer version".into(), permanent: true, cause: None };
     let mut replicas = Replicas::new();
     let told = [Action::Report(ID, fence(1), exit(status, false))];
     assert_eq!(replicas.ordered(true, [unreadable()]), told);

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use muster_model::JobOrigin;
+use muster_model::annotations::PodOptions;
 use thiserror::Error;
 
 use crate::requirement::{self, Requirement};
@@ -31,6 +33,8 @@ pub struct Wishes {
     pub needs_image: bool,
     /// Whether the packages do without an environment.
     pub are_optional: bool,
+    /// How the job was submitted, for the wording of warnings.
+    pub origin: JobOrigin,
 }
 
 /// An annotation that cannot be followed. The job is wrong, not the machine: trying again is no use.
@@ -76,6 +80,19 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// The message for the owner of a job with this origin.
+    #[must_use]
+    pub fn describe(&self, origin: JobOrigin) -> String {
+        match (self, origin) {
+            (Self::Packages(errors), JobOrigin::CommandLine) => {
+                format!("--packages: {}", sentences(errors))
+            }
+            _ => self.to_string(),
+        }
+    }
+}
+
 fn sentences(errors: &[requirement::Error]) -> String {
     let sentences: Vec<String> = errors.iter().map(ToString::to_string).collect();
     sentences.join("; ")
@@ -103,6 +120,12 @@ impl Wishes {
             Some("required") => true,
             Some(value) => return Err(Error::Image { value: value.to_owned() }),
         };
-        Ok(Self { packages, environment, needs_image, are_optional })
+        Ok(Self {
+            packages,
+            environment,
+            needs_image,
+            are_optional,
+            origin: PodOptions::new(annotations).origin(),
+        })
     }
 }

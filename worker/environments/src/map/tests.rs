@@ -215,3 +215,13 @@ fn files_that_are_no_map_say_so() {
     let missing = ImageMap::load(Path::new("/nonexistent/images.yaml")).expect_err("no file");
     assert!(missing.to_string().contains("/nonexistent/images.yaml"), "{missing}");
 }
+
+#[test]
+fn the_owner_of_a_command_line_reads_about_flags() {
+    let wishes_of_flags = Wishes { origin: JobOrigin::CommandLine, ..Wishes::default() };
+    let resolution = ImageMap::builtin().resolve("example.org/own:1", &wishes_of_flags).unwrap();
+    let warning = resolution.warning.expect("no rule maps the image");
+    assert!(warning.ends_with("with --packages, or leave out --image"), "{warning}");
+    let error = wishes(&[(ANNOTATION_PACKAGES, "a b c")]).unwrap_err();
+    assert!(error.describe(JobOrigin::CommandLine).starts_with("--packages: "), "{error}");
+}

@@ -58,7 +58,7 @@ fn filters_of_the_user_say_what_a_metric_looks_like() {
         source: MetricsSource::Output { filters: vec!["(".into()] },
         every: Millis(0),
     };
-    assert!(Metrics::new(&spec).unwrap_err().starts_with("(: "));
+    assert!(Metrics::new(&spec).unwrap_err().to_string().starts_with("(: "));
 }
 
 #[test]

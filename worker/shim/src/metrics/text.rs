@@ -11,6 +11,14 @@ const DEFAULT: &str =
 /// The largest compiled expression, in bytes.
 const MOST: usize = 1 << 20;
 
+/// A filter that does not compile as a regular expression.
+#[derive(Debug, thiserror::Error)]
+#[error("{filter}: {source}")]
+pub(crate) struct InvalidFilter {
+    filter: String,
+    source: regex::Error,
+}
+
 /// Regular expressions, each with a group for the name and one for the value.
 #[derive(Debug)]
 pub(super) struct Filters {
@@ -27,11 +35,11 @@ pub(super) struct Found {
 
 impl Filters {
     /// The default one if there are none.
-    pub(super) fn new(filters: &[String]) -> Result<Self, String> {
+    pub(super) fn new(filters: &[String]) -> Result<Self, InvalidFilter> {
         let compile = |text: &str, any_case: bool| {
             let mut builder = RegexBuilder::new(text);
             builder.unicode(false).case_insensitive(any_case).size_limit(MOST);
-            builder.build().map_err(|error| format!("{text}: {error}"))
+            builder.build().map_err(|source| InvalidFilter { filter: text.to_owned(), source })
         };
         let all = match filters {
             [] => vec![compile(DEFAULT, true)?],

@@ -12,7 +12,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::projected_files;
-use muster_model::{HostPathKind, VolumeMount, VolumeSource};
+use muster_model::{HostPathKind, StartFailure, VolumeMount, VolumeSource};
 use nix::mount::{MsFlags, mount};
 
 use super::{Need, claims, projected, source};
@@ -202,6 +202,14 @@ fn check_host(name: &str, path: &Path, kind: HostPathKind) -> Result<(), Failure
         let path = path.display();
         Err(Failure::permanent(format!("volume {name}: hostPath {path} {what}")))
     };
+    let missing = |advice: &str| {
+        let cause = StartFailure::HostPathMissing {
+            volume: name.to_owned(),
+            path: path.display().to_string(),
+        };
+        fail(format!("does not exist on this node{advice}"))
+            .map_err(|failure| Failure { cause: Some(cause), ..failure })
+    };
     let make = |made: io::Result<()>| match made {
         Ok(()) => Ok(()),
         Err(error) => fail(format!("cannot be made: {error}")),
@@ -241,10 +249,10 @@ fn check_host(name: &str, path: &Path, kind: HostPathKind) -> Result<(), Failure
                 .map(drop),
         ),
         (Err(_), HostPathKind::Any | HostPathKind::Directory | HostPathKind::File) => {
-            fail("does not exist on this node; create it, or use the type DirectoryOrCreate".into())
+            missing("; create it, or use the type DirectoryOrCreate")
         }
         (Err(_), HostPathKind::Socket | HostPathKind::CharDevice | HostPathKind::BlockDevice) => {
-            fail("does not exist on this node".into())
+            missing("")
         }
     }
 }

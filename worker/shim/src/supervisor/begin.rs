@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use muster_agent_core::launch;
-use muster_model::{GenerationContext, Variable};
+use muster_model::{GenerationContext, JobOrigin, Variable};
 
 use super::{Phase, Supervisor};
 use crate::children::Role;
@@ -350,7 +350,8 @@ impl Supervisor {
         }
         let started = self.spawn(index, &program, Input::Nothing);
         started.map_err(|(step, error)| {
-            not_started(&self.container(index).spec.name, &program, step, &error)
+            let origin = self.launch.spec.role.pod.options().origin();
+            not_started(origin, &self.container(index).spec.name, &program, step, &error)
         })
     }
 }
@@ -366,7 +367,13 @@ fn hold(lock: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-pub(super) fn not_started(name: &str, program: &Program, step: Step, error: &io::Error) -> Failure {
+pub(super) fn not_started(
+    origin: JobOrigin,
+    name: &str,
+    program: &Program,
+    step: Step,
+    error: &io::Error,
+) -> Failure {
     let file = program.file.display();
     match step {
         Step::Fork => Failure::passing(format!(
@@ -386,7 +393,8 @@ pub(super) fn not_started(name: &str, program: &Program, step: Step, error: &io:
             Failure::permanent(format!("container {name} cannot run as its image's user: {error}"))
         }
         Step::Execute => {
-            Failure::permanent(format!("cannot run {file} in container {name}: {error}"))
+            let in_container = origin.container_phrase("in", name);
+            Failure::permanent(format!("cannot run {file}{in_container}: {error}"))
         }
     }
 }

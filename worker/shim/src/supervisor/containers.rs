@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::Supervisor;
 use crate::children::{Ended, Role};
+use crate::exec::StartError;
 use crate::failure::Failure;
 use crate::hosts;
 use crate::log_error;
@@ -165,7 +166,7 @@ impl Supervisor {
         engine: EnginePlan,
         open: &wire::ExecOpen,
         input: Input<'_>,
-    ) -> Result<Started, String> {
+    ) -> Result<Started, StartError> {
         let task = ExecTask {
             engine: engine.socket,
             container: self.name_in_engine(index, 0),
@@ -175,8 +176,7 @@ impl Supervisor {
         };
         self.container_execs += 1;
         let file = format!("{}{}", monitor::EXEC, self.container_execs);
-        let started = self.start_monitor(&file, &task, input);
-        started.map_err(|error| format!("cannot start a monitor for it: {error}"))
+        self.start_monitor(&file, &task, input).map_err(StartError::Monitor)
     }
 
     /// The monitor is this program, called as the shim was, but with the file of its task.
@@ -215,10 +215,10 @@ impl Supervisor {
         let file = monitor.file;
         let folder = self.directory.join(CONTAINERS);
         match record::read::<ExitStatus>(&folder, &monitor::outcome(&file)) {
-            Ok(Some(ExitStatus::StartFailed { why, permanent })) => {
+            Ok(Some(ExitStatus::StartFailed { why, permanent, cause })) => {
                 let name = &self.container(ended.container).spec.name;
                 let why = format!("container {name} cannot be started: {why}");
-                ended.status = ExitStatus::StartFailed { why, permanent };
+                ended.status = ExitStatus::StartFailed { why, permanent, cause };
             }
             Ok(Some(status)) => ended.status = status,
             Ok(None) | Err(_) => self.remove_container(file, ended.container),

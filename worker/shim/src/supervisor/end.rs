@@ -117,9 +117,10 @@ impl Supervisor {
             // 137: a shell whose child was killed.
             ExitStatus::Signal(9) | ExitStatus::Code(137) => ExitStatus::OutOfMemory,
             other => {
+                let origin = self.launch.spec.role.pod.options().origin();
                 self.control.notice(format!(
-                    "{kills} processes of container {} were killed by the kernel because memory ran out",
-                    self.container(ended.container).spec.name
+                    "{kills} processes{} were killed by the kernel because memory ran out",
+                    origin.container_phrase("of", &self.container(ended.container).spec.name)
                 ));
                 other
             }

@@ -100,13 +100,13 @@ impl Supervisor {
             })
             .collect();
         for (container, kind) in due {
-            if let Err(why) = self.start_probe(container, kind) {
-                self.probed(container, kind, Err(why));
+            if let Err(error) = self.start_probe(container, kind) {
+                self.probed(container, kind, Err(error));
             }
         }
     }
 
-    fn start_probe(&mut self, container: usize, kind: ProbeKind) -> Result<(), String> {
+    fn start_probe(&mut self, container: usize, kind: ProbeKind) -> Result<(), probe::Error> {
         let probe = self.container(container).spec.probes.get(kind).cloned();
         let Some(probe) = probe else { return Ok(()) };
         let events = self.events.sender();
@@ -121,7 +121,8 @@ impl Supervisor {
                     let name = self.name_in_engine(container, 0);
                     let engine = engine.socket.clone();
                     probe::begin(move || {
-                        tell(network.run_in_container(&engine, &name, &command, timeout));
+                        let result = network.run_in_container(&engine, &name, &command, timeout);
+                        tell(result.map_err(probe::Error::Network));
                     })
                 }
                 None => return self.start_command(container, kind, &command, probe.timeout),
@@ -133,10 +134,12 @@ impl Supervisor {
                 tell(probe::http(&host.unwrap_or(own), port, &path, &headers, until));
             }),
             Check::Grpc { port, service } => probe::begin(move || {
-                tell(network.check_grpc(&own, port, &service, until));
+                tell(
+                    network.check_grpc(&own, port, &service, until).map_err(probe::Error::Network),
+                );
             }),
         };
-        begun.map_err(|error| error.to_string())
+        Ok(begun?)
     }
 
     fn start_command(
@@ -145,7 +148,7 @@ impl Supervisor {
         kind: ProbeKind,
         command: &[String],
         timeout: Millis,
-    ) -> Result<(), String> {
+    ) -> Result<(), probe::Error> {
         let container = self.container(index);
         let mut spec = container.spec.clone();
         // The command of a probe has no variables.
@@ -158,10 +161,8 @@ impl Supervisor {
             &self.namespaces,
             &self.directory.join(WORK),
             process,
-        );
-        let program = program.map_err(|failure| failure.why)?;
-        let started = self.spawn(index, &program, Input::Nothing);
-        let started = started.map_err(|(_, error)| error.to_string())?;
+        )?;
+        let started = self.spawn(index, &program, Input::Nothing).map_err(|(_, error)| error)?;
         self.children.add(started.pid, Role::Probe, index);
         let until = Instant::now() + Duration::from_millis(timeout.0);
         let output = [started.stderr, started.stdout];
@@ -176,11 +177,11 @@ impl Supervisor {
         // Also what it left behind.
         kill_group(ended.pid.as_raw_pid());
         let result = match &ended.status {
-            _ if command.overdue => Err(probe::NO_ANSWER.into()),
+            _ if command.overdue => Err(probe::Error::Timeout),
             ExitStatus::Code(0) => Ok(()),
-            status => Err(match quote(command.output) {
-                Some(line) => format!("{status}: {line}"),
-                None => status.to_string(),
+            status => Err(probe::Error::Command {
+                status: status.clone(),
+                last_line: last_output_line(command.output),
             }),
         };
         self.probed(command.container, command.kind, result);
@@ -216,14 +217,12 @@ impl Supervisor {
         }
     }
 
-    fn probed(&mut self, container: usize, kind: ProbeKind, result: Result<(), String>) {
+    fn probed(&mut self, container: usize, kind: ProbeKind, result: Result<(), probe::Error>) {
         // A container that was killed, or has ended, is not probed any more.
         let Some(health) = self.probing.health.get_mut(&container) else { return };
         let outcome = health.told(kind, result.is_ok());
-        let why = result.err().unwrap_or_default();
-        match outcome {
-            Outcome::AsBefore => {}
-            Outcome::Kill(row) => {
+        match (outcome, result) {
+            (Outcome::Kill(row), Err(why)) => {
                 let times = if row == 1 { "once".into() } else { format!("{row} times in a row") };
                 self.kill_unhealthy(
                     container,
@@ -231,12 +230,12 @@ impl Supervisor {
                     format!("its {kind} probe failed {times} ({why})"),
                 );
             }
-            Outcome::Readiness if !why.is_empty() => {
+            (Outcome::Readiness, Err(why)) => {
                 let name = &self.container(container).spec.name;
                 let text = format!("container {name} is not ready any more: {why}");
                 self.control.notice(text);
             }
-            Outcome::Readiness => {}
+            (Outcome::AsBefore, _) | (_, Ok(())) => {}
         }
         let ready = self.probing.health.values().all(Health::is_ready);
         if ready != self.probing.ready {
@@ -273,7 +272,7 @@ fn kill_group(pid: i32) {
 }
 
 /// The last line of a command's output.
-fn quote(output: [OwnedFd; 2]) -> Option<String> {
+fn last_output_line(output: [OwnedFd; 2]) -> Option<String> {
     output.into_iter().find_map(|stream| {
         // Another process may still hold the other end.
         fcntl_setfl(&stream, OFlags::NONBLOCK).ok()?;

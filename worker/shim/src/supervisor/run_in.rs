@@ -12,7 +12,7 @@ use rustix::termios::tcsetwinsize;
 use super::begin::not_started;
 use super::{Phase, Supervisor};
 use crate::children::Role;
-use crate::exec::{Streams, window_size};
+use crate::exec::{StartError, Streams, window_size};
 use crate::program::{self, Command, ProcessContext};
 use crate::record::WORK;
 use crate::spawn::{Input, Started};
@@ -26,28 +26,28 @@ impl Supervisor {
         for open in self.execs.waiting() {
             let started = match self.phase {
                 Phase::Running => self.run_in(&open),
-                _ => Err("the replica is ending".into()),
+                _ => Err(StartError::ReplicaEnding),
             };
             self.execs.started(&open.id, started);
         }
     }
 
-    fn run_in(&mut self, open: &wire::ExecOpen) -> Result<(Pid, Streams), String> {
+    fn run_in(&mut self, open: &wire::ExecOpen) -> Result<(Pid, Streams), StartError> {
         let pod = &self.launch.spec.role.pod;
         let first = pod.init_containers.len();
         let place = match &*open.container {
             "" => pod.main,
             name => pod.containers.iter().position(|one| one.name == name).ok_or_else(|| {
-                let names: Vec<&str> = pod.containers.iter().map(|one| &*one.name).collect();
-                format!("container {name} is not one of the replica's: {}", names.join(", "))
+                let known = pod.containers.iter().map(|container| container.name.clone()).collect();
+                StartError::UnknownContainer { name: name.to_owned(), known }
             })?,
         };
         let index = first + place;
         if open.command.is_empty() {
-            return Err("there is no command to run".into());
+            return Err(StartError::NoCommand);
         }
         let terminal = open.tty.then(|| terminal(open.size)).transpose();
-        let terminal = terminal.map_err(|error| format!("cannot make a terminal: {error}"))?;
+        let terminal = terminal.map_err(StartError::Terminal)?;
         let input = match &terminal {
             Some((_, inner)) => Input::Terminal(inner.as_fd()),
             None if open.stdin => Input::Pipe,
@@ -74,7 +74,7 @@ impl Supervisor {
         index: usize,
         open: &wire::ExecOpen,
         input: Input<'_>,
-    ) -> Result<Started, String> {
+    ) -> Result<Started, StartError> {
         let own = self.directory.join(WORK);
         let mut defaults = Vec::new();
         if open.tty {
@@ -88,7 +88,7 @@ impl Supervisor {
                 None => own.join("tmp"),
             };
             fs::create_dir_all(&folder)
-                .map_err(|error| format!("cannot make {}: {error}", folder.display()))?;
+                .map_err(|source| StartError::TempDir { path: folder.clone(), source })?;
             let folder = folder.to_string_lossy().into_owned();
             // And the ranks of an Open MPI before version 5 their shared memory, so that they hang or crash.
             defaults.push(("OMPI_MCA_btl_vader_backing_directory", folder.clone()));
@@ -104,11 +104,11 @@ impl Supervisor {
             &own,
             process,
             command,
-        );
-        let program = program.map_err(|failure| failure.why)?;
+        )?;
         let started = self.spawn(index, &program, input);
         let name = &self.container(index).spec.name;
-        started.map_err(|(step, error)| not_started(name, &program, step, &error).why)
+        let origin = self.launch.spec.role.pod.options().origin();
+        started.map_err(|(step, error)| not_started(origin, name, &program, step, &error).into())
     }
 }
 

@@ -51,7 +51,11 @@ pub(super) async fn bring(
             // Both go when the job is forgotten.
             directory::make(&logs).and_then(|()| directory::make(&folder)).map_err(failed)?;
             let brought = images.folder(&asked, &name, before.as_deref(), &to);
-            brought.map_err(|error| Failure { why: error.why, permanent: error.permanent })?;
+            brought.map_err(|error| Failure {
+                why: error.why,
+                permanent: error.permanent,
+                cause: None,
+            })?;
             fs::write(folder.join(NAME), name).map_err(failed)
         });
         brought.await.unwrap_or_else(|panic| {

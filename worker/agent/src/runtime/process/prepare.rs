@@ -135,7 +135,7 @@ async fn environment(
             // Whoever has just named it wants to hear of it. A job that has run already waits for its image.
             let is_named = pod.options().requires_image() == Ok(true);
             let permanent = error.permanent || is_named && spec.fence.generation == Generation(1);
-            Err(Failure { why: error.why, permanent })
+            Err(Failure { why: error.why, permanent, cause: None })
         }
         Err(panic) => Err(Failure::passing(format!(
             "finding the environment of an image has failed: {panic}"

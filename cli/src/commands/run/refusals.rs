@@ -1,0 +1,88 @@
+//! Refusals of the manifest that `muster run -- PROGRAM` generates, in terms of its flags.
+
+use muster_client::api;
+use muster_model::ErrorCode;
+
+use crate::commands::submit::code_of;
+
+const CONTAINER: &str = "spec.pytorchReplicaSpecs.Worker.template.spec.containers[0]";
+
+/// The flags behind the fields of [`CONTAINER`].
+const CONTAINER_FLAGS: [(&str, &str); 4] = [
+    (".image", "--image"),
+    (".resources.limits.memory", "--memory"),
+    (".resources.limits.cpu", "--cpus"),
+    (".env", "--env"),
+];
+
+/// The flags behind other fields.
+const JOB_FLAGS: [(&str, &str); 4] = [
+    ("spec.pytorchReplicaSpecs.Worker.replicas", "--nodes"),
+    ("spec.nprocPerNode", "--nproc-per-node"),
+    ("spec.runPolicy.backoffLimit", "--max-restarts"),
+    ("spec.runPolicy.activeDeadlineSeconds", "--time"),
+];
+
+/// The refusals with flags in place of fields, and without a place in a document that the user has never seen.
+pub(super) fn with_flags(mut refused: Vec<api::Refused>) -> Vec<api::Refused> {
+    for refusal in &mut refused {
+        refusal.document.clear();
+        if code_of(refusal) == ErrorCode::INVALID_MANIFEST && !refusal.fields.is_empty() {
+            let problems: Vec<String> = refusal.fields.iter().map(describe).collect();
+            refusal.message = format!("the job is invalid:\n  {}", problems.join("\n  "));
+        }
+    }
+    refused
+}
+
+fn describe(field: &api::FieldProblem) -> String {
+    match flag_of(&field.path) {
+        // A coordinator before version 0.3 sends no description.
+        Some(flag) if field.description.is_empty() => format!("{flag}: {}", field.message),
+        Some(flag) => format!("{flag}: {}", field.description),
+        None => field.message.clone(),
+    }
+}
+
+/// The flag that sets a field, or the list that the field is in.
+fn flag_of(path: &str) -> Option<&'static str> {
+    let (path, flags) =
+        path.strip_prefix(CONTAINER).map_or((path, JOB_FLAGS), |rest| (rest, CONTAINER_FLAGS));
+    let is_within = |field| {
+        path.strip_prefix(field).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('['))
+    };
+    flags.into_iter().find(|(field, _)| is_within(*field)).map(|(_, flag)| flag)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_fields_are_named_by_their_flags() {
+        let field = |path: String, description: &str| api::FieldProblem {
+            message: format!("{path}: wrong"),
+            path,
+            description: description.into(),
+            ..Default::default()
+        };
+        let fields = vec![
+            field(format!("{CONTAINER}.resources.limits.memory"), "wrong"),
+            field(format!("{CONTAINER}.env[2].name"), "wrong"),
+            field(format!("{CONTAINER}.imagePullPolicy"), "wrong"),
+            field("spec.nprocPerNode".into(), ""),
+        ];
+        let code = ErrorCode::INVALID_MANIFEST.to_string();
+        let refused = with_flags(vec![api::Refused { code, fields, ..Default::default() }]);
+        assert_eq!(
+            refused[0].message.lines().map(str::trim).collect::<Vec<_>>(),
+            [
+                "the job is invalid:",
+                "--memory: wrong",
+                "--env: wrong",
+                &format!("{CONTAINER}.imagePullPolicy: wrong"),
+                "--nproc-per-node: spec.nprocPerNode: wrong",
+            ]
+        );
+    }
+}
