@@ -6,7 +6,6 @@
 mod args;
 mod commands;
 mod connect;
-mod copier;
 mod daemon;
 mod exit;
 mod files;
@@ -14,7 +13,6 @@ mod last_member;
 mod login;
 mod output;
 mod program;
-mod step;
 mod target;
 
 use std::process::ExitCode;
@@ -35,8 +33,8 @@ fn main() -> ExitCode {
             _ => Err(Failure::usage("usage: muster shim DIRECTORY")),
         },
         Some("warm") => Ok(muster_shim::warm::run(&arguments.collect::<Vec<_>>())),
-        Some("step") => Ok(step::run(&words())),
-        Some("copier") => Ok(copier::run(&words().concat())),
+        Some("step") => Ok(muster_step::run(&words())),
+        Some("copier") => Ok(muster_copier::run(&words().concat())),
         Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),
         Some("rsh") => commands::rsh(words()),
         _ => commands::run(Cli::read()),

@@ -50,6 +50,8 @@ const ASSEMBLED: &[&str] = &[
     "muster-folders",
     "muster-client",
     "muster-shim",
+    "muster-copier",
+    "muster-step",
     "muster-engine",
     "muster-shim-services",
     "muster-agent",

@@ -129,8 +129,11 @@ impl<'a> Written<'a> {
     /// Returns `None` if the job's folder was not sent, because the nodes share it.
     pub(super) async fn of(client: &'a Client, job: &'a api::Ref) -> Result<Option<Self>, Failure> {
         let api::Ref { kind, namespace, name, .. } = job.clone();
-        let get =
-            api::GetRequest { kind: kind.clone(), namespace: namespace.clone(), name: name.clone() };
+        let get = api::GetRequest {
+            kind: kind.clone(),
+            namespace: namespace.clone(),
+            name: name.clone(),
+        };
         let object = client.get(get).await?;
         let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
         if manifest["metadata"]["annotations"][FOLDER].is_null() {

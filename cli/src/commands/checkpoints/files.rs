@@ -9,8 +9,6 @@ use muster_model::{CheckpointId, ErrorCode, Shards};
 use serde::Deserialize;
 
 use crate::commands::training::Checkpoint;
-use crate::copier::shard;
-use crate::copier::store::{Error, Store};
 use crate::exit::Failure;
 
 /// An entry of a manifest.
@@ -55,9 +53,9 @@ pub(super) async fn damage_of_upload(
         )
     })?;
     let what = Committed { id, shards: Shards { count: one.shards, bytes: one.bytes, digest } };
-    match async { shard::verify(&Store::open(upload)?, what).await }.await {
+    match muster_copier::verify(upload, what).await {
         Ok(()) => Ok(None),
-        Err(Error::Damaged(why)) => Ok(Some(why)),
+        Err(muster_copier::Error::Damaged(damage)) => Ok(Some(damage.to_string())),
         Err(error) => Err(Failure::refused(
             ErrorCode::NOT_FOUND,
             format!("this machine cannot read {upload}: {error}"),

@@ -1,0 +1,90 @@
+//! Uploads to the storage. Every copier uploads its own shards; the first copier also checks the complete checkpoint
+//! and deletes those that are no longer kept.
+
+use std::time::Duration;
+
+use muster_agent_core::training::CopierOrder;
+use muster_model::copies::Committed;
+use muster_model::{CheckpointId, Shards};
+use tokio::time::Instant;
+
+use crate::copier::{Copier, MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL, warn};
+use crate::error::Result;
+use crate::shard::{IfExists, copy_missing, list_shards, read_manifests};
+use crate::store::Source as _;
+
+/// The first copier logs a warning when it has waited this long for the shards of the others.
+const SLOW_UPLOAD_WARNING: Duration = Duration::from_secs(600);
+
+/// The checkpoints that the storage should hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Retention {
+    kept: Vec<CheckpointId>,
+    /// The newest checkpoint that is completely uploaded.
+    uploaded: Option<CheckpointId>,
+}
+
+impl From<&CopierOrder> for Retention {
+    fn from(order: &CopierOrder) -> Self {
+        Self { kept: order.kept.clone(), uploaded: order.copies.uploaded }
+    }
+}
+
+impl Copier {
+    fn is_first(&self) -> bool {
+        self.setup.ranks.start == 0
+    }
+
+    pub(crate) async fn upload(&self, checkpoint: Committed) -> Result<Shards> {
+        let (id, shards) = (checkpoint.id, self.own_shards(checkpoint));
+        self.publish(id).await;
+        let uploaded =
+            copy_missing(&self.local, &self.storage, id, &shards, IfExists::Overwrite).await?;
+        // Nodes may see different folders under one path, and ranks may have overwritten each other's files.
+        if self.is_first() {
+            self.wait_for_all_shards(checkpoint).await?;
+            read_manifests(&self.storage, checkpoint).await?;
+        }
+        Ok(uploaded)
+    }
+
+    async fn wait_for_all_shards(&self, Committed { id, shards }: Committed) -> Result<()> {
+        let (start, mut has_warned) = (Instant::now(), false);
+        while list_shards(&self.storage, id).await?.len() < shards.count as usize {
+            if start.elapsed() > SLOW_UPLOAD_WARNING && !has_warned {
+                has_warned = true;
+                let upload = &self.setup.upload;
+                warn(format_args!("{upload} still lacks shards of {id}; do all nodes share it?"));
+            }
+            let interval = (start.elapsed() / 10).clamp(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL);
+            tokio::time::sleep(interval).await;
+        }
+        Ok(())
+    }
+
+    /// Prunes the storage. A failure is retried after the next checkpoint. This also runs when the copier starts, so
+    /// wrong credentials are reported before the first checkpoint.
+    pub(crate) async fn apply_retention(&self, retention: Retention) {
+        if self.is_first()
+            && let Err(error) = self.prune(&retention).await
+        {
+            warn(format_args!("cannot use {}: {error}", self.setup.upload));
+        }
+        self.report.send_modify(|report| report.tidied = retention.uploaded);
+    }
+
+    async fn prune(&self, Retention { kept, uploaded }: &Retention) -> Result<()> {
+        let names = self.storage.list("").await?;
+        // Write only where the checkpoint is: a file in an empty mount point would make that look like the storage.
+        if let Some(latest) = uploaded.filter(|id| names.contains(&id.to_string())) {
+            self.storage.write_bytes("latest.txt", format!("{latest}\n").into()).await?;
+        }
+        for id in names.iter().filter_map(|name| CheckpointId::of_folder(name)) {
+            // The order may be stale, so only checkpoints older than its newest one are known to be dropped.
+            if Some(&id) < kept.last() && !kept.contains(&id) {
+                self.storage.delete(&id.to_string()).await?;
+            }
+        }
+        Ok(())
+    }
+}
