@@ -146,8 +146,8 @@ fn a_program_is_told_before_its_time_is_up() {
 
 #[test]
 fn failures_name_flags_for_a_command_line_and_fields_for_its_manifest() {
-    let project = Project::new("fail.sh", "exit 3");
-    let fails = ["--", "sh", "fail.sh"];
+    let project = Project::new("job.yaml", "");
+    let fails = ["--", "false"];
     for (options, program, flag_text, field_text) in [
         (
             &[][..],
