@@ -252,7 +252,9 @@ pub(crate) struct Listeners {
     pub(crate) artifact_limit: Option<u64>,
 }
 
+/// A size in bytes: a Kubernetes quantity such as `200G` or `200Gi`, optionally followed by `B`.
 fn size(text: &str) -> Result<u64, String> {
+    let text = text.strip_suffix('B').unwrap_or(text);
     let quantity: muster_model::Quantity =
         text.parse().map_err(|error: muster_model::QuantityError| format!("it {error}"))?;
     quantity.units().ok_or_else(|| "it is no size".into())

@@ -158,7 +158,7 @@ fn a_node_evicts_old_folders_to_stay_within_its_disk_budget() {
     // The budget also covers environments, so this node must not share those of other tests.
     let environments = place.data().join("environments").to_string_lossy().into_owned();
     place.environment.push(("MUSTER_ENVIRONMENTS".into(), environments));
-    place.flags = vec!["--disk-budget".into(), "2500k".into()];
+    place.flags = vec!["--disk-budget".into(), "2.5MB".into()];
     place.start(Role::Up);
     place.wait_until_ready();
     let folder = place.data().join("project");

@@ -86,7 +86,7 @@ pub enum Error {
         folder: PathBuf,
     },
     /// The registry wants fewer requests.
-    #[error("{registry} answers too many requests already{}; try again later, log in for a higher limit, or use a mirror", after.map(|seconds| format!(" and asks to wait {seconds} seconds")).unwrap_or_default())]
+    #[error("{}; try again later, log in for a higher limit, or use a mirror", self.summary())]
     Busy {
         /// Who was asked.
         registry: String,
@@ -95,7 +95,7 @@ pub enum Error {
     },
     /// The registry does not answer, or not as one.
     #[error(
-        "{registry} does not answer as a registry should: {problem}; check its name, the network and proxy of this machine, or try again later"
+        "{}; check its name, the network and proxy of this machine, or try again later", self.summary()
     )]
     Unreachable {
         /// Who was asked.
@@ -159,6 +159,20 @@ impl Error {
                 | Self::Gone
                 | Self::Io { .. }
         )
+    }
+
+    /// The message without advice for the user, for errors that are still being retried.
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Self::Busy { registry, after } => {
+                let wait = after.map(|seconds| format!(" and asks to wait {seconds} seconds"));
+                format!("{registry} answers too many requests already{}", wait.unwrap_or_default())
+            }
+            Self::Unreachable { registry, problem } => {
+                format!("{registry} does not answer as a registry should: {problem}")
+            }
+            other => other.to_string(),
+        }
     }
 
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {

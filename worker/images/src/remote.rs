@@ -198,9 +198,7 @@ impl Remote {
                     break problem;
                 }
                 tracing::debug!(%problem, "asking again");
-                // Without the advice, which follows a semicolon.
-                let problem = problem.to_string();
-                let problem = problem.split(';').next().unwrap_or_default();
+                let problem = problem.summary();
                 let trouble = format!("{problem}; trying again ({} of {tries})", made + 1);
                 self.progress.send_modify(|seen| seen.trouble = Some(trouble));
                 // The jitter comes on top of `Retry-After`, because many nodes pull at once.
