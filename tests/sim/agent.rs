@@ -258,7 +258,7 @@ impl Agent {
                 Promise::Stops(after) => Some(after),
                 _ => None,
             },
-            witness: format!("agent {}", self.index),
+            peer_address: format!("agent {}", self.index),
             members: self.agreed.1.clone(),
         };
         Some(AgentEffect::Tell(to, session, ToMember::Hello(Box::new(hello))))

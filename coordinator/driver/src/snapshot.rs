@@ -142,7 +142,7 @@ mod tests {
                 version: "0".into(),
                 agent: String::new(),
                 cut_off: None,
-                witness: String::new(),
+                peer_address: String::new(),
                 members: Vec::new(),
             });
             let command = Command { request: None, at: Timestamp(index), body };

@@ -48,9 +48,9 @@ pub struct LaunchSpec {
     /// an agent without one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub witnesses: Vec<String>,
-    /// The address, as in `witnesses`, of the agent that is pulling the same image, if another one is asked before the registry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image_from: Option<String>,
+    /// The peer address of the agent to ask first for the replica's image and folder, because it fetches them earlier.
+    #[serde(rename = "image_from", default, skip_serializing_if = "Option::is_none")]
+    pub fetch_from: Option<String>,
     /// Whether the cluster has no other node.
     #[serde(default)]
     pub only_node: bool,

@@ -101,7 +101,7 @@ pub fn register(hello: &wire::Hello, name: NodeName) -> RegisterNode {
         version: hello.version.clone(),
         agent: hello.agent.clone(),
         cut_off: hello.cut_off_ms.map(Millis),
-        witness: hello.witness.clone(),
+        peer_address: hello.witness.clone(),
         members: hello.members.clone(),
     }
 }

@@ -370,8 +370,8 @@ pub struct RegisterNode {
     pub agent: String,
     /// See [`crate::Node::cut_off`].
     pub cut_off: Option<Millis>,
-    /// See [`crate::Node::witness`].
-    pub witness: String,
+    /// See [`crate::Node::peer_address`].
+    pub peer_address: String,
     /// See [`crate::Node::members`].
     pub members: Vec<String>,
 }

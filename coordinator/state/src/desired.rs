@@ -119,7 +119,7 @@ impl State {
 
     /// The node that passes the image of a replica on to its node: that of an earlier replica of the role. `None`: the node
     /// itself is the first.
-    fn image_from(&self, job: JobId, replica: &Replica, spec: &GangSpec) -> Option<NodeId> {
+    fn fetch_from(&self, job: JobId, replica: &Replica, spec: &GangSpec) -> Option<NodeId> {
         let is_of_role = |id: &ReplicaId| {
             id.job == job && self.replica(*id).is_some_and(|other| other.role == replica.role)
         };
@@ -193,7 +193,8 @@ impl State {
         let index_in_role = spec.place(id.rank).map_or(0, |(_, index)| index);
         let short_name = spec.rank_name(id.rank);
         let others = self.witnesses(id.job, replica.node).into_iter();
-        let witness = |node| self.node(node).map(|node| node.witness.clone()).unwrap_or_default();
+        let peer_address =
+            |node| self.node(node).map(|node| node.peer_address.clone()).unwrap_or_default();
         let taken = self.tables().contents.get(&id.job).into_iter().flat_map(|all| &all.of);
         let references = role.pod.references();
         let holds = |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds);
@@ -219,10 +220,10 @@ impl State {
             holds_store: id.rank == Rank(0)
                 && spec.rendezvous == muster_model::Rendezvous::TorchStore,
             reserves_port: spec.reserves_ports(replica.role),
-            witnesses: others.map(witness).collect(),
-            image_from: self
-                .image_from(id.job, replica, spec)
-                .map(witness)
+            witnesses: others.map(peer_address).collect(),
+            fetch_from: self
+                .fetch_from(id.job, replica, spec)
+                .map(peer_address)
                 .filter(|address| !address.is_empty()),
             only_node: self.tables().nodes.iter().nth(1).is_none(),
             submit_dir: job.submit_dir.clone(),

@@ -256,8 +256,8 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut_off: Option<Millis>,
     /// Where its agent answers other agents, as HOST:PORT; empty when it does not.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub witness: String,
+    #[serde(default, skip_serializing_if = "String::is_empty", rename = "witness")]
+    pub peer_address: String,
     /// The addresses of members that its agent would ask for a leader, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,

@@ -342,7 +342,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         version: "0.2.0".into(),
         agent: "a".into(),
         cut_off: None,
-        witness: String::new(),
+        peer_address: String::new(),
         members: Vec::new(),
     }));
     let told = warnings(&member, without.clone());

@@ -35,7 +35,7 @@ impl Node {
             version: "0.2.0".into(),
             agent: "a".into(),
             cut_off: None,
-            witness: String::new(),
+            peer_address: String::new(),
             members: Vec::new(),
         };
         let registered = member.command(Body::RegisterNode(register)).into_result();

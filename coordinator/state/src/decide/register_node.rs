@@ -39,7 +39,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         version: register.version.clone(),
         agent: register.agent.clone(),
         cut_off: register.cut_off,
-        witness: register.witness.clone(),
+        peer_address: register.peer_address.clone(),
         members: sorted(&register.members),
         created: old.map_or(now, |node| node.created),
         phase,

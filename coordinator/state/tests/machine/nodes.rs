@@ -344,7 +344,7 @@ fn labels_and_taints_of_operators_survive_the_agent() {
         let (name, agent) = (old.name, old.agent);
         let (address, capacity, version) = (old.address, old.capacity, old.version);
         let labels = labels.collect();
-        let (cut_off, witness, members) = (old.cut_off, old.witness, old.members);
+        let (cut_off, peer_address, members) = (old.cut_off, old.peer_address, old.members);
         let hello = RegisterNode {
             name,
             address,
@@ -353,7 +353,7 @@ fn labels_and_taints_of_operators_survive_the_agent() {
             version,
             agent,
             cut_off,
-            witness,
+            peer_address,
             members,
         };
         world.command(Body::RegisterNode(hello)).into_result().unwrap();

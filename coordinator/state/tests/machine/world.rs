@@ -211,7 +211,7 @@ impl World {
             version: "0".into(),
             agent: agent.into(),
             cut_off: Some(CUT_OFF),
-            witness: format!("{name}:1"),
+            peer_address: format!("{name}:1"),
             members: Vec::new(),
         }));
         let Accepted::Registered(id) = reply.into_result()? else { panic!("registered otherwise") };

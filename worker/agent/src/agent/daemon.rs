@@ -210,13 +210,13 @@ impl Agent {
         standing.announces(promise, since_boot());
         identity.promise(standing.promise()).map_err(Error::Identity)?;
         let standing: SharedStanding = Arc::new(Mutex::new(standing));
-        let mut witness = String::new();
+        let mut peer_address = String::new();
         if matches!(promise, Promise::Stops(_)) {
             let (wanted, last) = (config.witness_port, identity.witness_port());
             let listener = PeerListener::bind(&address, wanted, last, certified.as_ref()).await;
             if let Some(listener) = listener? {
                 identity.set_witness_port(listener.port).map_err(Error::Identity)?;
-                witness.clone_from(&listener.address);
+                peer_address.clone_from(&listener.address);
                 let images = local_images(&image_folder, &tasks);
                 let blobs = BlobService { folders: Some(folders.source()?), images: Some(images) };
                 listener.open(&standing, blobs, &tasks);
@@ -238,7 +238,7 @@ impl Agent {
                 Promise::Stops(after) => Some(after.0),
                 Promise::Nothing | Promise::Unknown => None,
             },
-            witness,
+            witness: peer_address,
             ..hello(&config, address, &machine)
         };
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);

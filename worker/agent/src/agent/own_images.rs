@@ -169,7 +169,7 @@ impl OwnImages {
         let sharing = request.gang.zip(self.pass.as_ref());
         let sharing = sharing.map(|(gang, pass)| Sharing {
             group: gang.id.to_owned(),
-            neighbour: gang.image_from.map(|address| other_agent(address, pass)),
+            neighbour: gang.fetch_from.map(|address| other_agent(address, pass)),
         });
         let registries = Registries { patience, sharing, ..self.registries.clone() };
         match (ask(request, &store, &source, &registries, login.as_ref(), progress), here) {

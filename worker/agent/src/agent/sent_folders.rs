@@ -102,6 +102,6 @@ impl SentFolders {
         let members =
             members.map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) });
         let gang = spec.witnesses.iter().filter(|address| !address.is_empty()).map(agent);
-        spec.image_from.iter().map(agent).chain(members).chain(gang).collect()
+        spec.fetch_from.iter().map(agent).chain(members).chain(gang).collect()
     }
 }

@@ -99,7 +99,7 @@ pub struct Gang<'a> {
     /// The same text on all of them, and another for each generation.
     pub id: &'a str,
     /// The address of an agent that has it earlier.
-    pub image_from: Option<&'a str>,
+    pub fetch_from: Option<&'a str>,
 }
 
 /// Logins at registries, each a text as `docker login` writes it. `Debug` does not show them.

@@ -82,7 +82,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         holds_store: false,
         reserves_port: false,
         witnesses: Vec::new(),
-        image_from: None,
+        fetch_from: None,
         only_node: false,
         metrics: None,
         submit_dir: None,

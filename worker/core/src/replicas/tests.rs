@@ -49,7 +49,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         holds_store: true,
         reserves_port: false,
         witnesses: Vec::new(),
-        image_from: None,
+        fetch_from: None,
         only_node: false,
         metrics: None,
         submit_dir: None,

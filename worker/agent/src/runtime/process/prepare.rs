@@ -107,14 +107,14 @@ async fn environment(
     let has_script = !is_chosen && users.iter().any(needs_its_script);
     let logins = launch::logins(spec);
     let gang = format!("{} {}", spec.job_uid, spec.fence);
-    let image_from = spec.image_from.clone();
+    let fetch_from = spec.fetch_from.clone();
     let is_alone = spec.witnesses.is_empty();
     let asked = tokio::task::spawn_blocking(move || {
         // Held here, because the work goes on for a moment when the replica is stopped.
         let _held = (turn, busy);
         let mut progress = |text: String| asker.mention(key, text);
         let logins = Logins(&logins);
-        let gang = (!is_alone).then(|| Gang { id: &gang, image_from: image_from.as_deref() });
+        let gang = (!is_alone).then(|| Gang { id: &gang, fetch_from: fetch_from.as_deref() });
         let (image, annotations, directory) = (&image, &annotations, directory.as_deref());
         let request = ImageRequest {
             image,

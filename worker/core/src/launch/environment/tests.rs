@@ -45,7 +45,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         holds_store: false,
         reserves_port: false,
         witnesses: Vec::new(),
-        image_from: None,
+        fetch_from: None,
         only_node: false,
         metrics: None,
         submit_dir: None,
