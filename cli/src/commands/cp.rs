@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use muster_client::{Client, Error as ClientError, api};
 use muster_kinds::Resource;
-use muster_model::FOLDER;
+use muster_model::annotations::JobOptions;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -136,7 +136,7 @@ impl<'a> Written<'a> {
         };
         let object = client.get(get).await?;
         let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-        if manifest["metadata"]["annotations"][FOLDER].is_null() {
+        if JobOptions::of(&manifest).folder.is_none() {
             return Ok(None);
         }
         let summary = object.summary.unwrap_or_default();

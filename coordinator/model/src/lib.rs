@@ -47,7 +47,6 @@ mod view;
 mod wait;
 
 pub use access::{AccessRole, Grant, JoinRole, TokenFault, TokenId};
-pub use annotations::{FOLDER, VIRTUAL_ENVIRONMENT, WARM};
 pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
 pub use container::{

@@ -26,9 +26,12 @@ pub enum NotRunning {
 /// # Errors
 /// If it has not started, or has ended.
 pub fn running(state: &State, id: ReplicaId) -> Result<ReplicaLocation, NotRunning> {
-    let name = state.job(id.job).map(|job| match &*job.key.kind.0 {
-        "Pod" => job.key.name.to_string(),
-        _ => job.gang.rank_name(id.rank),
+    let name = state.job(id.job).map(|job| {
+        if job.gang.is_own_replica() {
+            job.key.name.to_string()
+        } else {
+            job.gang.rank_name(id.rank)
+        }
     });
     let name = name.unwrap_or_default();
     let Some(replica) = state.replica(id) else {

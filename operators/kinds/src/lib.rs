@@ -51,7 +51,6 @@ pub use document::{
 pub use findings::{Warning, WarningKind};
 pub use kind::api_version_of;
 pub use launcher::is_launcher;
-pub use muster_model::annotations::{RUN, SUBMIT_DIR};
 pub use object::{AdmittedObject, ObjectView, OwnedObject};
 pub use register::Resource;
 pub use replica::{replica_labels, selector};

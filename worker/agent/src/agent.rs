@@ -30,10 +30,11 @@ mod witness;
 
 pub use caches::NodeCaches;
 pub use config::{Access, Certify, Config, CutOff, Error as ConfigError, default_node_name};
-pub use containers::{ANNOTATION_RUNTIME, Containers, RuntimeChoice, UnknownRuntime};
+pub use containers::Containers;
 pub use daemon::{Agent, Error};
 pub use enrol::{Error as EnrolError, MissingCertificate};
 pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_of};
 pub use link::InvalidAddress;
+pub use muster_model::annotations::RuntimeChoice;
 pub use muster_shim::AGENT_SOCKET;
 pub use own_images::{OwnImages, images_folder};

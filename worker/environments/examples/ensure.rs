@@ -6,9 +6,8 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use muster_disk::human_size;
-use muster_environments::{
-    ANNOTATION_PACKAGES, BuildContext, EnvironmentStore, ImageMap, Machine, Target, Wishes,
-};
+use muster_environments::{BuildContext, EnvironmentStore, ImageMap, Machine, Target, Wishes};
+use muster_model::annotations::PACKAGES;
 
 fn main() -> ExitCode {
     match run() {
@@ -23,11 +22,8 @@ fn main() -> ExitCode {
 fn run() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let image = arguments.next().ok_or("say which image")?;
-    let annotations: BTreeMap<String, String> = arguments
-        .next()
-        .map(|packages| (ANNOTATION_PACKAGES.to_owned(), packages))
-        .into_iter()
-        .collect();
+    let annotations: BTreeMap<String, String> =
+        arguments.next().map(|packages| (PACKAGES.to_owned(), packages)).into_iter().collect();
     let wishes = Wishes::from_annotations(&annotations, None)?;
     let resolution = ImageMap::builtin().resolve(&image, &wishes)?;
     println!("{}", resolution.origin);

@@ -44,10 +44,7 @@ pub use interpreter::Interpreter;
 pub use inventory::{PruneRule, Pruned, Stored};
 pub use layer::Layer;
 pub use machine::{Machine, Variables};
-pub use map::{
-    ANNOTATION_ENVIRONMENT, ANNOTATION_IMAGE, ANNOTATION_PACKAGES, AnnotationError,
-    Error as MapError, ImageMap, Mistake, Mistakes, Place, Wishes,
-};
+pub use map::{AnnotationError, Error as MapError, ImageMap, Mistake, Mistakes, Place, Wishes};
 pub use pattern::{Captures, Error as PatternError, ImagePattern};
 pub use process::ProcessId;
 pub use progress::{Phase, Progress};

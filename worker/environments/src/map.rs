@@ -10,13 +10,12 @@ mod suggest;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-pub use annotations::{
-    ANNOTATION_ENVIRONMENT, ANNOTATION_IMAGE, ANNOTATION_PACKAGES, Error as AnnotationError, Wishes,
-};
+use muster_model::JobOrigin;
+use muster_model::annotations::{ENVIRONMENT, EnvironmentChoice, PACKAGES};
+
+pub use annotations::{Error as AnnotationError, Wishes};
 pub use file::{Error, Mistake, Mistakes};
 pub use node::Place;
-
-use muster_model::JobOrigin;
 
 use crate::image::ImageReference;
 use crate::pattern::{Captures, ImagePattern};
@@ -111,33 +110,36 @@ impl ImageMap {
 
     /// What a container with this image and these wishes runs in.
     pub fn resolve(&self, image: &str, wishes: &Wishes) -> Result<Resolution, AnnotationError> {
-        let mut resolution = match wishes.environment.as_deref() {
+        let mut resolution = match &wishes.environment {
             None => self.by_image(&ImageReference::parse(image), wishes.origin),
-            Some("host") => Resolution {
+            Some(EnvironmentChoice::Host) => Resolution {
                 target: Target::Host { variables: BTreeMap::new() },
-                origin: format!("annotation {ANNOTATION_ENVIRONMENT}: host"),
+                origin: format!("annotation {ENVIRONMENT}: host"),
                 warning: None,
             },
-            Some("none") => Resolution {
+            Some(EnvironmentChoice::None) => Resolution {
                 target: Target::None,
-                origin: format!("annotation {ANNOTATION_ENVIRONMENT}: none"),
+                origin: format!("annotation {ENVIRONMENT}: none"),
                 warning: None,
             },
-            Some(name) => self.by_name(name)?,
+            Some(EnvironmentChoice::Rule(name)) => self.by_name(name)?,
         };
         if let Target::Environment(spec) = &mut resolution.target {
             spec.needs_python = wishes.needs_image;
         }
-        let is_without = matches!(wishes.environment.as_deref(), Some("host" | "none"));
-        if wishes.packages.is_empty() || (wishes.are_optional && is_without) {
+        let without_environment = wishes
+            .environment
+            .as_ref()
+            .filter(|choice| !matches!(choice, EnvironmentChoice::Rule(_)));
+        if wishes.packages.is_empty() || (wishes.are_optional && without_environment.is_some()) {
             return Ok(resolution);
         }
         if wishes.needs_image && !wishes.are_optional && resolution.warning.is_some() {
             return Err(AnnotationError::PackagesForImage { image: image.to_owned() });
         }
-        if let Some(name @ ("host" | "none")) = wishes.environment.as_deref() {
+        if let Some(choice) = without_environment {
             return Err(AnnotationError::PackagesWithoutEnvironment {
-                environment: name.to_owned(),
+                environment: choice.to_string(),
             });
         }
         let mut spec = match resolution.target {
@@ -149,7 +151,7 @@ impl ImageMap {
         };
         spec.add_packages(&wishes.packages);
         resolution.target = Target::Environment(spec);
-        resolution.origin = format!("{} with {ANNOTATION_PACKAGES}", resolution.origin);
+        resolution.origin = format!("{} with {PACKAGES}", resolution.origin);
         if !wishes.are_optional {
             // A plain environment with what the job asked for is no guess any more.
             resolution.warning = None;
@@ -164,7 +166,7 @@ impl ImageMap {
         });
         let advice = match origin {
             JobOrigin::Manifest => format!(
-                "set the annotation {ANNOTATION_PACKAGES} (packages to install) or {ANNOTATION_ENVIRONMENT} (host, if this \
+                "set the annotation {PACKAGES} (packages to install) or {ENVIRONMENT} (host, if this \
                  is meant) on the pod template"
             ),
             JobOrigin::CommandLine => {

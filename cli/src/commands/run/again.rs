@@ -4,8 +4,8 @@
 use std::fs::File;
 
 use muster_client::{Client, api};
-use muster_kinds::{RUN, SUBMIT_DIR};
 use muster_model::ErrorCode;
+use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
 use super::earlier::Earlier;
@@ -136,8 +136,8 @@ async fn holder(client: &Client, job: &api::Ref, training: &Training) -> Result<
     let Some(object) = existing(client, job).await? else { return Ok(Holder::Gone) };
     let phase = object.summary.as_ref().map(|summary| summary.phase.clone()).unwrap_or_default();
     let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-    let annotations = &manifest["metadata"]["annotations"];
-    if annotations[RUN] != *training.run || annotations[SUBMIT_DIR] != *training.directory {
+    let options = JobOptions::of(&manifest);
+    if options.run != Some(&*training.run) || options.submit_dir != Some(&*training.directory) {
         return Ok(Holder::Other);
     }
     Ok(match &*phase {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::Admission;
-use muster_model::{ObjectKey, StepOutputs, Uid, VolumeSource, WARM};
+use muster_model::annotations::{PROCESS_PACKAGES, WARM};
+use muster_model::{ObjectKey, StepOutputs, Uid, VolumeSource};
 use muster_pipelines::{Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
@@ -70,7 +71,7 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, String> {
     let mut command = program.command.clone();
     let mut annotations = json!({});
     if let Some((packages, rest)) = python::packages(&command) {
-        annotations["muster.dev/process-packages"] = packages.join(", ").into();
+        annotations[PROCESS_PACKAGES] = packages.join(", ").into();
         command = rest;
     }
     if command.iter().any(|word| word.contains("-m kfp.dsl.executor_main")) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_agent_core::Promise;
 use muster_images::Registries;
+use muster_model::annotations::RuntimeChoice;
 use muster_model::{NameError, NodeName};
 use muster_trust::{Identity, JoinToken, Subject};
 use thiserror::Error;
@@ -14,7 +15,6 @@ use thiserror::Error;
 use crate::machine::{CgroupOptions, Overrides};
 use crate::runtime::ShimCommand;
 
-use super::containers::RuntimeChoice;
 use super::environments::EnvironmentOptions;
 
 /// Why a configuration cannot be used.

@@ -1,51 +1,18 @@
 //! Which images a container engine runs itself, and which stand for environments of this machine.
 
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use muster_engine::{self as engine, Engine, login};
-use muster_environments::ANNOTATION_IMAGE;
+use muster_model::annotations::{
+    CONTAINERS, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
+};
 use muster_shim::Failure;
 
 use super::own_images::{OwnImages, can_mount};
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source};
 
-/// The annotation of a pod template by which a job chooses for itself.
-pub const ANNOTATION_RUNTIME: &str = "muster.dev/runtime";
-
 /// The label, and its value, of nodes that cannot run containers from their images.
-pub(super) const NO_CONTAINERS: (&str, &str) = ("muster.dev/containers", "false");
-
-/// What runs the containers of jobs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RuntimeChoice {
-    /// Processes of the machine where its image map has an environment for the image, and containers where it has none, or
-    /// only the image has what to run.
-    #[default]
-    Auto,
-    /// Processes of the machine.
-    Process,
-    /// A container engine.
-    Container,
-}
-
-/// A text that names no [`RuntimeChoice`].
-#[derive(Debug, thiserror::Error)]
-#[error("{0:?} is no runtime; use auto, process or container")]
-pub struct UnknownRuntime(String);
-
-impl FromStr for RuntimeChoice {
-    type Err = UnknownRuntime;
-
-    fn from_str(text: &str) -> Result<Self, UnknownRuntime> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            "process" => Ok(Self::Process),
-            "container" => Ok(Self::Container),
-            other => Err(UnknownRuntime(other.to_owned())),
-        }
-    }
-}
+pub(super) const NO_CONTAINERS: (&str, &str) = (CONTAINERS, "false");
 
 /// What a container shall run from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,18 +71,17 @@ impl Containers {
         request: &ImageRequest<'_>,
         is_guess: bool,
     ) -> Result<Wish, ImageError> {
-        let own = request.annotations.get(ANNOTATION_RUNTIME).map(|text| text.parse());
-        let own = own.transpose().map_err(|why: UnknownRuntime| ImageError {
-            why: format!("annotation {ANNOTATION_RUNTIME}: {why}"),
-            permanent: true,
-        })?;
-        let is_needed = is_guess && request.annotations.contains_key(ANNOTATION_IMAGE);
+        let options = PodOptions::new(request.annotations);
+        let invalid =
+            |error: InvalidAnnotation| ImageError { why: error.to_string(), permanent: true };
+        let own = options.runtime().map_err(invalid)?;
+        let is_needed = is_guess && options.requires_image().map_err(invalid)?;
         Ok(match own.unwrap_or(self.runtime) {
             RuntimeChoice::Process if is_needed => {
                 return Err(ImageError {
                     why: format!(
                         "image {} cannot be had: no rule of the image map is for it, and only processes run here; add a rule, \
-                         or let containers run (--runtime auto, or the annotation {ANNOTATION_RUNTIME})",
+                         or let containers run (--runtime auto, or the annotation {RUNTIME})",
                         request.image
                     ),
                     permanent: true,
@@ -198,7 +164,7 @@ mod tests {
         let socket = folder.path().join("engine.sock");
         let listener = std::os::unix::net::UnixListener::bind(&socket).expect("a socket");
         let wants = |node, own: Option<&str>, (is_guess, has_command, has_script)| {
-            let own = own.map(|own| (ANNOTATION_RUNTIME.to_owned(), own.to_owned()));
+            let own = own.map(|own| (RUNTIME.to_owned(), own.to_owned()));
             let annotations: BTreeMap<String, String> = own.into_iter().collect();
             let request =
                 ImageRequest { has_command, has_script, ..ImageRequest::new("a", &annotations) };

@@ -6,8 +6,8 @@ use muster_environments::{
     BuildContext, EnvironmentStore, Error as BuildError, Gpu, ImageMap, MapError, Phase, Target,
     Version, Wishes,
 };
+use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
-use muster_model::{LaunchSpec, VIRTUAL_ENVIRONMENT};
 use thiserror::Error;
 use tracing::warn;
 
@@ -173,10 +173,10 @@ impl MappedImages {
             Target::Host { variables } => {
                 let mut variables: Vec<(String, String)> = variables.into_iter().collect();
                 let mut path_prefix = Vec::new();
-                if let Some(active) = annotations.get(VIRTUAL_ENVIRONMENT) {
+                if let Some(active) = PodOptions::new(annotations).virtual_environment() {
                     if Path::new(active).join("bin/python").exists() {
                         path_prefix.push(Path::new(active).join("bin"));
-                        variables.push(("VIRTUAL_ENV".into(), active.clone()));
+                        variables.push(("VIRTUAL_ENV".into(), active.to_owned()));
                     } else {
                         warning = Some(format!(
                             "the environment {active}, which was active where the job was submitted, is not on this node; the \

@@ -4,31 +4,20 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use muster_model::JobOrigin;
-use muster_model::annotations::PodOptions;
+use muster_model::annotations::{
+    ENVIRONMENT, EnvironmentChoice, InvalidAnnotation, PACKAGES, PodOptions,
+};
 use thiserror::Error;
 
 use crate::requirement::{self, Requirement};
-
-/// Packages to add to the image's environment: `scikit-learn, pandas==2.2, -r requirements.txt`.
-pub const ANNOTATION_PACKAGES: &str = "muster.dev/packages";
-
-/// The same, where the image is an environment: one that no rule maps runs itself, and gets what it needs on its own.
-pub(super) const ANNOTATION_PROCESS_PACKAGES: &str = "muster.dev/process-packages";
-
-/// The environment to use whatever the image: `host`, `none`, or the name of a rule of the map.
-pub const ANNOTATION_ENVIRONMENT: &str = "muster.dev/environment";
-
-/// With the value `required`: without the image, or the version of Python that it names, nothing runs. Otherwise another one
-/// may do, with a warning.
-pub const ANNOTATION_IMAGE: &str = "muster.dev/image";
 
 /// What a pod template asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Wishes {
     /// Packages to add, which replace the rule's requirement of the same package.
     pub packages: Vec<Requirement>,
-    /// `host`, `none`, or the name of a rule.
-    pub environment: Option<String>,
+    /// The environment that replaces the image's.
+    pub environment: Option<EnvironmentChoice>,
     /// Whether nothing else than the image will do.
     pub needs_image: bool,
     /// Whether the packages do without an environment.
@@ -41,11 +30,11 @@ pub struct Wishes {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
     /// Some of the packages cannot be read.
-    #[error("annotation {ANNOTATION_PACKAGES}: {}", sentences(.0))]
+    #[error("annotation {PACKAGES}: {}", sentences(.0))]
     Packages(Vec<requirement::Error>),
     /// No rule has the name.
     #[error(
-        "annotation {ANNOTATION_ENVIRONMENT}: there is no environment {name:?}{}; use host, none, or the name of a rule of the image map",
+        "annotation {ENVIRONMENT}: there is no environment {name:?}{}; use host, none, or the name of a rule of the image map",
         .nearest.as_ref().map(|n| format!(" (did you mean {n:?}?)")).unwrap_or_default()
     )]
     UnknownEnvironment {
@@ -54,14 +43,9 @@ pub enum Error {
         /// A name that looks like it.
         nearest: Option<String>,
     },
-    /// A value that means nothing.
-    #[error(
-        "annotation {ANNOTATION_IMAGE}: {value:?} means nothing; use required, or take it away"
-    )]
-    Image {
-        /// As written.
-        value: String,
-    },
+    /// An annotation has an unusable value.
+    #[error(transparent)]
+    Invalid(#[from] InvalidAnnotation),
     /// Packages for an image that runs itself.
     #[error(
         "packages cannot be added to image {image}, which no rule maps to an environment; use an image that has them"
@@ -72,7 +56,7 @@ pub enum Error {
     },
     /// Packages, and no environment to put them in.
     #[error(
-        "annotation {ANNOTATION_PACKAGES} adds packages to an environment, but {ANNOTATION_ENVIRONMENT}: {environment} asks for none; take one of the two away"
+        "annotation {PACKAGES} adds packages to an environment, but {ENVIRONMENT}: {environment} asks for none; take one of the two away"
     )]
     PackagesWithoutEnvironment {
         /// `host` or `none`.
@@ -105,27 +89,13 @@ impl Wishes {
         annotations: &BTreeMap<String, String>,
         directory: Option<&Path>,
     ) -> Result<Self, Error> {
-        let are_optional = !annotations.contains_key(ANNOTATION_PACKAGES);
-        let name = if are_optional { ANNOTATION_PROCESS_PACKAGES } else { ANNOTATION_PACKAGES };
-        let packages = match annotations.get(name) {
+        let options = PodOptions::new(annotations);
+        let are_optional = options.packages().is_none();
+        let packages = match options.packages().or(options.process_packages()) {
             Some(text) => Requirement::parse_list(text, directory).map_err(Error::Packages)?,
             None => Vec::new(),
         };
-        let environment = annotations
-            .get(ANNOTATION_ENVIRONMENT)
-            .map(|name| name.trim().to_owned())
-            .filter(|name| !name.is_empty());
-        let needs_image = match annotations.get(ANNOTATION_IMAGE).map(|value| value.trim()) {
-            None => false,
-            Some("required") => true,
-            Some(value) => return Err(Error::Image { value: value.to_owned() }),
-        };
-        Ok(Self {
-            packages,
-            environment,
-            needs_image,
-            are_optional,
-            origin: PodOptions::new(annotations).origin(),
-        })
+        let (environment, needs_image) = (options.environment(), options.requires_image()?);
+        Ok(Self { packages, environment, needs_image, are_optional, origin: options.origin() })
     }
 }

@@ -1,4 +1,5 @@
-use super::annotations::ANNOTATION_PROCESS_PACKAGES;
+use muster_model::annotations::{IMAGE, PROCESS_PACKAGES};
+
 use super::*;
 
 fn resolve(image: &str) -> Resolution {
@@ -73,12 +74,7 @@ fn an_unmapped_image_runs_on_the_host_and_says_how_to_map_it() {
     let resolution = resolve("registry.example.org/team/trainer:7");
     assert_eq!(outcome(&resolution), "unmapped");
     let warning = resolution.warning.expect("a warning");
-    for part in [
-        "registry.example.org/team/trainer:7",
-        "image map",
-        ANNOTATION_PACKAGES,
-        ANNOTATION_ENVIRONMENT,
-    ] {
+    for part in ["registry.example.org/team/trainer:7", "image map", PACKAGES, ENVIRONMENT] {
         assert!(warning.contains(part), "{part} in {warning}");
     }
 }
@@ -107,7 +103,7 @@ fn users_rules_come_first_and_the_first_fit_wins() {
         panic!("the host");
     };
     assert_eq!(variables["OMP_NUM_THREADS"], "4");
-    let named = wishes(&[(ANNOTATION_ENVIRONMENT, "nlp")]).expect("a name");
+    let named = wishes(&[(ENVIRONMENT, "nlp")]).expect("a name");
     let resolution = map.resolve("team/tool", &named).expect("nlp is a rule");
     assert_eq!(outcome(&resolution), "any: transformers");
     assert_eq!(resolution.origin, "rule \"nlp\" (images.yaml:9)");
@@ -119,31 +115,23 @@ fn annotations_add_packages_and_choose_environments() {
     for (image, annotations, expected) in [
         (
             "pytorch/pytorch:2.8.0-cuda",
-            vec![(ANNOTATION_PACKAGES, "scikit-learn, pandas==2.2")],
+            vec![(PACKAGES, "scikit-learn, pandas==2.2")],
             ">=3.9,<3.14: torch==2.8.0 torchvision numpy scikit-learn pandas==2.2",
         ),
         (
             "pytorch/pytorch:2.8.0-cuda",
-            vec![(ANNOTATION_PACKAGES, "Torch==2.7.0")],
+            vec![(PACKAGES, "Torch==2.7.0")],
             ">=3.9,<3.14: torchvision numpy torch==2.7.0",
         ),
-        ("team/x", vec![(ANNOTATION_PACKAGES, "pandas>=2,<3")], "any: pandas<3,>=2"),
-        ("busybox", vec![(ANNOTATION_PACKAGES, "six")], "any: six"),
-        ("team/x", vec![(ANNOTATION_PACKAGES, " ")], "unmapped"),
-        ("python:3.11", vec![(ANNOTATION_PROCESS_PACKAGES, "six")], "3.11: six"),
-        (
-            "python:3.11",
-            vec![(ANNOTATION_PROCESS_PACKAGES, "six"), (ANNOTATION_ENVIRONMENT, "host")],
-            "host",
-        ),
-        ("pytorch/pytorch", vec![(ANNOTATION_ENVIRONMENT, "host")], "host"),
-        ("pytorch/pytorch", vec![(ANNOTATION_ENVIRONMENT, "none")], "none"),
-        ("team/x", vec![(ANNOTATION_ENVIRONMENT, "jax")], "any: jax numpy flax"),
-        (
-            "team/x",
-            vec![(ANNOTATION_ENVIRONMENT, "python"), (ANNOTATION_PACKAGES, "six")],
-            "any: six",
-        ),
+        ("team/x", vec![(PACKAGES, "pandas>=2,<3")], "any: pandas<3,>=2"),
+        ("busybox", vec![(PACKAGES, "six")], "any: six"),
+        ("team/x", vec![(PACKAGES, " ")], "unmapped"),
+        ("python:3.11", vec![(PROCESS_PACKAGES, "six")], "3.11: six"),
+        ("python:3.11", vec![(PROCESS_PACKAGES, "six"), (ENVIRONMENT, "host")], "host"),
+        ("pytorch/pytorch", vec![(ENVIRONMENT, "host")], "host"),
+        ("pytorch/pytorch", vec![(ENVIRONMENT, "none")], "none"),
+        ("team/x", vec![(ENVIRONMENT, "jax")], "any: jax numpy flax"),
+        ("team/x", vec![(ENVIRONMENT, "python"), (PACKAGES, "six")], "any: six"),
         ("team/x", vec![("sidecar.istio.io/inject", "false")], "unmapped"),
     ] {
         let wishes = wishes(&annotations).expect("good annotations");
@@ -161,30 +149,29 @@ fn annotations_that_cannot_be_followed_are_refused_with_a_reason() {
             .expect_err("a refusal")
     };
     assert_eq!(
-        refuse(&[(ANNOTATION_ENVIRONMENT, "pytorhc")]),
+        refuse(&[(ENVIRONMENT, "pytorhc")]),
         AnnotationError::UnknownEnvironment {
             name: "pytorhc".into(),
             nearest: Some("pytorch".into()),
         }
     );
     assert_eq!(
-        refuse(&[(ANNOTATION_ENVIRONMENT, "host"), (ANNOTATION_PACKAGES, "six")]),
+        refuse(&[(ENVIRONMENT, "host"), (PACKAGES, "six")]),
         AnnotationError::PackagesWithoutEnvironment { environment: "host".into() }
     );
     assert_eq!(
-        refuse(&[(ANNOTATION_IMAGE, "yes")]),
-        AnnotationError::Image { value: "yes".into() }
+        refuse(&[(IMAGE, "yes")]).to_string(),
+        r#"annotation muster.dev/image: "yes" cannot be used; use required"#
     );
     // An image that runs itself has what it has.
-    let both = wishes(&[(ANNOTATION_IMAGE, "required"), (ANNOTATION_PACKAGES, "six")]);
+    let both = wishes(&[(IMAGE, "required"), (PACKAGES, "six")]);
     assert_eq!(
         map.resolve("example.org/own:1", &both.expect("wishes")).expect_err("a refusal"),
         AnnotationError::PackagesForImage { image: "example.org/own:1".into() }
     );
-    let AnnotationError::Packages(errors) = refuse(&[(
-        ANNOTATION_PACKAGES,
-        "six, -r evil.txt, x @ https://e.org/x.whl, requirements.txt",
-    )]) else {
+    let AnnotationError::Packages(errors) =
+        refuse(&[(PACKAGES, "six, -r evil.txt, x @ https://e.org/x.whl, requirements.txt")])
+    else {
         panic!("packages");
     };
     assert_eq!(errors.len(), 3);
@@ -222,6 +209,6 @@ fn the_owner_of_a_command_line_reads_about_flags() {
     let resolution = ImageMap::builtin().resolve("example.org/own:1", &wishes_of_flags).unwrap();
     let warning = resolution.warning.expect("no rule maps the image");
     assert!(warning.ends_with("with --packages, or leave out --image"), "{warning}");
-    let error = wishes(&[(ANNOTATION_PACKAGES, "a b c")]).unwrap_err();
+    let error = wishes(&[(PACKAGES, "a b c")]).unwrap_err();
     assert!(error.describe(JobOrigin::CommandLine).starts_with("--packages: "), "{error}");
 }
