@@ -4,6 +4,7 @@
 
 mod asked;
 mod earlier;
+mod error;
 mod front;
 mod history;
 mod status;
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
 use crate::trials::{TRIALS, phase};
+use error::StartError;
 use status::{ExperimentStatus, Tally};
 
 /// The phase of those that have ended.
@@ -175,18 +177,18 @@ impl Experiment<'_> {
                         return status.succeed("ExperimentSuggestionEndReached", message, now);
                     }
                 }
-                Err(trial::Trouble::ForGood(why)) => {
-                    return status.fail(&format!("Experiment has failed: {why}"), now);
-                }
-                Err(trial::Trouble::Asked(question)) => {
+                Err(StartError::Unanswered(question)) => {
                     outcome.questions.push(question);
                     // Whatever it waits for is told until there is an answer.
                     if status.is_running() {
                         return;
                     }
                 }
-                Err(trial::Trouble::ForNow(why)) => {
-                    waits = Some(why);
+                Err(error) if error.is_permanent() => {
+                    return status.fail(&format!("Experiment has failed: {error}"), now);
+                }
+                Err(error) => {
+                    waits = Some(error.to_string());
                     outcome.wake = Some(now.plus(SOON));
                 }
             }
@@ -243,9 +245,7 @@ impl Experiment<'_> {
     }
 
     /// Who suggests what to try.
-    fn search(&self) -> Result<Search, String> {
-        Search::new(&description(&self.object["spec"])).map_err(|problems| {
-            problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
-        })
+    fn search(&self) -> Result<Search, StartError> {
+        Search::new(&description(&self.object["spec"])).map_err(StartError::InvalidSearch)
     }
 }

@@ -12,6 +12,7 @@
 //!
 //! The leader's loop and the simulator drive the same [`Manager`].
 
+mod admission;
 mod cache;
 mod conditions;
 mod controller;

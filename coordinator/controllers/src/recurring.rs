@@ -7,7 +7,7 @@ use muster_kinds::pipeline::{
 };
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::{ObjectKey, Timestamp, Uid};
-use muster_pipelines::{Attempt, Macros, Pipeline, Schedule, StepId};
+use muster_pipelines::{Attempt, Macros, Pipeline, Problems, Schedule, StepId};
 use muster_state::{Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
@@ -49,9 +49,9 @@ impl Controller for Recurring {
                     put.push(run);
                 }
                 // All others that were missed would fail, too.
-                Err(why) => {
+                Err(error) => {
                     status.last_scheduled = written(schedule.latest(at, now));
-                    status.error = why;
+                    status.error = error.to_string();
                 }
             }
             next = times.next(&status, now);
@@ -130,19 +130,27 @@ fn active(view: &View<'_>) -> i64 {
     owned.filter(is_active).count() as i64
 }
 
+/// Why a scheduled run cannot be created.
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error("the pipeline version that it refers to no longer exists")]
+    MissingVersion,
+    #[error(transparent)]
+    Invalid(#[from] Problems),
+}
+
 /// The run for a time, or why there can be none.
 fn run(
     view: &View<'_>,
     recurring: &RecurringSpec,
     number: u64,
     at: i64,
-) -> Result<PutOwned, String> {
+) -> Result<PutOwned, RunError> {
     let mut spec = recurring.run.clone();
     if spec.pipeline_spec.is_null() {
         let reference = spec.pipeline_version.unwrap_or_default();
         let version = pipeline_version(view.state, &reference);
-        let version =
-            version.ok_or("the pipeline that it refers to has no such version any more")?;
+        let version = version.ok_or(RunError::MissingVersion)?;
         spec.pipeline_version =
             Some(VersionReference { pipeline_version_id: version.id.0, ..reference });
         spec.pipeline_spec = version.spec.pipeline_spec;
@@ -155,8 +163,8 @@ fn run(
             *text = macros.apply(text);
         }
     }
-    let pipeline = Pipeline::read(&spec.pipeline_spec).map_err(|problems| problems.to_string())?;
-    pipeline.parameters(&spec.parameters).map_err(|problems| problems.to_string())?;
+    let pipeline = Pipeline::read(&spec.pipeline_spec)?;
+    pipeline.parameters(&spec.parameters)?;
     let called = if spec.display_name.is_empty() { &view.key.name } else { &spec.display_name };
     let spec = RunSpec {
         display_name: macros.apply(&format!("{called} [[ScheduledTime.2006-01-02 15-04-05]]")),

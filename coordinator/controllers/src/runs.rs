@@ -4,6 +4,7 @@
 //! has become of each, and what is to begin follows from that.
 
 mod claims;
+mod error;
 mod existing;
 mod job;
 mod parsed;
@@ -139,7 +140,9 @@ fn next(
             }
             match (job::of(view, run, &step), claims::created(view, &step)) {
                 (Ok(job), Ok(claim)) => begin.push(Begin { step, job, claim }),
-                (Err(why), _) | (_, Err(why)) => impossible.push((step.path, why)),
+                (Err(error), _) | (_, Err(error)) => {
+                    impossible.push((step.path, error.to_string()))
+                }
             }
         }
         if taken.is_empty() && impossible.is_empty() {

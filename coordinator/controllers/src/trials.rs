@@ -5,16 +5,13 @@ mod status;
 mod stopping;
 mod warm;
 
-use std::collections::BTreeSet;
-
 use muster_kinds::experiment::{Match, TrialSpec, find_match};
-use muster_kinds::{Admission, AdmitContext, Rejection, Resource};
-use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Namespace, Uid};
+use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Uid};
 use muster_state::{CreateJob, Owned, Step};
-use serde_json::Value;
 
+use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Controller, Outcome, View};
-use crate::jobs::{creation, known_runtimes, shown_job};
+use crate::jobs::{creation, shown_job};
 pub(crate) use muster_kinds::experiment::TRIALS;
 pub(crate) use status::{Observed, TrialStatus};
 use stopping::Rules;
@@ -103,21 +100,19 @@ fn begin(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
     }
     match job(view, spec) {
         Ok(job) => Step { create: vec![job], ..status.running(view.now) },
-        Err(why) => status.failed(&Match { reason: "InvalidJob".into(), message: why }, view.now),
+        Err(error) => status
+            .failed(&Match { reason: "InvalidJob".into(), message: error.to_string() }, view.now),
     }
 }
 
 /// The command that creates the job, or all that is wrong with it.
-fn job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, String> {
+fn job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionError> {
     let trial = view.key;
     let mut manifest = spec.run_spec.clone();
     manifest["metadata"]["name"] = trial.name.as_str().into();
     manifest["metadata"]["namespace"] = trial.namespace.as_str().into();
     manifest["metadata"]["ownerReferences"] = view.owner_references(API_VERSION, "Trial");
-    let mut admitted = match admit(&manifest, &trial.namespace, view)? {
-        Admission::Job(job) => *job,
-        Admission::Object(_) => return Err("a trial has to be a job".into()),
-    };
+    let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for role in &mut admitted.gang.roles {
         warm::by_default(&mut role.pod);
@@ -135,27 +130,6 @@ fn job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, String> {
     let uid = Uid(format!("{}-job", view.object.uid));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, uid, String::new(), warnings))
-}
-
-/// Checks a job as if somebody had sent it.
-pub(crate) fn admit(
-    manifest: &Value,
-    namespace: &str,
-    view: &View<'_>,
-) -> Result<Admission, String> {
-    let resource = Resource::of_manifest(manifest).map_err(|unknown| unknown.to_string())?;
-    let context = AdmitContext {
-        namespace: Namespace::new(namespace).map_err(|error| error.to_string())?,
-        name_suffix: String::new(),
-        runtimes: known_runtimes(view.state),
-        services: BTreeSet::new(),
-    };
-    resource.admit(manifest, &context).map_err(|rejection| match rejection {
-        Rejection::Invalid { errors, .. } => {
-            errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
-        }
-        other => other.to_string(),
-    })
 }
 
 /// What follows from the job as it is.

@@ -5,8 +5,8 @@ use muster_model::ObjectKey;
 use muster_state::State;
 use muster_tuning::{Suggestion, Suggestions};
 
+use super::error::StartError;
 use super::status::Tally;
-use super::trial::Trouble;
 use super::{Experiment, ExperimentStatus, Experiments, Need, need};
 use crate::question::{Answer, Proposal, Question, Reply};
 
@@ -34,7 +34,11 @@ impl Experiments {
 
 impl Experiment<'_> {
     /// What the service has answered; without an answer, the question.
-    pub(super) fn ask(&self, status: &ExperimentStatus, count: usize) -> Result<Answered, Trouble> {
+    pub(super) fn ask(
+        &self,
+        status: &ExperimentStatus,
+        count: usize,
+    ) -> Result<Answered, StartError> {
         // Places that become free while the service thinks are no other question.
         let question = Question::Suggestions { started: status.count() };
         match self.view.answers.get(&question) {
@@ -47,9 +51,11 @@ impl Experiment<'_> {
                     settings: settings.clone(),
                 })
             }
-            Some(Answer::Suggestions(Reply::Refused(why))) => Err(Trouble::ForGood(why.clone())),
-            Some(Answer::Unavailable(why)) => Err(Trouble::ForNow(why.clone())),
-            _ => Err(Trouble::Asked(question)),
+            Some(Answer::Suggestions(Reply::Refused(why))) => {
+                Err(StartError::ServiceRefused(why.clone()))
+            }
+            Some(Answer::Unavailable(why)) => Err(StartError::ServiceUnavailable(why.clone())),
+            _ => Err(StartError::Unanswered(question)),
         }
     }
 

@@ -1,12 +1,12 @@
 //! Warm starts: an experiment learns from the trials of earlier ones, too.
 
 use muster_model::ObjectKey;
-use muster_model::annotations::{ExperimentOptions, LEARN_FROM};
+use muster_model::annotations::ExperimentOptions;
 use muster_state::Object;
 use muster_tuning::{Outcome, Trial};
 
 use super::Experiment;
-use super::trial::Trouble;
+use super::error::StartError;
 
 /// The algorithms for which a result is a result, whoever asked for it.
 pub(super) const LEARNERS: [&str; 3] = ["tpe", "multivariate-tpe", "bayesianoptimization"];
@@ -21,20 +21,18 @@ impl Experiment<'_> {
     }
 
     /// What the earlier experiments have found.
-    pub(super) fn learnt(&self) -> Result<Vec<Trial>, Trouble> {
+    pub(super) fn learnt(&self) -> Result<Vec<Trial>, StartError> {
         let algorithm = &*self.spec.algorithm.algorithm_name;
         let mut learnt = Vec::new();
         for (name, experiment) in self.earlier() {
             if !LEARNERS.contains(&algorithm) {
-                let learners = LEARNERS.join(", ");
-                let why = format!(
-                    "{algorithm} cannot learn from {name}, named in {LEARN_FROM}; {learners} can"
-                );
-                return Err(Trouble::ForGood(why));
+                return Err(StartError::CannotLearn {
+                    algorithm: algorithm.into(),
+                    experiment: name.into(),
+                });
             }
             let Some(experiment) = experiment else {
-                let why = format!("there is no experiment {name}, which {LEARN_FROM} names");
-                return Err(Trouble::ForNow(why));
+                return Err(StartError::MissingExperiment { name: name.into() });
             };
             let ended = |trials: &[Trial]| {
                 let ended = trials.iter().filter(|trial| trial.outcome != Outcome::Running);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::experiment::{
-    Assignment, ConfigMapSource, Setting, TemplateError, TemplateText, TrialName, TrialSpec,
+    Assignment, ConfigMapSource, Setting, TemplateText, TrialName, TrialSpec,
 };
 use muster_model::annotations::{FOLDER, SUBMIT_DIR};
 use muster_model::{ObjectKey, Uid};
@@ -14,31 +14,22 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::asked::Answered;
+use super::error::StartError;
 use super::history::History;
 use super::{Experiment, ExperimentStatus};
+use crate::admission::admit;
 use crate::controller::View;
-use crate::question::Question;
 use crate::services::suggestion_services;
-use crate::trials::{API_VERSION, TRIALS, TrialStatus, admit, phase};
+use crate::trials::{API_VERSION, TRIALS, TrialStatus, phase};
 
 /// The label of trials with the name of their experiment.
 const LABEL: &str = "katib.kubeflow.org/experiment";
 /// The label of ConfigMaps whose templates are for all namespaces. Katib's own have it.
-const SHARED: (&str, &str) = ("katib.kubeflow.org/component", "trial-templates");
+pub(super) const SHARED: (&str, &str) = ("katib.kubeflow.org/component", "trial-templates");
 /// The letters that names of trials end in.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// What of the experiment's annotations says where its jobs start.
 const ORIGIN: [&str; 2] = [SUBMIT_DIR, FOLDER];
-
-/// Why there are no new trials.
-pub(super) enum Trouble {
-    /// It can be mended while the experiment waits.
-    ForNow(String),
-    /// It cannot.
-    ForGood(String),
-    /// A service has to answer first.
-    Asked(Question),
-}
 
 /// New trials.
 pub(super) struct Started {
@@ -93,13 +84,13 @@ impl Experiment<'_> {
         &self,
         status: &ExperimentStatus,
         count: usize,
-    ) -> Result<Started, Trouble> {
+    ) -> Result<Started, StartError> {
         let services = suggestion_services(self.view.state);
         let Answered { suggestions, settings } =
             if services.contains_key(&self.spec.algorithm.algorithm_name) {
                 self.ask(status, count)?
             } else {
-                let search = self.search().map_err(Trouble::ForGood)?;
+                let search = self.search()?;
                 let seed = self.hash(0) as u64;
                 let learnt = self.learnt()?;
                 let after = |trials: &[Trial]| {
@@ -162,7 +153,7 @@ impl Experiment<'_> {
     }
 
     /// The text of the template, if it is in a ConfigMap.
-    fn template(&self) -> Result<String, Trouble> {
+    fn template(&self) -> Result<String, StartError> {
         let Some(source) = &self.spec.trial_template.config_map else { return Ok(String::new()) };
         let ConfigMapSource { config_map_name, config_map_namespace, template_path } = source;
         let key = ObjectKey {
@@ -170,19 +161,19 @@ impl Experiment<'_> {
             namespace: config_map_namespace.clone(),
             name: config_map_name.clone(),
         };
-        let place = format!("ConfigMap {config_map_namespace}/{config_map_name}");
+        let name = format!("{config_map_namespace}/{config_map_name}");
         let object = self.view.state.tables().objects.get(&key);
         let object = object.and_then(|one| serde_json::from_str::<Value>(&one.json).ok());
         // Who may start an experiment here need not be allowed to read what is there.
         let is_own = *config_map_namespace == self.view.key.namespace;
         let object = object.filter(|one| is_own || one["metadata"]["labels"][SHARED.0] == SHARED.1);
-        let object = object.ok_or_else(|| {
-            let (name, value) = SHARED;
-            let hint = format!(", or not shared with other namespaces by the label {name}={value}");
-            Trouble::ForNow(format!("{place} is not there{}", if is_own { "" } else { &hint }))
-        })?;
+        let object = match object {
+            Some(object) => object,
+            None if is_own => return Err(StartError::MissingConfigMap { name }),
+            None => return Err(StartError::MissingSharedConfigMap { name }),
+        };
         let text = object["data"][template_path].as_str().map(str::to_owned);
-        text.ok_or_else(|| Trouble::ForNow(format!("{place} has no entry {template_path}")))
+        text.ok_or_else(|| StartError::MissingTemplate { name, entry: template_path.clone() })
     }
 
     fn trial(
@@ -190,7 +181,7 @@ impl Experiment<'_> {
         number: u64,
         suggestion: &Suggestion,
         template: TemplateText<'_>,
-    ) -> Result<PutOwned, Trouble> {
+    ) -> Result<PutOwned, StartError> {
         let Self { view, spec, object, .. } = self;
         let hash = self.hash(number);
         let name = match &suggestion.name {
@@ -204,23 +195,19 @@ impl Experiment<'_> {
         let assignments: Vec<Assignment> = assigned.collect();
         let trial = TrialName { namespace, name: &name };
         let parameters = &spec.trial_template.trial_parameters;
-        // A text in a ConfigMap can be mended.
-        let trouble = |why: String| match template {
-            TemplateText::Inline(_) => Trouble::ForGood(why),
-            TemplateText::Yaml(_) => Trouble::ForNow(why),
-        };
+        let is_inline = matches!(template, TemplateText::Inline(_));
         let job = template.job(parameters, &assignments, trial);
-        let mut job = job.map_err(|error: TemplateError| trouble(error.to_string()))?;
+        let mut job = job.map_err(|source| StartError::InvalidTemplate { source, is_inline })?;
         let annotations = &object["metadata"]["annotations"];
         for name in ORIGIN.into_iter().filter(|name| annotations[*name].is_string()) {
             if job["metadata"]["annotations"][name].is_null() {
                 job["metadata"]["annotations"][name] = annotations[name].clone();
             }
         }
-        admit(&job, namespace, view).map_err(|why| {
+        admit(view, &job).map_err(|error| {
             let values = assignments.iter().map(|one| format!("{}={}", one.name, one.value));
-            let values = values.collect::<Vec<_>>().join(", ");
-            trouble(format!("the job of a trial with {values} is invalid: {why}"))
+            let assignments = values.collect::<Vec<_>>().join(", ");
+            StartError::InvalidJob { assignments, source: Box::new(error), is_inline }
         })?;
         let template = &spec.trial_template;
         let run = TrialSpec {

@@ -8,9 +8,10 @@ use muster_pipelines::{CREATE_CLAIM, Step};
 use muster_state::{Owned, PutObject, PutOwned};
 use serde_json::{Value, json};
 
+use super::error::StepError;
 use super::{owned_by_run, storage};
+use crate::admission::admit;
 use crate::controller::View;
-use crate::trials::admit;
 
 const DELETE_CLAIM: &str = "argostub/deletepvc";
 /// The volume, and the folder, of a claim that is being deleted.
@@ -48,7 +49,7 @@ pub(super) fn fill_in(template: &mut Value, step: &Step) {
 }
 
 /// The claim that comes with a step. One that is there already is used as it is.
-pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, String> {
+pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, StepError> {
     let key = key(view, name(step));
     if step.program.image != CREATE_CLAIM || view.state.tables().objects.get(&key).is_some() {
         return Ok(None);
@@ -66,7 +67,7 @@ pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, 
         // No other run knows its name.
         manifest["metadata"]["ownerReferences"] = owned_by_run(view);
     }
-    admit(&manifest, &key.namespace, view)?;
+    admit(view, &manifest)?;
     let (uid, json) = (Uid(format!("{}-claim", step.id.0)), manifest.to_string());
     let object = PutObject { key, based_on: None, uid, json, held: false, quota: None };
     Ok(Some(PutOwned { object, status: None }))
@@ -78,11 +79,11 @@ pub(super) fn deleted(view: &View<'_>, step: &Step) -> Option<Owned> {
 }
 
 /// In a run that is tried again, nothing brings back a claim that an exit task has deleted.
-pub(super) fn are_left(view: &View<'_>, step: &Step) -> Result<(), String> {
+pub(super) fn are_left(view: &View<'_>, step: &Step) -> Result<(), StepError> {
     let is_gone =
         |name: &&str| view.state.tables().objects.get(&key(view, (*name).into())).is_none();
     match step.settings.claims().find(is_gone) {
-        Some(name) => Err(format!("its claim {name} does not exist any more; start a new run")),
+        Some(name) => Err(StepError::MissingClaim { name: name.into() }),
         None => Ok(()),
     }
 }

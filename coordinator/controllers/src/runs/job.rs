@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use muster_kinds::Admission;
 use muster_model::annotations::{PROCESS_PACKAGES, WARM};
 use muster_model::{ObjectKey, StepOutputs, Uid, VolumeSource};
 use muster_pipelines::{Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
 
+use super::error::StepError;
 use super::{claims, owned_by_run, python, ranks, storage};
+use crate::admission::admit_job;
 use crate::controller::View;
 use crate::jobs::creation;
-use crate::trials::admit;
 
 /// The labels with the names of a step's run and task.
 const LABELS: [&str; 2] = ["pipelines.muster.dev/run", "pipelines.muster.dev/task"];
@@ -26,7 +26,7 @@ const LONGEST: usize = 63;
 const LONGEST_JOB: usize = 52;
 
 /// The command that creates it, or all that is wrong with it.
-pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, String> {
+pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, StepError> {
     if run.retries > 0 {
         claims::are_left(view, step)?;
     }
@@ -49,10 +49,7 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
         manifest["spec"]["activeDeadlineSeconds"] = seconds.into();
     }
     ranks::spread(&mut manifest, step)?;
-    let mut admitted = match admit(&manifest, &view.key.namespace, view)? {
-        Admission::Job(job) => *job,
-        Admission::Object(_) => return Err("a step has to be a job".into()),
-    };
+    let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for volume in admitted.gang.roles.iter_mut().flat_map(|role| &mut role.pod.volumes) {
         if let VolumeSource::Claim { of_job, .. } = &mut volume.source {
@@ -66,7 +63,7 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
 }
 
 /// The template of its pod.
-fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, String> {
+fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError> {
     let program = &step.program;
     let mut command = program.command.clone();
     let mut annotations = json!({});

@@ -4,8 +4,10 @@ use muster_model::annotations::{self, PodOptions, WORLD_SIZE, WorldSize};
 use muster_pipelines::Step;
 use serde_json::{Value, json};
 
+use super::error::StepError;
+
 /// Turns the job of a step into one with several ranks, if that is wanted.
-pub(super) fn spread(job: &mut Value, step: &Step) -> Result<(), String> {
+pub(super) fn spread(job: &mut Value, step: &Step) -> Result<(), StepError> {
     let template = &job["spec"]["template"];
     let annotations = annotations::of_manifest(template);
     let size = match PodOptions::new(&annotations).world_size() {
@@ -14,10 +16,7 @@ pub(super) fn spread(job: &mut Value, step: &Step) -> Result<(), String> {
         Some(WorldSize::Input(name)) => step.parameters.get(name).and_then(Value::as_u64),
     };
     let Some(size) = size.filter(|size| (1..=100_000).contains(size)) else {
-        let wanted = &annotations[WORLD_SIZE];
-        return Err(format!(
-            "its annotation {WORLD_SIZE} is {wanted:?}, which is neither a number of ranks nor an input that has one"
-        ));
+        return Err(StepError::InvalidWorldSize { value: annotations[WORLD_SIZE].clone() });
     };
     if size == 1 {
         return Ok(());

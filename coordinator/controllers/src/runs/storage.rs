@@ -6,6 +6,7 @@ use muster_model::{ExitStatus, StartFailure};
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket};
 use serde_json::{Value, json};
 
+use super::error::StepError;
 use super::job::merge;
 
 /// The Secret that says where buckets are, and with which keys.
@@ -23,17 +24,14 @@ pub(super) fn mount(pod: &mut Value, name: &str, path: &str, mut volume: Value) 
 }
 
 /// Gives the pod of a step what it reads, and room for what it writes.
-pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), String> {
+pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), StepError> {
     let made = |path: &str| json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}});
     let folder = &step.folder;
     let is_local = folder.starts_with('/');
     if is_local {
         mount(pod, "step", folder, made(folder));
     } else if !in_bucket(folder) {
-        return Err(format!(
-            "the pipeline root {:?} has to be an absolute path, or begin with s3://, minio:// or gs://",
-            run.root
-        ));
+        return Err(StepError::InvalidRoot { root: run.root.clone() });
     }
     if step.uses_workspace {
         let volume = match is_local {
@@ -48,7 +46,7 @@ pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), Stri
     let inputs = step.artifacts.values().flatten().filter(|one| !one.no_file);
     let inputs: BTreeSet<&String> = inputs.map(|one| &one.uri).collect();
     if let Some(image) = inputs.iter().find(|uri| uri.starts_with("oci://")) {
-        return Err(format!("its input {image} is an image; put the model in a folder or bucket"));
+        return Err(StepError::ImageInput { uri: (*image).clone() });
     }
     for (index, path) in inputs.iter().filter(|uri| uri.starts_with('/')).enumerate() {
         mount(pod, &format!("{INPUT}{index}"), path, json!({"hostPath": {"path": path}}));
@@ -64,7 +62,7 @@ pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), Stri
 }
 
 /// Puts `muster step` before the command.
-fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), String> {
+fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
     for (scheme, folder) in BUCKETS {
         if uris.iter().any(|uri| uri.starts_with(scheme)) {
             mount(pod, &format!("bucket-{}", &folder[1..]), folder, json!({"emptyDir": {}}));
@@ -72,7 +70,7 @@ fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), String> {
     }
     let container = &mut pod["containers"][0];
     let Some(own) = container.get("command").cloned() else {
-        return Err("a step with artifacts in a bucket has to name its command".into());
+        return Err(StepError::MissingCommand);
     };
     // A shell, because in a container the variable is final only when that starts.
     let mut command = json!(["sh", "-c", r#"exec "$MUSTER_BINARY" step "$@""#, "sh"]);

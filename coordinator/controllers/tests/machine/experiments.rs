@@ -406,7 +406,7 @@ fn the_experiment_says_why_its_trials_do_not_run() {
     world.member.settle();
     let (reason, message) = world.stands();
     assert_eq!((&*reason, world.trials().len()), ("ExperimentRunning", 0));
-    assert!(message.contains("ConfigMap default/t is not there"), "{message}");
+    assert!(message.contains("ConfigMap default/t does not exist"), "{message}");
     let put = |text: String, based_on| PutObject {
         key: key("configmaps", "default", "t"),
         based_on,

@@ -113,7 +113,7 @@ fn a_missing_pipeline_version_is_reported_until_one_is_uploaded() {
         start(&json!({"pipelineSpec": null, "pipelineVersion": {"pipelineId": "steps"}}));
     member.apply(&key("pipelines.pipelines.kubeflow.org", "default", "steps"), &json!({}));
     advance_to(&mut member, 130);
-    assert!(status(&member).error.contains("no such version"), "{:?}", status(&member));
+    assert!(status(&member).error.contains("no longer exists"), "{:?}", status(&member));
     assert!(runs(&member).is_empty());
 
     for (name, pipeline) in [("older", "steps"), ("newest", "steps"), ("unrelated", "other")] {

@@ -1,0 +1,58 @@
+//! Admission of the manifests that controllers create, by the same rules as a user's.
+
+use std::collections::BTreeSet;
+
+use muster_kinds::{Admission, AdmitContext, Admitted, Rejection, Resource, UnknownKind};
+use muster_model::{NameError, Namespace};
+use serde_json::Value;
+
+use crate::controller::View;
+use crate::jobs::known_runtimes;
+
+/// Why a manifest that a controller built is not admitted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error(transparent)]
+    UnknownKind(#[from] UnknownKind),
+    #[error(transparent)]
+    InvalidNamespace(#[from] NameError),
+    #[error("{}", on_one_line(.0))]
+    Rejected(#[from] Rejection),
+    #[error("{kind} is not a kind of job")]
+    NotAJob { kind: String },
+}
+
+/// Formats a rejection for the message of a status.
+fn on_one_line(rejection: &Rejection) -> String {
+    match rejection {
+        Rejection::Invalid { errors, .. } => join(errors),
+        other => other.to_string(),
+    }
+}
+
+/// Joins several errors into one message.
+pub(crate) fn join(errors: &[impl ToString]) -> String {
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// Validates a manifest, and applies its defaults, in the namespace of the reconciled object.
+pub(crate) fn admit(view: &View<'_>, manifest: &Value) -> Result<Admission, AdmissionError> {
+    let resource = Resource::of_manifest(manifest)?;
+    let context = AdmitContext {
+        namespace: Namespace::new(&*view.key.namespace)?,
+        name_suffix: String::new(),
+        runtimes: known_runtimes(view.state),
+        services: BTreeSet::new(),
+    };
+    Ok(resource.admit(manifest, &context)?)
+}
+
+/// Like [`admit`], for a manifest that must be a job.
+pub(crate) fn admit_job(view: &View<'_>, manifest: &Value) -> Result<Admitted, AdmissionError> {
+    match admit(view, manifest)? {
+        Admission::Job(job) => Ok(*job),
+        Admission::Object(_) => Err(AdmissionError::NotAJob {
+            kind: manifest["kind"].as_str().unwrap_or_default().into(),
+        }),
+    }
+}
