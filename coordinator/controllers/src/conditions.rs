@@ -1,10 +1,11 @@
-//! The conditions of experiments and of what belongs to them. The last one says where an object stands.
+//! Status conditions of experiments, trials and suggestions. The last condition gives the current
+//! state.
 
 use muster_kinds::rfc3339;
 use muster_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// One of them.
+/// A condition in Katib's format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Condition {
@@ -19,25 +20,32 @@ pub(crate) struct Condition {
     last_transition_time: String,
 }
 
-/// All of them. One that changes goes to the end.
+/// The conditions of an object. A condition whose status or reason changes moves to the end.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Conditions(Vec<Condition>);
 
 impl Conditions {
     pub(crate) fn get(&self, kind: &str) -> Option<&Condition> {
-        self.0.iter().find(|one| one.r#type == kind)
+        self.0.iter().find(|condition| condition.r#type == kind)
     }
 
-    pub(crate) fn holds(&self, kind: &str) -> bool {
-        self.get(kind).is_some_and(|one| one.status == "True")
+    pub(crate) fn is_true(&self, kind: &str) -> bool {
+        self.get(kind).is_some_and(|condition| condition.status == "True")
     }
 
-    pub(crate) fn set(&mut self, kind: &str, holds: bool, why: (&str, &str), now: Timestamp) {
-        let (status, (reason, message)) = (if holds { "True" } else { "False" }, why);
+    pub(crate) fn set(
+        &mut self,
+        kind: &str,
+        is_true: bool,
+        reason_and_message: (&str, &str),
+        now: Timestamp,
+    ) {
+        let (status, (reason, message)) =
+            (if is_true { "True" } else { "False" }, reason_and_message);
         let now = rfc3339(now);
-        let place = self.0.iter().position(|one| one.r#type == kind);
-        if let Some(old) = place.and_then(|place| self.0.get_mut(place))
+        let position = self.0.iter().position(|condition| condition.r#type == kind);
+        if let Some(old) = position.and_then(|position| self.0.get_mut(position))
             && (&*old.status, &*old.reason) == (status, reason)
         {
             if old.message != message {
@@ -46,7 +54,8 @@ impl Conditions {
             }
             return;
         }
-        let old = place.map(|place| self.0.remove(place)).filter(|old| old.status == status);
+        let old =
+            position.map(|position| self.0.remove(position)).filter(|old| old.status == status);
         self.0.push(Condition {
             r#type: kind.into(),
             status: status.into(),
@@ -57,14 +66,14 @@ impl Conditions {
         });
     }
 
-    /// One does not hold any more, for the reason that it had.
-    pub(crate) fn end(&mut self, kind: &str, now: Timestamp) {
+    /// Sets a condition to `False` if it exists, keeping its reason and message.
+    pub(crate) fn set_false(&mut self, kind: &str, now: Timestamp) {
         if let Some(Condition { reason, message, .. }) = self.get(kind).cloned() {
             self.set(kind, false, (&reason, &message), now);
         }
     }
 
     pub(crate) fn remove(&mut self, kind: &str) {
-        self.0.retain(|one| one.r#type != kind);
+        self.0.retain(|condition| condition.r#type != kind);
     }
 }

@@ -1,4 +1,4 @@
-//! What a controller is.
+//! The interface between controllers and the manager.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,33 +11,33 @@ use serde_json::{Value, json};
 use crate::cache::Cache;
 use crate::question::{Answer, Question};
 
-/// Looks after the objects of one resource. It remembers nothing: what it needs to know next time stands in the status of the
-/// object.
+/// Reconciles the objects of one resource. A controller is stateless: anything it needs next time
+/// goes into the object's status.
 pub trait Controller: Send + Sync {
-    /// The resource, as [`ObjectKey::resource`] names it.
+    /// Returns the resource, as [`ObjectKey::resource`] names it.
     fn resource(&self) -> &'static str;
 
-    /// Says what follows from an object as it is now. Called again after every change of the object and of what it owns,
-    /// when an answer has come, and when it wanted to be woken.
+    /// Decides what to do about an object. Called after every change to the object or its
+    /// dependents, when an answer arrives, and at the requested wake-up time.
     fn reconcile(&self, view: &View<'_>) -> Outcome;
 }
 
-/// What a controller may look at.
+/// The input of a reconcile.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'v> {
-    /// Everything; a look-up costs little, a walk over all of it does not.
+    /// The whole state. Look-ups are cheap, but a scan is not.
     pub state: &'v State,
-    /// The object's name.
+    /// The key of the object.
     pub key: &'v ObjectKey,
-    /// The object.
+    /// The object to reconcile.
     pub object: &'v Object,
-    /// What it owns; `None`: nothing.
+    /// The object's dependents, or `None` if it has none.
     pub owned: Option<&'v Possessions>,
-    /// What was found out for it since the last step.
+    /// The answers received since the last committed step.
     pub answers: &'v BTreeMap<Question, Answer>,
-    /// Why its last step was refused, if it was: a quota that is full, for instance.
+    /// The reason why the last step was refused, such as a full quota.
     pub refused: Option<&'v Reason>,
-    /// The time.
+    /// The current time.
     pub now: Timestamp,
     /// Data derived from the object. The manager clears it when the manifest changes.
     pub(crate) cache: &'v Cache,
@@ -93,14 +93,15 @@ pub fn owner_reference(api_version: &str, kind: &str, name: &str, uid: &Uid) -> 
     })
 }
 
-/// What follows from an object.
+/// The result of a reconcile.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outcome {
-    /// What is to be committed; empty: nothing.
+    /// The changes to commit. An empty step commits nothing.
     pub step: Step,
-    /// What has to be found out before it can go on. Asked again by a new leader.
+    /// The questions that must be answered before the object can proceed. A new leader asks them
+    /// again.
     pub questions: Vec<Question>,
-    /// When to look again, if nothing happens before.
+    /// The time of the next reconcile, unless something triggers one earlier.
     pub wake: Option<Timestamp>,
     /// The object needs no more work unless a user changes it, so the manager drops its cache.
     pub finished: bool,

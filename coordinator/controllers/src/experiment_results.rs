@@ -1,4 +1,4 @@
-//! What the trials of an experiment have tried and reached.
+//! The parameters and results of an experiment's trials.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,46 +7,46 @@ use serde_json::Value;
 
 /// The trials of an experiment, with their parameters and results.
 pub struct ExperimentResults {
-    /// Its name.
+    /// The name of the experiment.
     pub experiment: String,
-    /// The objective.
+    /// The name of the objective metric.
     pub metric: String,
-    /// Whether more is better.
+    /// Whether the objective is maximized.
     pub maximizes: bool,
     /// The names of the parameters.
     pub parameters: Vec<String>,
-    /// In the order in which they were started.
+    /// The trials, in the order in which they were started.
     pub trials: Vec<Trial>,
 }
 
-/// One trial.
+/// A trial with its parameters and result.
 pub struct Trial {
-    /// Its name.
+    /// The name of the trial.
     pub name: String,
-    /// Its last condition.
+    /// The type of the trial's last condition.
     pub state: String,
-    /// Its parameters.
+    /// Parameter values by name.
     pub values: BTreeMap<String, String>,
-    /// What counts of the objective, if it is a number.
+    /// The objective value, if it is a finite number.
     pub result: Option<f64>,
 }
 
 /// A trial that has a result.
 pub struct Measured<'r> {
-    /// The how many-th trial it is, from 1.
+    /// The position of the trial in the experiment, counted from 1.
     pub number: usize,
-    /// The trial.
+    /// The trial itself.
     pub trial: &'r Trial,
-    /// Its result.
+    /// The objective value.
     pub result: f64,
 }
 
 impl ExperimentResults {
-    /// From the objects of an experiment and its trials.
+    /// Builds the results from the rendered experiment and its trials.
     #[must_use]
     pub fn read(experiment: &Value, mut trials: Vec<Value>) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        // Uids of trials begin with their number.
+        // A trial's uid begins with its number.
         trials.sort_by_key(|trial| text(&trial["metadata"]["uid"]));
         let objective = &experiment["spec"]["objective"];
         let metric = text(&objective["objectiveMetricName"]);
@@ -56,13 +56,17 @@ impl ExperimentResults {
                 let assigned = trial["spec"]["parameterAssignments"].as_array();
                 let assigned = assigned.into_iter().flatten();
                 let observed = trial["status"]["observation"]["metrics"].as_array();
-                let value = observed.into_iter().flatten().find(|one| one["name"] == *metric);
-                let value = value.and_then(|one| counted(objective, one)?.trim().parse().ok());
-                let last = trial["status"]["conditions"].as_array().and_then(|all| all.last());
+                let value = observed.into_iter().flatten().find(|entry| entry["name"] == *metric);
+                let value = value.and_then(|entry| counted(objective, entry)?.trim().parse().ok());
+                let last = trial["status"]["conditions"]
+                    .as_array()
+                    .and_then(|conditions| conditions.last());
                 Trial {
                     name: text(&trial["metadata"]["name"]),
                     state: last.map_or_else(|| "Created".into(), |last| text(&last["type"])),
-                    values: assigned.map(|one| (text(&one["name"]), text(&one["value"]))).collect(),
+                    values: assigned
+                        .map(|entry| (text(&entry["name"]), text(&entry["value"])))
+                        .collect(),
                     result: value.filter(|value: &f64| value.is_finite()),
                 }
             })
@@ -78,35 +82,37 @@ impl ExperimentResults {
         }
     }
 
-    /// The trials that have a result.
+    /// Returns the trials that have a result.
     pub fn measured(&self) -> impl Iterator<Item = Measured<'_>> + Clone {
         (1..).zip(&self.trials).filter_map(|(number, trial)| {
             trial.result.map(|result| Measured { number, trial, result })
         })
     }
 
-    /// The best result until each trial that has one.
+    /// Returns the number of each measured trial with the best result up to that trial.
     pub fn best_so_far(&self) -> Vec<(usize, f64)> {
         let mut best = None;
-        let better = |known: Option<f64>, new: f64| match known {
-            Some(known) if self.maximizes => known.max(new),
-            Some(known) => known.min(new),
+        let better = |best: Option<f64>, new: f64| match best {
+            Some(best) if self.maximizes => best.max(new),
+            Some(best) => best.min(new),
             None => new,
         };
         self.measured()
-            .map(|one| {
-                let now = better(best, one.result);
-                best = Some(now);
-                (one.number, now)
+            .map(|measured| {
+                let value = better(best, measured.result);
+                best = Some(value);
+                (measured.number, value)
             })
             .collect()
     }
 
-    /// The parameters with the share of the differences that each explains, the largest first.
+    /// Returns each parameter with the share of the variation in results that it explains, largest
+    /// first.
     pub fn importance(&self) -> Vec<(String, f64)> {
-        let trials: Vec<_> = self.measured().map(|one| (&one.trial.values, one.result)).collect();
+        let trials: Vec<_> =
+            self.measured().map(|measured| (&measured.trial.values, measured.result)).collect();
         let mut shares: Vec<_> = muster_tuning::importance(&trials).into_iter().collect();
-        shares.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+        shares.sort_by(|(_, a), (_, b)| b.total_cmp(a));
         shares
     }
 }

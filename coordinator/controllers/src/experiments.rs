@@ -1,15 +1,16 @@
-//! An experiment starts trials with suggested parameters until its goal, its budget or the end of the search is reached.
+//! The controller of experiments. It starts trials with suggested parameters until the goal is
+//! reached, the budget is spent or the search ends.
 //!
-//! It looks at those trials that have changed since it looked last, and counts the others by their phase.
+//! It reads only the trials that changed since the last reconcile, and counts the others by phase.
 
-mod asked;
-mod earlier;
 mod error;
-mod front;
 mod history;
+mod pareto;
+mod service;
 mod status;
 mod suggestion;
 mod trial;
+mod warm_start;
 
 use muster_kinds::experiment::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
@@ -23,33 +24,34 @@ use crate::trials::{TRIALS, phase};
 use error::StartError;
 use status::{ExperimentStatus, Tally};
 
-/// The phase of those that have ended.
+/// The phase of an experiment that has ended.
 const COMPLETED: &str = "Completed";
-/// When to look again for something that somebody still has to make, such as a ConfigMap.
-const SOON: Millis = Millis(2_000);
-/// The most trials that begin with one step, so that it fits into an entry.
-const TOGETHER: usize = 500;
+/// How long to wait before retrying when something is missing, such as a ConfigMap.
+const RETRY_INTERVAL: Millis = Millis(2_000);
+/// The maximum number of trials that one step creates, so that it fits into a log entry.
+const MAX_TRIALS_PER_STEP: usize = 500;
 
-/// See the module.
+/// The controller of experiments.
 #[derive(Debug)]
 pub struct Experiments;
 
 impl Experiments {
-    /// The folders that experiments start their trials in, unless they have ended.
+    /// Returns the folders in which unfinished experiments start their trials.
     pub fn folders(state: &State) -> impl Iterator<Item = String> {
-        let all = state.objects_of(EXPERIMENTS);
-        let open = all.filter(|(_, one)| one.phase != COMPLETED && one.json.contains(FOLDER));
-        open.filter_map(|(_, experiment)| {
+        let experiments = state.objects_of(EXPERIMENTS);
+        let unfinished = experiments
+            .filter(|(_, object)| object.phase != COMPLETED && object.json.contains(FOLDER));
+        unfinished.filter_map(|(_, experiment)| {
             let object: Value = serde_json::from_str(&experiment.json).ok()?;
             Some(JobOptions::of(&object).sent_folder()?.to_owned())
         })
     }
 }
 
-/// An experiment with what it means.
+/// An experiment during one reconcile.
 struct Experiment<'v> {
     view: &'v View<'v>,
-    /// As it is stored.
+    /// The stored manifest.
     object: &'v Value,
     spec: &'v ExperimentSpec,
 }
@@ -69,22 +71,23 @@ impl Controller for Experiments {
     }
 }
 
-/// What is to be done about the number of trials that are on their way.
-enum Need {
-    /// So many more can begin.
-    More(usize),
-    /// So many are too much.
-    Less(usize),
+/// The change to the number of active trials that the spec calls for.
+enum Scaling {
+    /// This many more trials may start.
+    Up(usize),
+    /// This many trials exceed the parallelism.
+    Down(usize),
 }
 
-fn need(spec: &ExperimentSpec, tally: &Tally) -> Need {
+fn scaling(spec: &ExperimentSpec, tally: &Tally) -> Scaling {
     let parallel = spec.parallel_trial_count as usize;
     if tally.active() > parallel {
-        return Need::Less(tally.active() - parallel);
+        return Scaling::Down(tally.active() - parallel);
     }
-    let left = spec.max_trial_count.map(|most| (most as usize).saturating_sub(tally.completed()));
-    let wanted = left.map_or(parallel, |left| left.min(parallel));
-    Need::More(wanted.saturating_sub(tally.active()).min(TOGETHER))
+    let remaining =
+        spec.max_trial_count.map(|max| (max as usize).saturating_sub(tally.completed()));
+    let wanted = remaining.map_or(parallel, |remaining| remaining.min(parallel));
+    Scaling::Up(wanted.saturating_sub(tally.active()).min(MAX_TRIALS_PER_STEP))
 }
 
 impl Experiment<'_> {
@@ -93,27 +96,27 @@ impl Experiment<'_> {
         let old = ExperimentStatus::read(self.view.object.status.as_deref());
         let tally = Tally::of(self.view.owned);
         let mut status = old.clone();
-        status.begin(now);
-        self.take_results(&mut status, &tally);
-        if status.is_completed() && self.may_go_on(&status, &tally) {
+        status.mark_created(now);
+        self.collect_results(&mut status, &tally);
+        if status.is_completed() && self.can_resume(&status, &tally) {
             status.restart(now);
         }
         let mut outcome = Outcome::default();
         if !status.is_completed() {
-            self.conclude(&mut status, &tally);
+            self.complete_if_done(&mut status, &tally);
             if status.is_completed() && ExperimentOptions::of(self.object).stop_at_goal {
                 outcome.step.delete = self.active_jobs();
             }
         }
         if !status.is_completed() {
-            self.keep_going(&mut status, &tally, &mut outcome);
+            self.scale(&mut status, &tally, &mut outcome);
         }
         outcome.finished = status.is_completed();
         outcome.step.put.extend(self.suggestion(&status));
-        let acts = outcome.step != Step::default();
-        match status.due(&old) {
-            None if !acts => {}
-            Some(due) if !acts && due > now => {
+        let has_effects = outcome.step != Step::default();
+        match status.write_due_at(&old) {
+            None if !has_effects => {}
+            Some(due) if !has_effects && due > now => {
                 outcome.wake = Some(outcome.wake.map_or(due, |wake| wake.min(due)));
             }
             _ => {
@@ -125,21 +128,21 @@ impl Experiment<'_> {
         outcome
     }
 
-    /// Whether an experiment that has used up its trials got more.
-    fn may_go_on(&self, status: &ExperimentStatus, tally: &Tally) -> bool {
-        let has_more = self.spec.max_trial_count.is_none_or(|most| most as usize > tally.all());
+    /// Returns whether an experiment that ran out of trials has been given a larger budget.
+    fn can_resume(&self, status: &ExperimentStatus, tally: &Tally) -> bool {
+        let has_more = self.spec.max_trial_count.is_none_or(|max| max as usize > tally.total());
         self.spec.resume_policy != ResumePolicy::Never && status.has_used_up_trials() && has_more
     }
 
-    /// Ends it if there is a reason.
-    fn conclude(&self, status: &mut ExperimentStatus, tally: &Tally) {
+    /// Ends the experiment if it reached its goal, its failure limit or its budget.
+    fn complete_if_done(&self, status: &mut ExperimentStatus, tally: &Tally) {
         let (now, failed) = (self.view.now, tally.failed + tally.unavailable);
         let is_reached = status.best().is_some_and(|best| self.spec.objective.is_reached(best));
         if is_reached {
             let message = "Experiment has succeeded because Objective goal has reached";
             status.succeed("ExperimentGoalReached", message, now);
         } else if failed > 0
-            && self.spec.max_failed_trial_count.is_some_and(|most| failed >= most as usize)
+            && self.spec.max_failed_trial_count.is_some_and(|max| failed >= max as usize)
         {
             let mut message =
                 "Experiment has failed because max failed count has reached".to_owned();
@@ -147,39 +150,39 @@ impl Experiment<'_> {
                 message += &format!(". The last: {last}");
             }
             status.fail(&message, now);
-        } else if self.spec.max_trial_count.is_some_and(|most| tally.completed() >= most as usize) {
+        } else if self.spec.max_trial_count.is_some_and(|max| tally.completed() >= max as usize) {
             let message = "Experiment has succeeded because max trial count has reached";
             status.succeed("ExperimentMaxTrialsReached", message, now);
         }
     }
 
-    /// Starts trials, or stops some.
-    fn keep_going(&self, status: &mut ExperimentStatus, tally: &Tally, outcome: &mut Outcome) {
+    /// Starts or deletes trials to match the parallelism.
+    fn scale(&self, status: &mut ExperimentStatus, tally: &Tally, outcome: &mut Outcome) {
         let now = self.view.now;
-        let count = match need(self.spec, tally) {
-            Need::Less(count) => {
-                outcome.step.delete = self.newest(count);
-                return status.run(None, now);
+        let count = match scaling(self.spec, tally) {
+            Scaling::Down(count) => {
+                outcome.step.delete = self.newest_active_trials(count);
+                return status.mark_running(None, now);
             }
-            Need::More(count) => count,
+            Scaling::Up(count) => count,
         };
-        let mut waits = self.waits();
+        let mut wait_reason = self.refusal_message();
         if count > 0 {
-            match self.start(status, count) {
+            match self.new_trials(status, count) {
                 Ok(started) => {
-                    let is_over =
+                    let is_exhausted =
                         started.is_over && started.trials.is_empty() && tally.active() == 0;
-                    status.started(started.trials.len());
-                    status.remember(started.settings);
+                    status.count_started(started.trials.len());
+                    status.save_settings(started.settings);
                     outcome.step.put = started.trials;
-                    if is_over {
+                    if is_exhausted {
                         let message = "Experiment has succeeded because suggestion service has reached the end";
                         return status.succeed("ExperimentSuggestionEndReached", message, now);
                     }
                 }
                 Err(StartError::Unanswered(question)) => {
                     outcome.questions.push(question);
-                    // Whatever it waits for is told until there is an answer.
+                    // Keep the current message until the answer arrives.
                     if status.is_running() {
                         return;
                     }
@@ -188,16 +191,16 @@ impl Experiment<'_> {
                     return status.fail(&format!("Experiment has failed: {error}"), now);
                 }
                 Err(error) => {
-                    waits = Some(error.to_string());
-                    outcome.wake = Some(now.plus(SOON));
+                    wait_reason = Some(error.to_string());
+                    outcome.wake = Some(now.plus(RETRY_INTERVAL));
                 }
             }
         }
-        status.run(waits.as_deref(), now);
+        status.mark_running(wait_reason.as_deref(), now);
     }
 
-    /// Why the job of a trial is not there yet, if one was refused.
-    fn waits(&self) -> Option<String> {
+    /// Returns why a trial has no job yet, if its job was refused.
+    fn refusal_message(&self) -> Option<String> {
         let trial = self.trials_in(phase::REFUSED).next()?;
         self.message_of(trial, "Running")
     }
@@ -222,18 +225,19 @@ impl Experiment<'_> {
         owned.flat_map(move |owned| owned.objects_since(TRIALS, phase, muster_state::Index(0)))
     }
 
-    /// The newest of the trials that are on their way.
-    fn newest(&self, count: usize) -> Vec<Owned> {
+    /// Returns the `count` newest active trials.
+    fn newest_active_trials(&self, count: usize) -> Vec<Owned> {
         let active = Tally::ACTIVE.into_iter().flat_map(|phase| self.trials_in(phase));
-        let uid =
-            |key: &ObjectKey| self.view.state.tables().objects.get(key).map(|one| one.uid.clone());
-        // Uids begin with the number of the trial.
+        let uid = |key: &ObjectKey| {
+            self.view.state.tables().objects.get(key).map(|trial| trial.uid.clone())
+        };
+        // A trial's uid begins with its number.
         let mut active: Vec<_> = active.map(|key| (uid(key), key)).collect();
         active.sort();
         active.into_iter().rev().take(count).map(|(_, key)| Owned::Object(key.clone())).collect()
     }
 
-    /// What the trials that are on their way run; those that run nothing yet.
+    /// Returns the jobs of the active trials, and those active trials that have no job yet.
     fn active_jobs(&self) -> Vec<Owned> {
         let state = self.view.state;
         let active = Tally::ACTIVE.into_iter().flat_map(|phase| self.trials_in(phase));
@@ -244,7 +248,7 @@ impl Experiment<'_> {
         jobs.collect()
     }
 
-    /// Who suggests what to try.
+    /// Returns the built-in search algorithm that the spec describes.
     fn search(&self) -> Result<Search, StartError> {
         Search::new(&description(&self.object["spec"])).map_err(StartError::InvalidSearch)
     }

@@ -1,34 +1,38 @@
-//! `kubectl delete --cascade=foreground`: an owner goes after what it owns.
+//! Foreground deletion (`kubectl delete --cascade=foreground`): an owner is deleted after its
+//! dependents.
 //!
-//! The API puts a finalizer on the owner. What it owns is deleted first; when nothing is left that holds it up, the finalizer
-//! is taken off.
+//! The API server puts a finalizer on the owner. Its dependents are deleted first, and the
+//! finalizer is removed when none of them blocks the owner any more.
 
 use muster_state::{Apply, Body, Owned, PutObject, State, UpdateJob};
 use serde_json::Value;
 
 use crate::namespaces::is_deleting;
-use crate::orphans::text;
+use crate::orphans::manifest_text;
 
-/// The finalizer, as Kubernetes calls it.
+/// The name of the finalizer in Kubernetes.
 const FINALIZER: &str = "foregroundDeletion";
-/// So many things are deleted at a time.
-const TOGETHER: usize = 500;
+/// The maximum number of dependents that one command deletes.
+const MAX_DELETIONS_PER_COMMAND: usize = 500;
 
-/// What is to be done about an owner that waits for what it owns.
-pub(crate) enum Next {
-    /// These go first.
-    Delete(Vec<Owned>),
-    /// Nothing is left: the finalizer goes.
-    LetGo(Box<Body>),
+/// The next action for an owner that waits for its dependents.
+pub(crate) enum Action {
+    /// Delete these dependents.
+    DeleteDependents(Vec<Owned>),
+    /// Submit this command, which removes the finalizer.
+    RemoveFinalizer(Box<Body>),
 }
 
-/// What follows for an owner; `None`: nothing now.
-pub(crate) fn next(state: &State, owner: &Owned) -> Option<Next> {
-    let waits = is_deleting(state, owner) && text(state, owner)?.contains(FINALIZER);
-    let mut object: Value = waits.then(|| serde_json::from_str(text(state, owner)?).ok())??;
+/// Returns the next action for an owner, if there is one now.
+pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
+    let manifest = manifest_text(state, owner)?;
+    if !is_deleting(state, owner) || !manifest.contains(FINALIZER) {
+        return None;
+    }
+    let mut object: Value = serde_json::from_str(manifest).ok()?;
     let finalizers = object["metadata"]["finalizers"].as_array_mut()?;
     let before = finalizers.len();
-    finalizers.retain(|one| one != FINALIZER);
+    finalizers.retain(|name| name != FINALIZER);
     if finalizers.len() == before {
         return None;
     }
@@ -37,23 +41,26 @@ pub(crate) fn next(state: &State, owner: &Owned) -> Option<Next> {
         Owned::Job(job) => state.job(*job)?.uid.clone(),
         Owned::Object(key) => state.tables().objects.get(key)?.uid.clone(),
     };
-    let blocks = |thing: &Owned| {
+    let blocks = |dependent: &Owned| {
         let object: Option<Value> =
-            text(state, thing).and_then(|text| serde_json::from_str(text).ok());
+            manifest_text(state, dependent).and_then(|text| serde_json::from_str(text).ok());
         object.is_some_and(|object| {
             let owners = object["metadata"]["ownerReferences"].as_array().cloned();
             let mut owners = owners.unwrap_or_default().into_iter();
-            owners.any(|one| one["uid"] == *uid.0 && one["blockOwnerDeletion"] == true)
+            owners.any(|owner| owner["uid"] == *uid.0 && owner["blockOwnerDeletion"] == true)
         })
     };
-    let mut left = state.owned(&uid).peekable();
-    if left.peek().is_some() {
-        let begun: Vec<Owned> =
-            left.by_ref().filter(|thing| !is_deleting(state, thing)).take(TOGETHER).collect();
-        if !begun.is_empty() {
-            return Some(Next::Delete(begun));
+    let mut dependents = state.owned(&uid).peekable();
+    if dependents.peek().is_some() {
+        let to_delete: Vec<Owned> = dependents
+            .by_ref()
+            .filter(|dependent| !is_deleting(state, dependent))
+            .take(MAX_DELETIONS_PER_COMMAND)
+            .collect();
+        if !to_delete.is_empty() {
+            return Some(Action::DeleteDependents(to_delete));
         }
-        if state.owned(&uid).any(|thing| blocks(&thing)) {
+        if state.owned(&uid).any(|dependent| blocks(&dependent)) {
             return None;
         }
     }
@@ -82,5 +89,5 @@ pub(crate) fn next(state: &State, owner: &Owned) -> Option<Next> {
             })
         }
     };
-    Some(Next::LetGo(Box::new(body)))
+    Some(Action::RemoveFinalizer(Box::new(body)))
 }

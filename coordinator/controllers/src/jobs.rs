@@ -1,23 +1,24 @@
-//! Jobs as whoever creates and shows them needs them: the API server for people, controllers for what they look after.
+//! Creates and renders jobs, for both the API server and the controllers.
 
 use muster_kinds::{Admitted, JobView, RoleCounts, Runtimes, show};
 use muster_model::{GangPhase, JobId, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
 use serde_json::Value;
 
-/// The resources whose objects are runtimes.
-const RUNTIMES: [&str; 2] =
+/// The resources of training runtimes.
+const RUNTIME_RESOURCES: [&str; 2] =
     ["clustertrainingruntimes.trainer.kubeflow.org", "trainingruntimes.trainer.kubeflow.org"];
 
-/// What a TrainJob may refer to: the runtimes that come with Muster, and those that were made.
+/// Returns the runtimes that a TrainJob may refer to: the built-in ones and those that users
+/// created.
 #[must_use]
 pub fn known_runtimes(state: &State) -> Runtimes {
-    let made = RUNTIMES.into_iter().flat_map(|resource| state.objects_of(resource));
+    let created = RUNTIME_RESOURCES.into_iter().flat_map(|resource| state.objects_of(resource));
     // Only objects that parsed are stored.
-    Runtimes::with(made.filter_map(|(_, object)| serde_json::from_str(&object.json).ok()))
+    Runtimes::with(created.filter_map(|(_, object)| serde_json::from_str(&object.json).ok()))
 }
 
-/// The command that creates an accepted job. `managed` says who has set what of it.
+/// Returns the command that creates an admitted job. `managed` holds its managed fields.
 #[must_use]
 pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>) -> CreateJob {
     CreateJob {
@@ -33,13 +34,14 @@ pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>)
     }
 }
 
-/// Whether a finalizer holds an object when it is deleted.
+/// Returns whether a manifest has finalizers.
 #[must_use]
 pub fn is_held(manifest: &Value) -> bool {
-    manifest["metadata"]["finalizers"].as_array().is_some_and(|all| !all.is_empty())
+    manifest["metadata"]["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty())
 }
 
-/// A job with its status. `version` is shown as its resource version, `ready` says whether its only replica is.
+/// Renders a job with its status. `version` is shown as its resource version, and `ready` is the
+/// readiness of its only replica.
 #[must_use]
 pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) -> Option<Value> {
     let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
@@ -58,11 +60,11 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
         completed: status.completed,
         ready,
         progress: status.progress.as_ref().map(|progress| progress.json.as_str()),
-        roles: if job.external { Vec::new() } else { counts(job, gang) },
+        roles: if job.external { Vec::new() } else { role_counts(job, gang) },
     }))
 }
 
-fn counts(job: &Job, gang: &Gang) -> Vec<RoleCounts> {
+fn role_counts(job: &Job, gang: &Gang) -> Vec<RoleCounts> {
     let roles = job.gang.roles.iter().zip(&gang.tally);
     let pending = |role: &RoleSpec, tally: &RoleTally| match gang.phase {
         GangPhase::Waiting => role.replicas.min(job.gang.places(tally.succeeded)),

@@ -1,14 +1,14 @@
-//! L1: what follows from objects that act by themselves.
+//! L1: the controllers, and the manager that runs them.
 //!
 //! ```text
-//!  a new state, an answer from outside, a moment that has come
-//!        -> Manager: which objects does that concern?
-//!        -> Controller::reconcile(object, what it owns, answers, now) -> Outcome       pure
-//!        -> one command: all of the step is committed, or nothing; decide() checks it again
+//!  a new state, an answer from outside, a wake-up time
+//!        -> Manager: which objects are affected?
+//!        -> Controller::reconcile(object, dependents, answers, now) -> Outcome         pure
+//!        -> one command: the whole step is committed or none of it; decide() validates it
 //! ```
 //!
-//! A leader that dies in between neither loses nor repeats anything: what was committed shows in the state, and what was not
-//! follows from the state again. For the same reason nothing here is stored: a new leader looks at every object once.
+//! A leader that dies halfway neither loses nor repeats anything: committed steps show in the state, and the others
+//! are computed from it again. So nothing here is persisted: a new leader reconciles every object once.
 //!
 //! The leader's loop and the simulator drive the same [`Manager`].
 

@@ -1,4 +1,4 @@
-//! Which objects have to be looked at, and what becomes of it.
+//! Tracks which objects need to be reconciled, and turns the outcomes into tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,61 +7,61 @@ use muster_state::{Body, Collect, Owned, Reconcile, State, Step};
 
 use crate::cache::Cache;
 use crate::controller::{Controller, View};
-use crate::foreground::{self, Next};
+use crate::foreground::{self, Action};
 use crate::orphans::is_orphan;
 use crate::question::{Answer, Question};
 use crate::wakes::Wakes;
 
-/// So many things that have lost their owners are deleted at a time, so that the change fits into an entry.
-const TOGETHER: usize = 500;
-/// What was refused, for another reason than that something has changed, is tried again after this time.
-const AFTER_REFUSAL: Millis = Millis(5_000);
-/// What was not possible for the moment, as on a full disk, is tried again after this time.
-const AFTER_FAILURE: Millis = Millis(500);
+/// The maximum number of orphans that one command deletes, so that it fits into a log entry.
+const MAX_ORPHANS_PER_COMMAND: usize = 500;
+/// The delay before retrying a command that was refused for a reason other than a stale version.
+const REFUSAL_RETRY_DELAY: Millis = Millis(5_000);
+/// The delay before retrying a command that failed temporarily, for example on a full disk.
+const FAILURE_RETRY_DELAY: Millis = Millis(500);
 
-/// What a task is about.
+/// A unit of the manager's work. At most one command is in flight for each concern.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Concern {
-    /// An object that a controller looks after.
+    /// An object that has a controller.
     Object(ObjectKey),
-    /// An owner that is being deleted after what it owns.
+    /// An owner that may be in foreground deletion.
     Foreground(Owned),
-    /// Whatever has lost its owners.
+    /// The garbage collection of dependents whose owners are all gone.
     Orphans,
 }
 
-/// Something to be done outside.
+/// Work for the caller of the manager to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
-    /// A command. [`Manager::done`] wants to know what became of it.
+    /// Submit a command, and report the result to [`Manager::done`].
     Submit {
-        /// What it is about.
+        /// The concern to pass back with the result.
         concern: Concern,
-        /// The command.
+        /// The command to submit.
         body: Box<Body>,
     },
-    /// A question. [`Manager::answered`] wants to know the answer.
+    /// Ask a question, and report the answer to [`Manager::answered`].
     Ask {
-        /// For which object.
+        /// The object to pass back with the answer.
         object: ObjectKey,
-        /// What.
+        /// The question to ask.
         question: Question,
     },
 }
 
-/// Runs the controllers of a leader. A new leader begins with a new one.
+/// Runs the controllers of a leader. Each leadership starts with a new manager.
 #[derive(Default)]
 pub struct Manager {
     controllers: BTreeMap<&'static str, Box<dyn Controller>>,
-    /// The state that was observed last.
-    seen: Option<State>,
+    /// The last observed state.
+    observed: Option<State>,
     due: BTreeSet<Concern>,
-    /// A command is on its way.
-    busy: BTreeSet<Concern>,
+    /// The concerns with a command in flight.
+    in_flight: BTreeSet<Concern>,
     wakes: Wakes,
-    /// What may have lost its owners.
-    suspects: BTreeSet<Owned>,
-    /// Those of the last command, which are looked at again unless it is committed.
+    /// Dependents that may have lost their owners.
+    orphan_candidates: BTreeSet<Owned>,
+    /// The orphans in the last command. They are checked again unless it is committed.
     collecting: BTreeSet<Owned>,
     /// Has entries only for objects with something to remember.
     objects: BTreeMap<ObjectKey, Tracked>,
@@ -107,29 +107,32 @@ impl Tracked {
     }
 }
 
-// === impl Manager: what happens ===
+// === impl Manager: inputs ===
 
 impl Manager {
-    /// With these controllers, at most one for each resource.
+    /// Creates a manager with at most one controller for each resource.
     #[must_use]
     pub fn new(controllers: Vec<Box<dyn Controller>>) -> Self {
-        let controllers = controllers.into_iter().map(|one| (one.resource(), one)).collect();
+        let controllers =
+            controllers.into_iter().map(|controller| (controller.resource(), controller)).collect();
         Self { controllers, ..Self::default() }
     }
 
-    /// Notes whom it concerns that the state is another now. Takes time for what has changed, and the first time for all.
+    /// Marks the concerns that a new state affects. The cost is proportional to the changes, except
+    /// that the first call scans everything.
     pub fn observe(&mut self, state: &State) {
-        match self.seen.replace(state.clone()) {
-            None => self.look_at_all(state),
-            Some(old) => self.look_at_changes(&old, state),
+        match self.observed.replace(state.clone()) {
+            None => self.mark_all(state),
+            Some(old) => self.mark_changes(&old, state),
         }
     }
 
-    /// A command was committed, or refused, or (`None`) could not be decided for the moment.
+    /// Reports the result of a command: committed, refused for a reason, or (`Err(None)`) failed
+    /// temporarily.
     pub fn done(&mut self, concern: Concern, outcome: Result<(), Option<Reason>>, now: Timestamp) {
-        self.busy.remove(&concern);
+        self.in_flight.remove(&concern);
         match outcome {
-            // What has changed by it is observed like any other change.
+            // The changes that the command made are observed like any others.
             Ok(()) => match &concern {
                 Concern::Object(key) => {
                     if let Some(tracked) = self.objects.get_mut(key) {
@@ -147,14 +150,14 @@ impl Manager {
                     && self.objects.entry(key.clone()).or_default().refused.replace(reason.clone())
                         != Some(reason)
                 {
-                    // It may have something to say about that.
+                    // Reconcile at once, so that the controller can report the new reason.
                     self.due.insert(concern);
                     return;
                 }
-                self.wakes.schedule(concern, now.plus(AFTER_REFUSAL));
+                self.wakes.schedule(concern, now.plus(REFUSAL_RETRY_DELAY));
             }
             Err(None) => {
-                self.wakes.schedule(concern, now.plus(AFTER_FAILURE));
+                self.wakes.schedule(concern, now.plus(FAILURE_RETRY_DELAY));
             }
         }
     }
@@ -165,9 +168,9 @@ impl Manager {
         self.wakes.cancel(&Concern::Object(key.clone()));
     }
 
-    /// A service has answered.
+    /// Reports the answer to a question.
     pub fn answered(&mut self, object: ObjectKey, question: Question, answer: Answer) {
-        // Of an object that has gone on since, nobody waits for it.
+        // The answer is dropped if the object has moved on or was deleted since.
         if let Some(tracked) = self.objects.get_mut(&object)
             && tracked.asked.contains(&question)
         {
@@ -176,7 +179,7 @@ impl Manager {
         }
     }
 
-    /// When to look again, if nothing happens before.
+    /// Returns when to call [`Self::work`] again if nothing else happens.
     #[must_use]
     pub fn wakes_at(&self) -> Option<Timestamp> {
         self.wakes.earliest()
@@ -189,10 +192,10 @@ impl Manager {
     }
 }
 
-// === impl Manager: whom it concerns ===
+// === impl Manager: finding affected concerns ===
 
 impl Manager {
-    fn look_at_all(&mut self, state: &State) {
+    fn mark_all(&mut self, state: &State) {
         for (key, object) in state.tables().objects.iter() {
             if self.controllers.contains_key(&*key.resource) {
                 self.due.insert(Concern::Object(key.clone()));
@@ -204,10 +207,10 @@ impl Manager {
         for (id, _) in state.tables().jobs.iter().filter(|(_, job)| job.deleting.is_some()) {
             self.due.insert(Concern::Foreground(Owned::Job(*id)));
         }
-        self.suspects.extend(state.owners().flat_map(|owner| state.owned(owner)));
+        self.orphan_candidates.extend(state.owners().flat_map(|owner| state.owned(owner)));
     }
 
-    fn look_at_changes(&mut self, old: &State, new: &State) {
+    fn mark_changes(&mut self, old: &State, new: &State) {
         let (before, after) = (old.tables(), new.tables());
         for key in after.objects.changed_since(&before.objects) {
             match (before.objects.get(key), after.objects.get(key)) {
@@ -225,18 +228,18 @@ impl Manager {
                 self.due.insert(Concern::Object(key.clone()));
             }
             let uid = |state: &State| Some(state.tables().objects.get(key)?.uid.clone());
-            self.thing_changed(old, new, &Owned::Object(key.clone()), uid(old), uid(new));
+            self.item_changed(old, new, &Owned::Object(key.clone()), uid(old), uid(new));
             self.namespace_changed(new, &key.namespace);
         }
         for id in after.jobs.changed_since(&before.jobs) {
             let uid = |state: &State| Some(state.job(*id)?.uid.clone());
-            self.thing_changed(old, new, &Owned::Job(*id), uid(old), uid(new));
+            self.item_changed(old, new, &Owned::Job(*id), uid(old), uid(new));
             if let Some(job) = new.job(*id).or(old.job(*id)) {
                 self.namespace_changed(new, job.key.namespace.as_str());
             }
         }
         for id in after.statuses.changed_since(&before.statuses) {
-            self.owners_of(new, &Owned::Job(*id));
+            self.mark_owners(new, &Owned::Job(*id));
         }
         for uid in after.metrics.changed_since(&before.metrics) {
             if let Some(key) = new.object_by_uid(uid)
@@ -245,39 +248,39 @@ impl Manager {
                 self.due.insert(Concern::Object(key.clone()));
             }
         }
-        // Pods and nodes can own something, too.
+        // Pods and nodes can be owners, too.
         for id in after.gangs.changed_since(&before.gangs) {
             self.replicas_changed(old, new, *id);
         }
         for id in after.nodes.changed_since(&before.nodes) {
-            self.suspects.extend(new.owned(&Uid(format!("node-{id}"))));
+            self.orphan_candidates.extend(new.owned(&Uid(format!("node-{id}"))));
         }
     }
 
-    fn thing_changed(
+    fn item_changed(
         &mut self,
         old: &State,
         new: &State,
-        thing: &Owned,
-        was: Option<Uid>,
-        is: Option<Uid>,
+        item: &Owned,
+        old_uid: Option<Uid>,
+        new_uid: Option<Uid>,
     ) {
-        if let Some(gone) = was.filter(|was| is.as_ref() != Some(was)) {
-            self.suspects.extend(new.owned(&gone));
+        if let Some(gone) = old_uid.filter(|old_uid| new_uid.as_ref() != Some(old_uid)) {
+            self.orphan_candidates.extend(new.owned(&gone));
         }
-        if is.is_some() {
-            self.due.insert(Concern::Foreground(thing.clone()));
-            if !new.owners_of(thing).is_empty() {
-                self.suspects.insert(thing.clone());
+        if new_uid.is_some() {
+            self.due.insert(Concern::Foreground(item.clone()));
+            if !new.owners_of(item).is_empty() {
+                self.orphan_candidates.insert(item.clone());
             }
         }
-        self.owners_of(old, thing);
-        self.owners_of(new, thing);
+        self.mark_owners(old, item);
+        self.mark_owners(new, item);
     }
 
-    /// The owners of something that has changed look again.
-    fn owners_of(&mut self, state: &State, thing: &Owned) {
-        for uid in state.owners_of(thing) {
+    /// Marks the owners of a changed dependent as due.
+    fn mark_owners(&mut self, state: &State, item: &Owned) {
+        for uid in state.owners_of(item) {
             if let Some(key) = state.object_by_uid(uid) {
                 if self.controllers.contains_key(&*key.resource) {
                     self.due.insert(Concern::Object(key.clone()));
@@ -299,15 +302,15 @@ impl Manager {
 
     fn replicas_changed(&mut self, old: &State, new: &State, id: JobId) {
         if let Some(job) = old.job(id) {
-            self.suspects.extend(new.owned_by_replicas(&job.uid));
+            self.orphan_candidates.extend(new.owned_by_replicas(&job.uid));
         }
     }
 }
 
-// === impl Manager: what follows ===
+// === impl Manager: producing tasks ===
 
 impl Manager {
-    /// What is to be done now. `state` is the one that was observed last.
+    /// Returns the tasks that are due. `state` must be the last observed state.
     pub fn work(&mut self, state: &State, now: Timestamp) -> Vec<Task> {
         while let Some(concern) = self.wakes.pop_due(now) {
             if let Concern::Object(key) = &concern
@@ -317,20 +320,20 @@ impl Manager {
             }
             self.due.insert(concern);
         }
-        if !self.suspects.is_empty() {
+        if !self.orphan_candidates.is_empty() {
             self.due.insert(Concern::Orphans);
         }
-        let waiting: Vec<Concern> = self.due.difference(&self.busy).cloned().collect();
+        let waiting: Vec<Concern> = self.due.difference(&self.in_flight).cloned().collect();
         let mut tasks = Vec::new();
         for concern in waiting {
             self.due.remove(&concern);
             let body = match &concern {
                 Concern::Object(key) => self.reconcile(state, key, now, &mut tasks),
                 Concern::Foreground(owner) => foreground(state, owner),
-                Concern::Orphans => self.orphans(state),
+                Concern::Orphans => self.collect_orphans(state),
             };
             if let Some(body) = body {
-                self.busy.insert(concern.clone());
+                self.in_flight.insert(concern.clone());
                 tasks.push(Task::Submit { concern, body: Box::new(body) });
             }
         }
@@ -371,34 +374,35 @@ impl Manager {
             self.wakes.schedule(concern, at);
         }
         let step = outcome.step;
-        let body = if step != Step::default() && (step.status != object.status || acts(&step)) {
-            tracked.used = tracked.answers.keys().cloned().collect();
-            let (object, uid) = (key.clone(), object.uid.clone());
-            Some(Body::Reconcile(Box::new(Reconcile { object, uid, based_on, step })))
-        } else {
-            for question in outcome.questions {
-                if tracked.asked.insert(question.clone()) {
-                    tasks.push(Task::Ask { object: key.clone(), question });
+        let body =
+            if step != Step::default() && (step.status != object.status || has_effects(&step)) {
+                tracked.used = tracked.answers.keys().cloned().collect();
+                let (object, uid) = (key.clone(), object.uid.clone());
+                Some(Body::Reconcile(Box::new(Reconcile { object, uid, based_on, step })))
+            } else {
+                for question in outcome.questions {
+                    if tracked.asked.insert(question.clone()) {
+                        tasks.push(Task::Ask { object: key.clone(), question });
+                    }
                 }
-            }
-            None
-        };
+                None
+            };
         if tracked.is_empty() {
             self.objects.remove(key);
         }
         body
     }
 
-    fn orphans(&mut self, state: &State) -> Option<Body> {
-        self.suspects.append(&mut self.collecting);
+    fn collect_orphans(&mut self, state: &State) -> Option<Body> {
+        self.orphan_candidates.append(&mut self.collecting);
         let mut orphans = Vec::new();
-        while let Some(thing) = self.suspects.pop_first() {
-            if is_orphan(state, &thing) && !crate::namespaces::is_deleting(state, &thing) {
-                let owners = state.owners_of(&thing).to_vec();
-                self.collecting.insert(thing.clone());
-                orphans.push((thing, owners));
+        while let Some(item) = self.orphan_candidates.pop_first() {
+            if is_orphan(state, &item) && !crate::namespaces::is_deleting(state, &item) {
+                let owners = state.owners_of(&item).to_vec();
+                self.collecting.insert(item.clone());
+                orphans.push((item, owners));
             }
-            if orphans.len() == TOGETHER {
+            if orphans.len() == MAX_ORPHANS_PER_COMMAND {
                 break;
             }
         }
@@ -406,15 +410,15 @@ impl Manager {
     }
 }
 
-/// Whether a step does anything besides writing the status.
-fn acts(step: &Step) -> bool {
+/// Returns whether a step does more than write the status.
+fn has_effects(step: &Step) -> bool {
     !step.create.is_empty() || !step.delete.is_empty() || !step.events.is_empty() || step.release
 }
 
 fn foreground(state: &State, owner: &Owned) -> Option<Body> {
-    match foreground::next(state, owner)? {
-        Next::LetGo(body) => Some(*body),
-        // Each is deleted whoever else owns it, as Kubernetes does when its owner goes in the foreground.
-        Next::Delete(things) => Some(Body::DeleteAll(things)),
+    match foreground::next_action(state, owner)? {
+        Action::RemoveFinalizer(body) => Some(*body),
+        // As in Kubernetes, foreground deletion deletes a dependent even if it has other owners.
+        Action::DeleteDependents(dependents) => Some(Body::DeleteAll(dependents)),
     }
 }

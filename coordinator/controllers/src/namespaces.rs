@@ -1,4 +1,4 @@
-//! A namespace that is being deleted takes everything in it along.
+//! The controller of namespaces. Deleting a namespace deletes everything in it.
 
 use muster_model::{Namespace, Severity};
 use muster_state::{Notice, Owned, State, Step};
@@ -6,12 +6,12 @@ use serde_json::json;
 
 use crate::controller::{Controller, Outcome, View};
 
-/// So many things are deleted at a time, so that the step fits into an entry.
-const TOGETHER: usize = 500;
-/// So many of the things that finalizers hold are named.
-const NAMED: usize = 5;
+/// The maximum number of deletions in one step, so that it fits into a log entry.
+const MAX_DELETIONS_PER_STEP: usize = 500;
+/// The maximum number of objects with finalizers that the status names.
+const MAX_NAMED_OBJECTS: usize = 5;
 
-/// See the module.
+/// The controller of namespaces.
 #[derive(Debug)]
 pub struct Namespaces;
 
@@ -25,21 +25,25 @@ impl Controller for Namespaces {
         if view.object.deleting.is_none() {
             return Outcome::default();
         }
-        let inside = || view.state.in_namespace(&name);
-        let release = inside().next().is_none();
-        let delete = inside().filter(|thing| !is_deleting(view.state, thing)).take(TOGETHER);
+        let contents = || view.state.in_namespace(&name);
+        let release = contents().next().is_none();
+        let delete =
+            contents().filter(|item| !is_deleting(view.state, item)).take(MAX_DELETIONS_PER_STEP);
         let delete: Vec<Owned> = delete.collect();
         let step = match release || !delete.is_empty() {
             true => Step { delete, release, ..Step::default() },
-            false => held_up(view, inside().filter_map(|thing| held(view.state, &thing))),
+            false => report_finalizers(
+                view,
+                contents().filter_map(|item| name_if_held(view.state, &item)),
+            ),
         };
         Outcome { step, ..Outcome::default() }
     }
 }
 
-/// Tells what finalizers hold, once for each set of them.
-fn held_up(view: &View<'_>, held: impl Iterator<Item = String>) -> Step {
-    let named: Vec<String> = held.take(NAMED).collect();
+/// Reports the objects that finalizers hold, with one event each time that set changes.
+fn report_finalizers(view: &View<'_>, held: impl Iterator<Item = String>) -> Step {
+    let named: Vec<String> = held.take(MAX_NAMED_OBJECTS).collect();
     if named.is_empty() {
         return Step { status: view.object.status.clone(), ..Step::default() };
     }
@@ -57,9 +61,9 @@ fn held_up(view: &View<'_>, held: impl Iterator<Item = String>) -> Step {
     Step { status, events, ..Step::default() }
 }
 
-/// What a finalizer holds, by its name.
-fn held(state: &State, thing: &Owned) -> Option<String> {
-    match thing {
+/// Returns the kind and name of a job or object, if a finalizer holds it.
+fn name_if_held(state: &State, item: &Owned) -> Option<String> {
+    match item {
         Owned::Job(id) => state
             .job(*id)
             .filter(|job| job.held)
@@ -71,9 +75,9 @@ fn held(state: &State, thing: &Owned) -> Option<String> {
     }
 }
 
-/// Whether the deletion of something has begun.
-pub(crate) fn is_deleting(state: &State, thing: &Owned) -> bool {
-    match thing {
+/// Returns whether a job or object is being deleted or is already gone.
+pub(crate) fn is_deleting(state: &State, item: &Owned) -> bool {
+    match item {
         Owned::Job(job) => state.job(*job).is_none_or(|job| job.deleting.is_some()),
         Owned::Object(key) => {
             state.tables().objects.get(key).is_none_or(|object| object.deleting.is_some())

@@ -1,6 +1,7 @@
-//! Starts runs of a pipeline again and again.
+//! The controller of recurring runs, which starts runs of a pipeline on a schedule.
 //!
-//! The uid of a run follows from the time for which it was planned: none starts twice, whoever leads.
+//! The uid of a run is derived from its scheduled time, so no run starts twice, even when the
+//! leader changes.
 
 use muster_kinds::pipeline::{
     RECURRING, RUNS, RecurringSpec, RecurringStatus, RunSpec, VersionReference, state,
@@ -15,10 +16,10 @@ use crate::controller::{Controller, Outcome, View};
 use crate::runs::API_VERSION;
 use crate::versions::pipeline_version;
 
-/// At most so many runs of one are on their way.
-const MOST: i64 = 10;
+/// The upper bound of `maxConcurrency`.
+const MAX_CONCURRENCY: i64 = 10;
 
-/// See the module.
+/// The controller of recurring runs.
 #[derive(Debug, Clone, Copy)]
 pub struct Recurring;
 
@@ -33,33 +34,33 @@ impl Controller for Recurring {
         let (Ok(schedule), false, None) = (schedule, spec.disabled, view.object.deleting) else {
             return Outcome::finished();
         };
-        let times = Times::of(&spec, &schedule, view.object.created);
+        let window = Window::of(&spec, &schedule, view.object.created);
         let mut status = RecurringStatus::read(view.object.status.as_deref());
         let before = status.clone();
         let now = seconds(view.now);
         let mut put = Vec::new();
-        let room = spec.max_concurrency.clamp(1, MOST) - active(view);
-        let mut next = times.next(&status, now);
-        while let Some(at) = next.filter(|at| *at <= now && (put.len() as i64) < room) {
-            status.last_scheduled = written(at);
-            match run(view, &spec, status.runs + 1, at) {
+        let free_slots = spec.max_concurrency.clamp(1, MAX_CONCURRENCY) - count_active_runs(view);
+        let mut next = window.next(&status, now);
+        while let Some(at) = next.filter(|at| *at <= now && (put.len() as i64) < free_slots) {
+            status.last_scheduled = format_time(at);
+            match build_run(view, &spec, status.runs + 1, at) {
                 Ok(run) => {
                     status.runs += 1;
                     status.error.clear();
                     put.push(run);
                 }
-                // All others that were missed would fail, too.
+                // The other missed runs would fail too, so they are skipped.
                 Err(error) => {
-                    status.last_scheduled = written(schedule.latest(at, now));
+                    status.last_scheduled = format_time(schedule.latest(at, now));
                     status.error = error.to_string();
                 }
             }
-            next = times.next(&status, now);
+            next = window.next(&status, now);
         }
-        if let Some(why) = view.refused {
-            let why = format!("it waits: {why}");
-            if why != before.error {
-                status = RecurringStatus { error: why, ..before.clone() };
+        if let Some(reason) = view.refused {
+            let reason = format!("the next run cannot start yet: {reason}");
+            if reason != before.error {
+                status = RecurringStatus { error: reason, ..before.clone() };
                 put.clear();
             }
         }
@@ -73,29 +74,29 @@ impl Controller for Recurring {
     }
 }
 
-/// When it runs.
-struct Times<'t> {
+/// A schedule with its start and end.
+struct Window<'t> {
     schedule: &'t Schedule,
-    /// The first time is after this.
+    /// The exclusive lower bound of the scheduled times.
     from: i64,
-    /// The last one is not after that.
+    /// The inclusive upper bound of the scheduled times.
     until: Option<i64>,
-    /// Only the last one of those that were missed counts.
+    /// Whether only the latest of several missed times gets a run.
     only_latest: bool,
 }
 
-impl<'t> Times<'t> {
+impl<'t> Window<'t> {
     fn of(spec: &RecurringSpec, schedule: &'t Schedule, created: Timestamp) -> Self {
         Self {
             schedule,
-            from: read(&spec.start_time).unwrap_or_else(|| seconds(created)),
-            until: read(&spec.end_time),
+            from: parse_time(&spec.start_time).unwrap_or_else(|| seconds(created)),
+            until: parse_time(&spec.end_time),
             only_latest: spec.no_catchup,
         }
     }
 
     fn next(&self, status: &RecurringStatus, now: i64) -> Option<i64> {
-        let after = read(&status.last_scheduled).unwrap_or(self.from);
+        let after = parse_time(&status.last_scheduled).unwrap_or(self.from);
         let next = self.schedule.next(after)?;
         let next = match self.only_latest && next < now {
             true => self.schedule.latest(next, self.until.map_or(now, |until| now.min(until))),
@@ -105,7 +106,7 @@ impl<'t> Times<'t> {
     }
 }
 
-fn read(time: &str) -> Option<i64> {
+fn parse_time(time: &str) -> Option<i64> {
     timestamp(time).map(seconds)
 }
 
@@ -113,14 +114,14 @@ fn seconds(at: Timestamp) -> i64 {
     i64::try_from(at.0 / 1000).unwrap_or(i64::MAX)
 }
 
-fn written(at: i64) -> String {
+fn format_time(at: i64) -> String {
     rfc3339(Timestamp(u64::try_from(at).unwrap_or_default() * 1000))
 }
 
-/// How many of its runs are on their way.
-fn active(view: &View<'_>) -> i64 {
+/// Returns the number of runs that have not ended.
+fn count_active_runs(view: &View<'_>) -> i64 {
     let owned = view.owned.into_iter().flat_map(muster_state::Possessions::iter);
-    let is_active = |thing: &Owned| match thing {
+    let is_active = |dependent: &Owned| match dependent {
         Owned::Object(key) => {
             let run = view.state.tables().objects.get(key);
             run.is_some_and(|run| key.resource == RUNS && !state::is_final(&run.phase))
@@ -139,8 +140,8 @@ enum RunError {
     Invalid(#[from] Problems),
 }
 
-/// The run for a time, or why there can be none.
-fn run(
+/// Builds the run for a scheduled time.
+fn build_run(
     view: &View<'_>,
     recurring: &RecurringSpec,
     number: u64,
@@ -165,11 +166,11 @@ fn run(
     }
     let pipeline = Pipeline::read(&spec.pipeline_spec)?;
     pipeline.parameters(&spec.parameters)?;
-    let called = if spec.display_name.is_empty() { &view.key.name } else { &spec.display_name };
+    let base_name = if spec.display_name.is_empty() { &view.key.name } else { &spec.display_name };
     let spec = RunSpec {
-        display_name: macros.apply(&format!("{called} [[ScheduledTime.2006-01-02 15-04-05]]")),
+        display_name: macros.apply(&format!("{base_name} [[ScheduledTime.2006-01-02 15-04-05]]")),
         recurring_run: view.object.uid.0.clone(),
-        scheduled_time: written(at),
+        scheduled_time: format_time(at),
         ..spec
     };
     let name: String = view.key.name.chars().take(40).collect();

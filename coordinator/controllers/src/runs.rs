@@ -1,7 +1,8 @@
-//! A run of a pipeline starts its steps, each as a job, and says what came of them.
+//! The controller of pipeline runs. It starts each step as a job and reports the result.
 //!
-//! Jobs have uids that follow from the run and their place in it. So nothing has to be remembered of them: the state says what
-//! has become of each, and what is to begin follows from that.
+//! The uid of a step's job is derived from the run and the step's path. The controller therefore
+//! keeps no list of steps: the state shows what became of each job, and that determines what starts
+//! next.
 
 mod claims;
 mod error;
@@ -31,21 +32,22 @@ pub use progress::{RunProgress, run_progress, run_spec};
 
 /// The API version of runs, recurring runs and step results.
 pub(crate) const API_VERSION: &str = "muster.dev/v1";
-/// So many steps begin with one command, so that it fits into an entry.
-const TOGETHER: usize = 200;
+/// The maximum number of steps that one command starts, so that it fits into a log entry.
+const MAX_STEPS_PER_COMMAND: usize = 200;
 
-/// See the module.
+/// The controller of pipeline runs.
 #[derive(Debug, Default)]
 pub struct Runs {
-    /// Where artifacts go unless a run says otherwise.
+    /// The default pipeline root.
     root: String,
 }
 
 impl Runs {
-    /// The Secret of a namespace that says where buckets are, and with which keys.
+    /// The name of the Secret that holds a namespace's bucket endpoint and credentials.
     pub const STORAGE: &str = storage::SECRET;
 
-    /// `root` is where artifacts go unless a run says otherwise: a bucket, or a folder that all nodes see.
+    /// Creates the controller. `root` is the default pipeline root: a bucket, or a folder that all
+    /// nodes share.
     #[must_use]
     pub fn new(root: String) -> Self {
         Self { root }
@@ -61,8 +63,8 @@ impl Controller for Runs {
         let mut status = RunStatus::read(view.object.status.as_deref());
         let Some(parsed) = view.spec::<ParsedRun>() else { return Outcome::finished() };
         let ParsedRun { spec, pipeline, .. } = &*parsed;
-        let is_over = state::is_final(&status.state) && status.retries == spec.retries;
-        if is_over || view.object.deleting.is_some() {
+        let has_ended = state::is_final(&status.state) && status.retries == spec.retries;
+        if has_ended || view.object.deleting.is_some() {
             return Outcome::finished();
         }
         if status.retries != spec.retries {
@@ -70,82 +72,83 @@ impl Controller for Runs {
             status.impossible.clear();
         }
         if spec.terminate {
-            return stop(view, status, state::CANCELED, "it was terminated".into());
+            return stop(view, status, state::CANCELED, "the run was terminated".into());
         }
         if status.pipeline_root.is_empty() {
             let roots = [&spec.pipeline_root, &pipeline.spec().default_pipeline_root, &self.root];
             let root = roots.into_iter().find(|root| !root.is_empty());
             status.pipeline_root = root.cloned().unwrap_or_default();
         }
-        let run = facts(view.key, view.object, &parsed, &status);
-        // A run that is tried again has all of its time again.
+        let run = describe_run(view.key, view.object, &parsed, &status);
+        // The deadline starts again when a run is retried.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
         let since = running.and_then(|last| timestamp(&last.since)).unwrap_or(view.now);
-        let ends = run.platform.deadline().map(|seconds| since.plus(Millis(seconds * 1000)));
-        if ends.is_some_and(|ends| ends <= view.now) {
-            let why = "it took longer than activeDeadlineSeconds of its pipeline allows";
-            return stop(view, status, state::FAILED, why.into());
+        let deadline = run.platform.deadline().map(|seconds| since.plus(Millis(seconds * 1000)));
+        if deadline.is_some_and(|deadline| deadline <= view.now) {
+            let reason = "the run exceeded the activeDeadlineSeconds of its pipeline";
+            return stop(view, status, state::FAILED, reason.into());
         }
-        match next(view, pipeline, &run, &mut status) {
-            Ok(next) => {
-                let wake = next.wake.into_iter().chain(ends).min();
-                Outcome { step: follow(view, status, next), wake, ..Outcome::default() }
+        match plan(view, pipeline, &run, &mut status) {
+            Ok(plan) => {
+                let wake = plan.wake.into_iter().chain(deadline).min();
+                Outcome { step: apply_plan(view, status, plan), wake, ..Outcome::default() }
             }
             Err(questions) => Outcome { questions, ..Outcome::default() },
         }
     }
 }
 
-/// How far a run is, with the jobs of the steps that begin.
-struct Next {
+/// The progress of a run, and the jobs to create.
+struct Plan {
     progress: Progress,
-    begin: Vec<Begin>,
-    /// When the next backoff is over.
+    starts: Vec<StepStart>,
+    /// The end of the earliest retry backoff.
     wake: Option<Timestamp>,
 }
 
-/// A step that begins, and what comes with it.
-struct Begin {
+/// A step to start, with its job and the claim that it creates, if any.
+struct StepStart {
     step: PipelineStep,
     job: CreateJob,
     claim: Option<PutOwned>,
 }
 
-/// Looks how far the run is. Steps that an earlier run had, too, take its results, and those that cannot be jobs have failed.
-/// Answers what has to be asked before.
-fn next(
+/// Computes the progress of a run and the jobs to create. Steps with a cached result reuse it, and
+/// steps that cannot become jobs fail; both are recorded in `status`. Returns `Err` with the
+/// questions that must be answered first.
+fn plan(
     view: &View<'_>,
     pipeline: &Pipeline,
     run: &Run,
     status: &mut RunStatus,
-) -> Result<Next, Vec<Question>> {
+) -> Result<Plan, Vec<Question>> {
     let before: BTreeSet<String> = status.cached.keys().cloned().collect();
     let mut gone = BTreeSet::new();
     loop {
-        let look = |path: &str| records::of(view.state, run, status, path);
-        let mut progress = pipeline.progress(run, &look);
-        let mut begin = Vec::new();
-        let (mut taken, mut impossible) = (Vec::new(), Vec::new());
+        let latest_attempt = |path: &str| records::latest_attempt(view.state, run, status, path);
+        let mut progress = pipeline.progress(run, &latest_attempt);
+        let mut starts = Vec::new();
+        let (mut reused, mut impossible) = (Vec::new(), Vec::new());
         let (due, later): (Vec<_>, Vec<_>) =
             progress.start.drain(..).partition(|step| step.not_before <= view.now.0);
-        for mut step in due.into_iter().take(TOGETHER) {
-            if claims::is_one(&step) {
+        for mut step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {
+            if claims::is_claim_step(&step) {
                 step.fingerprint = None;
             }
-            if let Some(result) = records::earlier(view, &step)
-                .filter(|result| !gone.contains(&step.path) && step.can_take(&result.files))
+            if let Some(result) = records::cached_result(view, &step)
+                .filter(|result| !gone.contains(&step.path) && step.can_reuse(&result.files))
             {
-                taken.push((step.path, result));
+                reused.push((step.path, result));
                 continue;
             }
-            match (job::of(view, run, &step), claims::created(view, &step)) {
-                (Ok(job), Ok(claim)) => begin.push(Begin { step, job, claim }),
+            match (job::build(view, run, &step), claims::to_create(view, &step)) {
+                (Ok(job), Ok(claim)) => starts.push(StepStart { step, job, claim }),
                 (Err(error), _) | (_, Err(error)) => {
                     impossible.push((step.path, error.to_string()))
                 }
             }
         }
-        if taken.is_empty() && impossible.is_empty() {
+        if reused.is_empty() && impossible.is_empty() {
             let new = status.cached.iter().filter(|(path, _)| !before.contains(*path));
             let found = existing::check(view, &progress, &new.collect());
             if !found.questions.is_empty() {
@@ -153,23 +156,25 @@ fn next(
             }
             if found.gone.is_empty() {
                 let wake = later.iter().map(|step| Timestamp(step.not_before)).min();
-                return Ok(Next { progress, begin, wake });
+                return Ok(Plan { progress, starts, wake });
             }
-            // What was taken because of a result that is gone has other inputs now.
+            // Later steps may have been cached on the basis of a result that is gone, so their
+            // inputs differ now.
             status.cached.retain(|path, _| before.contains(path));
             gone.extend(found.gone);
         }
-        status.cached.extend(taken);
+        status.cached.extend(reused);
         status.impossible.extend(impossible);
     }
 }
 
-/// What follows from it.
-fn follow(view: &View<'_>, mut status: RunStatus, Next { progress, begin, .. }: Next) -> Step {
+/// Turns a plan into the step to commit.
+fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .. }: Plan) -> Step {
     let mut step = Step::default();
-    let waits = view.refused.map(|why| format!("it waits: {why}"));
-    if let Some(waits) = waits.filter(|waits| !begin.is_empty() && *waits != status.error) {
-        status.error = waits;
+    let message = view.refused.map(|reason| format!("the next step cannot start yet: {reason}"));
+    if let Some(message) = message.filter(|message| !starts.is_empty() && *message != status.error)
+    {
+        status.error = message;
     } else {
         let now = rfc3339(view.now);
         let (state, error) = match progress.state {
@@ -182,14 +187,15 @@ fn follow(view: &View<'_>, mut status: RunStatus, Next { progress, begin, .. }: 
         };
         status.error = error.unwrap_or_default();
         status.enter(state, &now);
-        for Begin { step: one, job, claim } in begin {
-            for new in result(view, &one).into_iter().chain(claim) {
-                // Steps of a loop may be the same. They begin together, and one result is enough.
-                if step.put.iter().all(|known| known.object.key != new.object.key) {
+        for StepStart { step: started, job, claim } in starts {
+            for new in step_result(view, &started).into_iter().chain(claim) {
+                // Iterations of a loop can have the same cache key. They start together, and one
+                // result is enough.
+                if step.put.iter().all(|put| put.object.key != new.object.key) {
                     step.put.push(new);
                 }
             }
-            step.delete.extend(claims::deleted(view, &one));
+            step.delete.extend(claims::to_delete(view, &started));
             step.create.push(job);
         }
     }
@@ -200,28 +206,28 @@ fn follow(view: &View<'_>, mut status: RunStatus, Next { progress, begin, .. }: 
     step
 }
 
-/// Stops what runs. Nothing else begins, exit tasks neither.
-fn stop(view: &View<'_>, mut status: RunStatus, state: &str, why: String) -> Outcome {
-    let delete = active(view);
-    status.error = why;
+/// Ends the run and deletes its active jobs. Nothing else starts, not even exit tasks.
+fn stop(view: &View<'_>, mut status: RunStatus, state: &str, reason: String) -> Outcome {
+    let delete = active_jobs(view);
+    status.error = reason;
     status.enter(state, &rfc3339(view.now));
     let text = serde_json::to_string(&status).ok();
     let step = Step { delete, status: text, phase: status.state, ..Step::default() };
     Outcome { step, ..Outcome::default() }
 }
 
-/// The jobs that have not ended.
-fn active(view: &View<'_>) -> Vec<Owned> {
+/// Returns the jobs that have not ended.
+fn active_jobs(view: &View<'_>) -> Vec<Owned> {
     let owned = view.owned.into_iter().flat_map(muster_state::Possessions::iter);
-    let is_active = |thing: &Owned| match thing {
+    let is_active = |dependent: &Owned| match dependent {
         Owned::Job(id) => view.state.status(*id).is_some_and(|status| !status.phase.is_final()),
         Owned::Object(_) => false,
     };
     owned.filter(is_active).collect()
 }
 
-/// What is known of a run from its beginning.
-fn facts(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &RunStatus) -> Run {
+/// Builds the description of a run that the pipeline is evaluated against.
+fn describe_run(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &RunStatus) -> Run {
     let ParsedRun { spec, pipeline, platform } = parsed;
     let created = rfc3339(object.created);
     Run {
@@ -240,13 +246,13 @@ fn facts(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &RunStatu
         created,
         retries: spec.retries,
         platform: Arc::clone(platform),
-        // They were checked when the run came.
+        // The parameters were validated at admission.
         parameters: pipeline.parameters(&spec.parameters).unwrap_or_default(),
     }
 }
 
-/// Notes where the result of a step will be, for later runs.
-fn result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
+/// Builds the StepResult object through which later runs find the result of a step.
+fn step_result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
     let key = records::result_key(view.key, step.fingerprint.as_deref()?);
     let manifest = json!({
         "apiVersion": API_VERSION,

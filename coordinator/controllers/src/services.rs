@@ -1,4 +1,4 @@
-//! Suggestion and early stopping services that somebody runs, as the configuration of Katib names them.
+//! The external suggestion and early stopping services that Katib's configuration names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,32 +7,34 @@ use muster_model::ObjectKey;
 use muster_state::State;
 use serde_json::Value;
 
-/// Where the configuration is: the ConfigMap, its namespace and the entry.
-const NAME: &str = "katib-config";
-const NAMESPACE: &str = "kubeflow";
-const ENTRY: &str = "katib-config.yaml";
+/// The name, namespace and entry of the ConfigMap that holds the configuration.
+const CONFIG_NAME: &str = "katib-config";
+const CONFIG_NAMESPACE: &str = "kubeflow";
+const CONFIG_ENTRY: &str = "katib-config.yaml";
 
-/// The addresses (HOST:PORT) of services by the algorithms that they suggest for: those of `runtime.suggestions` that have an
-/// `endpoint`.
+/// Returns the address (HOST:PORT) of each suggestion service by algorithm: the entries of
+/// `runtime.suggestions` that have an `endpoint`.
 #[must_use]
 pub fn suggestion_services(state: &State) -> BTreeMap<String, String> {
     services(state, "suggestions", "endpoint")
 }
 
-/// The same of `runtime.earlyStoppings`.
+/// Returns the address of each early stopping service by algorithm, from `runtime.earlyStoppings`.
 #[must_use]
 pub fn stopping_services(state: &State) -> BTreeMap<String, String> {
     services(state, "earlyStoppings", "endpoint")
 }
 
-/// Where an early stopping service reads the metrics of trials: the address of `muster experiment serve`, as it sees that.
+/// Returns the address at which an early stopping service reaches `muster experiment serve` to read
+/// the metrics of trials.
 #[must_use]
 pub fn db_manager(state: &State, algorithm: &str) -> String {
     let named = services(state, "earlyStoppings", "dbManager").remove(algorithm);
     named.unwrap_or_else(|| "127.0.0.1:6789".into())
 }
 
-/// See [`muster_kinds::AdmitContext::services`].
+/// Returns the algorithms that services provide, in the form of
+/// [`muster_kinds::AdmitContext::services`].
 #[must_use]
 pub fn served_algorithms(state: &State) -> BTreeSet<String> {
     let searches = suggestion_services(state).into_keys().map(|name| format!("algorithm/{name}"));
@@ -42,18 +44,21 @@ pub fn served_algorithms(state: &State) -> BTreeSet<String> {
 }
 
 fn services(state: &State, list: &str, field: &str) -> BTreeMap<String, String> {
-    let key =
-        ObjectKey { resource: "configmaps".into(), namespace: NAMESPACE.into(), name: NAME.into() };
+    let key = ObjectKey {
+        resource: "configmaps".into(),
+        namespace: CONFIG_NAMESPACE.into(),
+        name: CONFIG_NAME.into(),
+    };
     let text = || {
         let object = state.tables().objects.get(&key)?;
         let object: Value = serde_json::from_str(&object.json).ok()?;
-        object["data"][ENTRY].as_str().map(str::to_owned)
+        object["data"][CONFIG_ENTRY].as_str().map(str::to_owned)
     };
     let documents = text().and_then(|text| parse_documents(text.as_bytes()).ok());
-    let config = documents.and_then(|all| all.into_iter().next()).map(|one| one.value);
-    let all = config.as_ref().and_then(|config| config["runtime"][list].as_array());
-    let service = |one: &Value| {
-        Some((one["algorithmName"].as_str()?.to_owned(), one[field].as_str()?.to_owned()))
+    let config = documents.and_then(|list| list.into_iter().next()).map(|first| first.value);
+    let entries = config.as_ref().and_then(|config| config["runtime"][list].as_array());
+    let service = |entry: &Value| {
+        Some((entry["algorithmName"].as_str()?.to_owned(), entry[field].as_str()?.to_owned()))
     };
-    all.into_iter().flatten().filter_map(service).collect()
+    entries.into_iter().flatten().filter_map(service).collect()
 }

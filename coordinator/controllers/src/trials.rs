@@ -1,6 +1,6 @@
-//! A trial runs one job, and says what came of it.
+//! The controller of trials. A trial runs one job and reports its result.
 
-mod measuring;
+mod metrics;
 mod status;
 mod stopping;
 mod warm;
@@ -18,24 +18,25 @@ use stopping::Rules;
 
 /// The API version of experiments, trials and suggestions.
 pub(crate) const API_VERSION: &str = "kubeflow.org/v1beta1";
-/// The label of pods with the name of their trial.
-const LABEL: &str = "katib.kubeflow.org/trial";
-/// The variable with the same.
-const VARIABLE: &str = "KATIB_TRIAL_NAME";
-/// So long a job stays after its end at least: its trial has to see that.
-const SEEN: Millis = Millis(60_000);
-/// So many failed trials of an experiment keep their jobs.
-const FAILED_JOBS: usize = 20;
-/// When a service that gave no rules is asked again.
-const ASK_AGAIN: Millis = Millis(2_000);
+/// The pod label that holds the name of the trial.
+const TRIAL_LABEL: &str = "katib.kubeflow.org/trial";
+/// The environment variable that holds the name of the trial.
+const TRIAL_VARIABLE: &str = "KATIB_TRIAL_NAME";
+/// The minimum time for which a finished job is kept, so that its trial sees the result.
+const MIN_JOB_TTL: Millis = Millis(60_000);
+/// The maximum number of failed trials of an experiment that keep their jobs.
+const MAX_RETAINED_FAILED_JOBS: usize = 20;
+/// The delay before asking an unavailable early stopping service again.
+const RULES_RETRY_INTERVAL: Millis = Millis(2_000);
 
-/// Where a trial stands. Experiments count by it, and so it must not change.
+/// The phases of a trial. They are stored, and experiments count trials by them, so the values must
+/// not change.
 pub(crate) mod phase {
-    /// Nobody has looked at it.
+    /// The trial has not been reconciled yet.
     pub(crate) const NEW: &str = "";
-    /// Its job is there.
+    /// The trial's job exists.
     pub(crate) const RUNNING: &str = "Running";
-    /// Its job was refused for now, as by a full quota.
+    /// The trial's job was refused for now, for example by a full quota.
     pub(crate) const REFUSED: &str = "Refused";
     pub(crate) const SUCCEEDED: &str = "Succeeded";
     pub(crate) const FAILED: &str = "Failed";
@@ -44,7 +45,7 @@ pub(crate) mod phase {
     pub(crate) const UNAVAILABLE: &str = "MetricsUnavailable";
 }
 
-/// See the module.
+/// The controller of trials.
 #[derive(Debug)]
 pub struct Trials;
 
@@ -54,25 +55,26 @@ impl Controller for Trials {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let is_over = ![phase::NEW, phase::RUNNING, phase::REFUSED].contains(&&*view.object.phase);
-        if is_over || view.object.deleting.is_some() {
+        let has_ended =
+            ![phase::NEW, phase::RUNNING, phase::REFUSED].contains(&&*view.object.phase);
+        if has_ended || view.object.deleting.is_some() {
             return Outcome::finished();
         }
         let Some(spec) = view.spec::<TrialSpec>() else { return Outcome::finished() };
         let status = TrialStatus::read(view.object.status.as_deref());
         let step = match (job_of(view), &*view.object.phase) {
-            (Some(job), _) => look(view, &spec, status, job),
+            (Some(job), _) => check_job(view, &spec, status, job),
             (None, phase::RUNNING) => Some(status.killed(view.now)),
             (None, _) => match stopping::rules(view) {
-                Rules::Known(rules) => Some(begin(view, &spec, status.with_rules(rules))),
+                Rules::Known(rules) => Some(start_job(view, &spec, status.with_rules(rules))),
                 Rules::Unknown(question) => {
                     return Outcome { questions: vec![question], ..Outcome::default() };
                 }
-                Rules::Unavailable(why) => {
-                    let step = status.refused(&why, view.now);
+                Rules::Unavailable(cause) => {
+                    let step = status.refused(&cause, view.now);
                     return Outcome {
                         step,
-                        wake: Some(view.now.plus(ASK_AGAIN)),
+                        wake: Some(view.now.plus(RULES_RETRY_INTERVAL)),
                         ..Outcome::default()
                     };
                 }
@@ -82,10 +84,10 @@ impl Controller for Trials {
     }
 }
 
-/// The job of a trial.
+/// Returns the trial's job, unless it is being deleted.
 fn job_of(view: &View<'_>) -> Option<JobId> {
     let mut owned = view.owned?.iter();
-    owned.find_map(|thing| match thing {
+    owned.find_map(|dependent| match dependent {
         Owned::Job(id) => {
             Some(id).filter(|id| view.state.job(*id).is_some_and(|job| job.deleting.is_none()))
         }
@@ -93,20 +95,20 @@ fn job_of(view: &View<'_>) -> Option<JobId> {
     })
 }
 
-/// Creates the job.
-fn begin(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
+/// Returns the step that creates the job, or that reports why it cannot be created.
+fn start_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
     if let Some(reason) = view.refused.filter(|_| view.object.phase != phase::REFUSED) {
         return status.refused(&reason.to_string(), view.now);
     }
-    match job(view, spec) {
+    match build_job(view, spec) {
         Ok(job) => Step { create: vec![job], ..status.running(view.now) },
         Err(error) => status
             .failed(&Match { reason: "InvalidJob".into(), message: error.to_string() }, view.now),
     }
 }
 
-/// The command that creates the job, or all that is wrong with it.
-fn job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionError> {
+/// Returns the command that creates the trial's job.
+fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionError> {
     let trial = view.key;
     let mut manifest = spec.run_spec.clone();
     manifest["metadata"]["name"] = trial.name.as_str().into();
@@ -115,41 +117,41 @@ fn job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionError> {
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for role in &mut admitted.gang.roles {
-        warm::by_default(&mut role.pod);
-        role.pod.labels.insert(LABEL.into(), trial.name.clone());
+        warm::enable_by_default(&mut role.pod);
+        role.pod.labels.insert(TRIAL_LABEL.into(), trial.name.clone());
         for container in role.pod.init_containers.iter_mut().chain(&mut role.pod.containers) {
             let source = EnvSource::Value(trial.name.clone());
-            container.env.push(EnvVar { name: VARIABLE.into(), source });
+            container.env.push(EnvVar { name: TRIAL_VARIABLE.into(), source });
         }
     }
-    if let Some(metrics) = measuring::wanted(spec, &admitted) {
+    if let Some(metrics) = metrics::metrics_spec(spec, &admitted) {
         admitted.gang.measure(metrics, &admitted.key.namespace);
     }
-    let life = &mut admitted.gang.run_policy.ttl_after_finished;
-    *life = life.filter(|_| spec.retain_run).map(|life| life.max(SEEN));
+    let ttl = &mut admitted.gang.run_policy.ttl_after_finished;
+    *ttl = ttl.filter(|_| spec.retain_run).map(|ttl| ttl.max(MIN_JOB_TTL));
     let uid = Uid(format!("{}-job", view.object.uid));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, uid, String::new(), warnings))
 }
 
-/// What follows from the job as it is.
-fn look(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId) -> Option<Step> {
+/// Returns the step that ends the trial, if its job has ended or should be stopped early.
+fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId) -> Option<Step> {
     let phase = view.state.status(job)?.phase;
     let object = shown_job(view.state, job, 0, None)?.to_string();
     let failed = find_match(&object, &spec.failure_condition);
     let succeeded = find_match(&object, &spec.success_condition);
-    // A job that has ended without either will not fulfil one any more.
+    // A job that ended without meeting either condition is judged by its phase.
     let step = match (failed, succeeded, phase) {
-        (Some(why), _, _) => status.failed(&why, view.now),
-        (None, Some(why), _) => status.succeeded(spec, &why, view),
+        (Some(cause), _, _) => status.failed(&cause, view.now),
+        (None, Some(cause), _) => status.succeeded(spec, &cause, view),
         (None, None, JobPhase::Succeeded) => status.succeeded(spec, &Match::default(), view),
         (None, None, JobPhase::Failed) => status.failed(&Match::default(), view.now),
         _ => {
-            let why = match &status.early_stopping_rules {
-                Some(rules) => stopping::by_rules(view, spec, rules),
-                None => stopping::reason(view, spec),
+            let cause = match &status.early_stopping_rules {
+                Some(rules) => stopping::reason_by_rules(view, spec, rules),
+                None => stopping::reason_by_algorithm(view, spec),
             };
-            let step = status.stopped(spec, &why?, view);
+            let step = status.stopped(spec, &cause?, view);
             return Some(Step { delete: vec![Owned::Job(job)], ..step });
         }
     };
@@ -158,9 +160,13 @@ fn look(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId) -> O
     Some(Step { delete, ..step })
 }
 
-/// Whether the job of a trial that has failed stays for its log. Under a quota it could keep later trials from starting.
+/// Returns whether a failed trial keeps its job for the log. It does not under a quota, where the
+/// job could keep later trials from starting.
 fn keeps_failed(view: &View<'_>) -> bool {
-    let trials = stopping::experiment(view).and_then(|one| view.state.possessions(&one.uid));
+    let trials =
+        stopping::experiment(view).and_then(|experiment| view.state.possessions(&experiment.uid));
     view.state.quotas(&view.key.namespace).next().is_none()
-        && trials.is_some_and(|all| all.count_objects(TRIALS, phase::FAILED) < FAILED_JOBS)
+        && trials.is_some_and(|owned| {
+            owned.count_objects(TRIALS, phase::FAILED) < MAX_RETAINED_FAILED_JOBS
+        })
 }

@@ -1,4 +1,4 @@
-//! The versions of uploaded pipelines.
+//! Looks up the versions of uploaded pipelines.
 
 use muster_kinds::pipeline::{VERSIONS, VersionReference, VersionSpec};
 use muster_model::{ObjectKey, Uid};
@@ -8,20 +8,20 @@ use serde::Deserialize;
 /// A version of a pipeline.
 #[derive(Debug, Clone)]
 pub struct PipelineVersion {
-    /// Its uid.
+    /// The uid of the PipelineVersion object.
     pub id: Uid,
-    /// What it says.
+    /// The spec of the version.
     pub spec: VersionSpec,
 }
 
-/// What of a version says whose it is.
+/// The part of a version's spec that names its pipeline.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Of {
+struct PipelineName {
     pipeline_name: String,
 }
 
-/// The version that is meant, or the newest one if none is.
+/// Returns the referenced version, or the pipeline's newest one if the reference names no version.
 #[must_use]
 pub fn pipeline_version(state: &State, reference: &VersionReference) -> Option<PipelineVersion> {
     let VersionReference { pipeline_id, pipeline_version_id } = reference;
@@ -29,13 +29,16 @@ pub fn pipeline_version(state: &State, reference: &VersionReference) -> Option<P
         "" => newest(state, state.object_by_uid(&Uid(pipeline_id.clone()))?)?,
         id => state.object_by_uid(&Uid(id.to_owned()))?,
     };
-    let object = state.tables().objects.get(key).filter(|_| key.resource == VERSIONS)?;
+    if key.resource != VERSIONS {
+        return None;
+    }
+    let object = state.tables().objects.get(key)?;
     Some(PipelineVersion { id: object.uid.clone(), spec: object.spec()? })
 }
 
 fn newest<'s>(state: &'s State, pipeline: &ObjectKey) -> Option<&'s ObjectKey> {
-    let its = state.objects_in(VERSIONS, &pipeline.namespace).filter(|(_, object)| {
-        object.spec::<Of>().is_some_and(|spec| spec.pipeline_name == pipeline.name)
+    let versions = state.objects_in(VERSIONS, &pipeline.namespace).filter(|(_, object)| {
+        object.spec::<PipelineName>().is_some_and(|spec| spec.pipeline_name == pipeline.name)
     });
-    its.max_by_key(|(_, object)| object.created).map(|(key, _)| key)
+    versions.max_by_key(|(_, object)| object.created).map(|(key, _)| key)
 }

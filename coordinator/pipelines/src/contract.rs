@@ -25,9 +25,9 @@ pub const BUCKETS: [(&str, &str); 3] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Attempt {
     /// The number of times that a user had retried the run.
-    pub of_run: u32,
+    pub run_retries: u32,
     /// The number of times that the step's retry policy had retried it since then.
-    pub of_step: u32,
+    pub step_retries: u32,
 }
 
 /// The id of an attempt of a step. It is deterministic, so every leader computes the same one.
@@ -39,7 +39,7 @@ impl StepId {
     /// Derives the id from the id of the run, the path of the step in the run, and the attempt.
     #[must_use]
     pub fn new(run: &str, path: &str, attempt: Attempt) -> Self {
-        let seed = u64::from(attempt.of_step) << 32 | u64::from(attempt.of_run);
+        let seed = u64::from(attempt.step_retries) << 32 | u64::from(attempt.run_retries);
         Self(uuid(&format!("{run}\n{path}"), seed))
     }
 }
@@ -274,7 +274,7 @@ pub fn in_bucket(uri: &str) -> bool {
 
 /// Returns the names in a step's folder other than its parameter files, given the contents of its
 /// reported files.
-pub fn written(files: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+pub fn written_entries(files: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
     let names = files.get(LISTING_KEY).into_iter().flat_map(|listing| listing.split('/'));
     names.filter(|name| !["", OUTPUT_FILE].contains(name) && !name.starts_with("parameter."))
 }

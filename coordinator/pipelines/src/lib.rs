@@ -23,11 +23,11 @@ mod values;
 
 pub use artifact::{Artifact, Artifacts, Inputs, Outputs};
 pub use contract::{
-    Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, local_path, written,
+    Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, local_path, written_entries,
 };
 pub use lineage::{ArtifactHistory, ArtifactLink, Direction, Lineage, TaskArtifacts};
 pub use pipeline::{Parameters, Pipeline};
-pub use platform::{CREATE_CLAIM, Platform, PodSettings, WORKSPACE};
+pub use platform::{CREATE_CLAIM_IMAGE, Platform, PodSettings, WORKSPACE};
 pub use problem::{Problem, Problems};
 pub use run::{Program, Progress, Record, Run, Step, TaskProgress, TaskState};
 pub use schedule::{Macros, Schedule, ScheduleError};

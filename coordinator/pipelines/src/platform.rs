@@ -13,7 +13,7 @@ use crate::spec::{ParameterInput, Passthrough, number};
 /// The path at which steps find the workspace of their run.
 pub const WORKSPACE: &str = "/kfp-workspace";
 /// The stub image of a `CreatePVC` step.
-pub const CREATE_CLAIM: &str = "argostub/createpvc";
+pub const CREATE_CLAIM_IMAGE: &str = "argostub/createpvc";
 
 /// The Kubernetes part of a pipeline's platform spec.
 #[derive(Debug, Clone, PartialEq, Default)]

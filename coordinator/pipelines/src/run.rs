@@ -69,7 +69,7 @@ pub enum Record {
     /// The attempt failed.
     Failed {
         /// The reason, for users to read.
-        why: String,
+        reason: String,
         /// The time of the failure, in Unix milliseconds. `None` means that a retry would not help.
         at: Option<u64>,
     },
@@ -146,7 +146,7 @@ pub struct Step {
 impl Step {
     /// Returns whether the files of an earlier step hold all output parameters of this one.
     #[must_use]
-    pub fn can_take(&self, files: &BTreeMap<String, String>) -> bool {
+    pub fn can_reuse(&self, files: &BTreeMap<String, String>) -> bool {
         Contract::values(&self.outputs, files).is_ok()
     }
 }

@@ -73,7 +73,7 @@ fn play(pipeline: &Pipeline, parameters: Value) -> (Progress, Vec<Vec<String>>) 
         rounds.push(progress.start.iter().map(|step| step.path.clone()).collect());
         for Step { path, program, .. } in progress.start {
             let record = match &*program.image {
-                "fail" => Record::Failed { why: "exit code 1".into(), at: None },
+                "fail" => Record::Failed { reason: "exit code 1".into(), at: None },
                 _ => Record::Succeeded {
                     files: [("x".into(), program.args.concat().replace("$$", "$"))].into(),
                 },
@@ -352,9 +352,9 @@ fn a_step_that_fails_is_tried_again_later_each_time_in_a_new_folder() {
         "maxRetryCount": 3, "backoffDuration": "10s", "backoffFactor": 3.0, "backoffMaxDuration": "60s",
     }});
     let pipeline = pipeline(&json!({"dag": {"tasks": {"a": task("fail", policy)}}}), &json!({}));
-    let after = |of_step| {
-        let failed = Record::Failed { why: "exit code 1".into(), at: Some(500) };
-        let known = |_: &str| Some((Attempt { of_run: 0, of_step }, failed.clone()));
+    let after = |step_retries| {
+        let failed = Record::Failed { reason: "exit code 1".into(), at: Some(500) };
+        let known = |_: &str| Some((Attempt { run_retries: 0, step_retries }, failed.clone()));
         pipeline.progress(&new_run(json!({})), &known)
     };
     let steps = [0, 1, 2].map(|retries| after(retries).start.remove(0));

@@ -1,5 +1,5 @@
-//! The controllers' loop: shows the state to the [`Manager`] whenever it has changed, and does what follows. Only the leader
-//! has one.
+//! The leader's controller loop. It passes each new state to the [`Manager`] and performs the
+//! resulting tasks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,13 +20,14 @@ use tracing::{debug, warn};
 use crate::artifacts::are_there;
 use crate::checks::preflights;
 
-/// A look that takes longer than this and finds nothing to do, as at a run with thousands of steps, is followed by a pause of so
-/// many times its length, up to a limit. Otherwise it would be repeated at every commit, and take a whole core.
-const SLOW: Duration = Duration::from_millis(3);
-const IDLE: u32 = 5;
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// A pass that takes longer than this and finds nothing to do, as for a run with thousands of
+/// steps, is followed by a pause of `PAUSE_FACTOR` times its duration, up to `MAX_PAUSE`. Otherwise
+/// it would repeat at every commit and occupy a whole core.
+const SLOW_PASS_THRESHOLD: Duration = Duration::from_millis(3);
+const PAUSE_FACTOR: u32 = 5;
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
-/// Every controller that there is.
+/// Returns all controllers.
 fn controllers(pipeline_root: String) -> Vec<Box<dyn Controller>> {
     let runs = Runs::new(pipeline_root);
     vec![
@@ -58,16 +59,16 @@ pub(crate) async fn run(
     }
 }
 
-type Outcome = (Concern, Result<(), DriverError>);
+type CommandResult = (Concern, Result<(), DriverError>);
 
-/// What a service has said.
+/// A question with its answer.
 struct Answered {
     object: ObjectKey,
     question: Question,
     answer: Answer,
 }
 
-/// As long as this member leads.
+/// Runs the controllers until this member loses the leadership.
 async fn lead(
     driver: &Driver,
     agents: &Arc<AgentCalls>,
@@ -76,14 +77,16 @@ async fn lead(
     let mut manager = Manager::new(controllers(pipeline_root.to_owned()));
     let mut states = driver.states();
     let mut state = driver.snapshot().await?;
-    // Dropped with the leadership: what is on its way then is decided, or follows again at the next leader.
-    let mut commands: JoinSet<Outcome> = JoinSet::new();
+    // These are dropped with the leadership. A command in flight is either committed or computed
+    // again by the next leader.
+    let mut commands: JoinSet<CommandResult> = JoinSet::new();
     let mut questions: JoinSet<Answered> = JoinSet::new();
     loop {
-        let Looked { manager: again, tasks, took } = look(manager, Arc::clone(&state)).await?;
-        manager = again;
-        if tasks.is_empty() && commands.is_empty() && took > SLOW {
-            tokio::time::sleep((took * IDLE).min(LONGEST_PAUSE)).await;
+        let Pass { manager: returned, tasks, elapsed } =
+            run_pass(manager, Arc::clone(&state)).await?;
+        manager = returned;
+        if tasks.is_empty() && commands.is_empty() && elapsed > SLOW_PASS_THRESHOLD {
+            tokio::time::sleep((elapsed * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
         for task in tasks {
             match task {
@@ -103,14 +106,14 @@ async fn lead(
             changed = states.changed() => changed.map_err(|_| DriverError::Stopping)?,
             Some(done) = commands.join_next() => {
                 let (concern, outcome) = done.map_err(|_| DriverError::Stopping)?;
-                manager.done(concern, judged(outcome)?, Clock.now());
+                manager.done(concern, classify_outcome(outcome)?, Clock.now());
             }
             Some(done) = questions.join_next() => {
                 let Answered { object, question, answer } =
                     done.map_err(|_| DriverError::Stopping)?;
                 manager.answered(object, question, answer);
             }
-            () = until(manager.wakes_at()) => {}
+            () = sleep_until(manager.wakes_at()) => {}
             deposed = driver.deposed() => return Err(deposed),
         }
         state = Arc::clone(&states.borrow_and_update());
@@ -144,25 +147,28 @@ fn unavailable(error: muster_katib::Error) -> Answer {
     Answer::Unavailable(error.to_string())
 }
 
-struct Looked {
+struct Pass {
     manager: Manager,
     tasks: Vec<Task>,
-    took: Duration,
+    elapsed: Duration,
 }
 
-/// Lets the manager look at a state, where nothing else waits: the first look is at everything.
-async fn look(mut manager: Manager, state: Arc<State>) -> Result<Looked, DriverError> {
+/// Runs one pass of the manager on a blocking thread, because the first pass scans the whole state.
+async fn run_pass(mut manager: Manager, state: Arc<State>) -> Result<Pass, DriverError> {
     let work = move || {
-        let began = Instant::now();
+        let started = Instant::now();
         manager.observe(&state);
         let tasks = manager.work(&state, Clock.now());
-        Looked { manager, tasks, took: began.elapsed() }
+        Pass { manager, tasks, elapsed: started.elapsed() }
     };
     tokio::task::spawn_blocking(work).await.map_err(|_| DriverError::Stopping)
 }
 
-/// What the manager is told of an outcome. An error ends the leadership.
-fn judged(outcome: Result<(), DriverError>) -> Result<Result<(), Option<Reason>>, DriverError> {
+/// Converts the result of a command for [`Manager::done`]. Returns `Err` if the leadership has
+/// ended.
+fn classify_outcome(
+    outcome: Result<(), DriverError>,
+) -> Result<Result<(), Option<Reason>>, DriverError> {
     match outcome {
         Ok(()) => Ok(Ok(())),
         Err(DriverError::Rejected(reason)) => {
@@ -177,7 +183,7 @@ fn judged(outcome: Result<(), DriverError>) -> Result<Result<(), Option<Reason>>
     }
 }
 
-async fn until(at: Option<Timestamp>) {
+async fn sleep_until(at: Option<Timestamp>) {
     match at {
         Some(at) => tokio::time::sleep(Duration::from_millis(at.since(Clock.now()).0)).await,
         None => std::future::pending().await,

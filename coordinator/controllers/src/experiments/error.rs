@@ -4,8 +4,8 @@ use muster_kinds::experiment::TemplateError;
 use muster_model::annotations::LEARN_FROM;
 use muster_tuning::Problem;
 
-use super::earlier::LEARNERS;
-use super::trial::SHARED;
+use super::trial::SHARED_LABEL;
+use super::warm_start::LEARNING_ALGORITHMS;
 use crate::admission::{AdmissionError, join};
 use crate::question::Question;
 
@@ -20,7 +20,7 @@ pub(super) enum StartError {
     ServiceRefused(String),
     #[error("{}", join(.0))]
     InvalidSearch(Vec<Problem>),
-    #[error("{algorithm} cannot learn from {experiment}, named in {LEARN_FROM}; use one of {}", LEARNERS.join(", "))]
+    #[error("{algorithm} cannot learn from {experiment}, named in {LEARN_FROM}; use one of {}", LEARNING_ALGORITHMS.join(", "))]
     CannotLearn { algorithm: String, experiment: String },
     #[error("the experiment {name}, named in {LEARN_FROM}, does not exist")]
     MissingExperiment { name: String },
@@ -28,8 +28,8 @@ pub(super) enum StartError {
     MissingConfigMap { name: String },
     #[error(
         "ConfigMap {name} does not exist, or is not shared with other namespaces by the label {}={}",
-        SHARED.0,
-        SHARED.1
+        SHARED_LABEL.0,
+        SHARED_LABEL.1
     )]
     MissingSharedConfigMap { name: String },
     #[error("ConfigMap {name} has no entry {entry}")]

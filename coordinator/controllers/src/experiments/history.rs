@@ -30,8 +30,8 @@ impl History {
         let ParsedTrials { versions, trials } = self.0.entry(experiment.clone()).or_default();
         let mut count = 0;
         for (key, version) in keys {
-            if versions.get(count).is_some_and(|(known, _)| known != key) {
-                // One before has gone.
+            if versions.get(count).is_some_and(|(cached, _)| cached != key) {
+                // An earlier trial was deleted.
                 versions.truncate(count);
                 trials.truncate(count);
             }
@@ -40,8 +40,8 @@ impl History {
                     versions.push((key.clone(), version));
                     trials.push(parse(key));
                 }
-                Some((_, known)) if *known != version => {
-                    *known = version;
+                Some((_, cached)) if *cached != version => {
+                    *cached = version;
                     trials[count] = parse(key);
                 }
                 Some(_) => {}

@@ -7,15 +7,15 @@ use muster_state::{Index, Possessions};
 use serde::{Deserialize, Serialize};
 
 use super::Experiment;
-use super::front::OnFront;
+use super::pareto::ParetoTrial;
 use super::trial;
 use crate::conditions::Conditions;
 use crate::trials::{Observed, TRIALS, phase};
 
-/// The least time between two changes that only count trials.
-const COUNTED_AFTER: Millis = Millis(200);
+/// The minimum time between status updates that change only the trial counts.
+const COUNT_UPDATE_INTERVAL: Millis = Millis(200);
 
-/// As clients read it, but for the lists of trials, which are made when it is shown.
+/// The status as clients read it, except for the lists of trials, which are added when it is shown.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ExperimentStatus {
@@ -27,13 +27,13 @@ pub(super) struct ExperimentStatus {
     waiting_for: Option<String>,
     current_optimal_trial: Optimal,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pareto_front: Vec<OnFront>,
+    pareto_front: Vec<ParetoTrial>,
     #[serde(flatten)]
     counts: Counts,
     memory: Memory,
 }
 
-/// None of them is there when it is 0.
+/// The trial counts. A count of 0 is omitted.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Counts {
@@ -77,24 +77,25 @@ struct BestObservation {
     metrics: Vec<Observed>,
 }
 
-/// What only the controller needs to know.
+/// The controller's own bookkeeping.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Memory {
-    /// The results until this index are in.
+    /// The log index up to which results have been collected.
     seen: u64,
-    /// When it was written last.
-    told: Timestamp,
-    /// How many trials there ever were.
+    /// The time of the last status update.
+    #[serde(rename = "told")]
+    written_at: Timestamp,
+    /// The number of trials ever started.
     started: u64,
-    /// The objective's value of the best trial.
+    /// The objective value of the best trial.
     best: Option<f64>,
-    /// What a suggestion service wants to see again.
+    /// The algorithm settings to send back to the suggestion service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     settings: Vec<Setting>,
 }
 
-/// How many trials are where.
+/// The number of trials in each phase.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Tally {
     pending: usize,
@@ -107,7 +108,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// The phases of trials that are on their way.
+    /// The phases of trials that have not ended.
     pub(super) const ACTIVE: [&str; 3] = [phase::NEW, phase::REFUSED, phase::RUNNING];
 
     pub(super) fn of(owned: Option<&Possessions>) -> Self {
@@ -131,20 +132,20 @@ impl Tally {
         self.succeeded + self.failed + self.killed + self.stopped + self.unavailable
     }
 
-    pub(super) fn all(&self) -> usize {
+    pub(super) fn total(&self) -> usize {
         self.active() + self.completed()
     }
 }
 
 impl ExperimentStatus {
     pub(super) fn read(text: Option<&str>) -> Self {
-        // Only its controller writes it.
+        // Only the controller writes the status, so it always parses.
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
-    /// When it is to be written, if it says anything new. What only counts trials can wait a moment, because more of them
-    /// change soon.
-    pub(super) fn due(&self, old: &Self) -> Option<Timestamp> {
+    /// Returns when to write the status, or `None` if it is unchanged. A change of only the counts
+    /// is delayed, because more such changes usually follow.
+    pub(super) fn write_due_at(&self, old: &Self) -> Option<Timestamp> {
         let same = Self {
             memory: Memory { seen: old.memory.seen, ..self.memory.clone() },
             ..self.clone()
@@ -152,36 +153,38 @@ impl ExperimentStatus {
         let counts_same = Self { counts: old.counts, ..same.clone() };
         match (same == *old, counts_same == *old) {
             (true, _) => None,
-            (false, true) if !self.is_completed() => Some(old.memory.told.plus(COUNTED_AFTER)),
+            (false, true) if !self.is_completed() => {
+                Some(old.memory.written_at.plus(COUNT_UPDATE_INTERVAL))
+            }
             (false, _) => Some(Timestamp::default()),
         }
     }
 
-    /// As it is written.
+    /// Records the time of the update and returns the status as JSON.
     pub(super) fn write(&mut self, now: Timestamp) -> Option<String> {
-        self.memory.told = now;
+        self.memory.written_at = now;
         serde_json::to_string(self).ok()
     }
 
-    pub(super) fn begin(&mut self, now: Timestamp) {
+    pub(super) fn mark_created(&mut self, now: Timestamp) {
         self.start_time.get_or_insert_with(|| rfc3339(now));
         self.conditions.set("Created", true, ("ExperimentCreated", "Experiment is created"), now);
     }
 
-    /// It runs, whatever it waits for.
-    pub(super) fn run(&mut self, waits: Option<&str>, now: Timestamp) {
-        let message = match waits {
+    /// Sets the `Running` condition, with the reason for waiting if there is one.
+    pub(super) fn mark_running(&mut self, wait_reason: Option<&str>, now: Timestamp) {
+        let message = match wait_reason {
             None => "Experiment is running".to_owned(),
-            Some(why) => format!("Experiment is running, and waits: {why}"),
+            Some(reason) => format!("Experiment is running, and waits: {reason}"),
         };
         self.conditions.set("Running", true, ("ExperimentRunning", &message), now);
-        self.waiting_for = waits.map(str::to_owned);
+        self.waiting_for = wait_reason.map(str::to_owned);
     }
 
-    fn end(&mut self, kind: &str, why: (&str, &str), now: Timestamp) {
-        self.conditions.end("Running", now);
+    fn end(&mut self, kind: &str, reason_and_message: (&str, &str), now: Timestamp) {
+        self.conditions.set_false("Running", now);
         self.waiting_for = None;
-        self.conditions.set(kind, true, why, now);
+        self.conditions.set(kind, true, reason_and_message, now);
         self.completion_time = Some(rfc3339(now));
     }
 
@@ -196,55 +199,55 @@ impl ExperimentStatus {
     pub(super) fn restart(&mut self, now: Timestamp) {
         self.conditions.remove("Succeeded");
         self.conditions.remove("Failed");
-        let why = ("ExperimentRestarting", "Experiment is restarted");
-        self.conditions.set("Restarting", true, why, now);
+        let reason_and_message = ("ExperimentRestarting", "Experiment is restarted");
+        self.conditions.set("Restarting", true, reason_and_message, now);
         self.completion_time = None;
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.conditions.holds("Running")
+        self.conditions.is_true("Running")
     }
 
     pub(super) fn is_completed(&self) -> bool {
-        self.conditions.holds("Succeeded") || self.conditions.holds("Failed")
+        self.conditions.is_true("Succeeded") || self.conditions.is_true("Failed")
     }
 
     pub(super) fn has_succeeded(&self) -> bool {
-        self.conditions.holds("Succeeded")
+        self.conditions.is_true("Succeeded")
     }
 
     pub(super) fn has_used_up_trials(&self) -> bool {
         let succeeded = self.conditions.get("Succeeded");
-        succeeded.is_some_and(|one| one.reason == "ExperimentMaxTrialsReached")
+        succeeded.is_some_and(|condition| condition.reason == "ExperimentMaxTrialsReached")
     }
 
-    /// What a suggestion service wants to see again.
-    pub(super) fn remember(&mut self, settings: Vec<Setting>) {
+    /// Saves the algorithm settings that a suggestion service returned, if any.
+    pub(super) fn save_settings(&mut self, settings: Vec<Setting>) {
         if !settings.is_empty() {
             self.memory.settings = settings;
         }
     }
 
-    /// The objective's value of the best trial.
+    /// Returns the objective value of the best trial.
     pub(super) fn best(&self) -> Option<f64> {
         self.memory.best
     }
 
-    /// How many trials there ever were.
-    pub(super) fn count(&self) -> u64 {
+    /// Returns the number of trials ever started.
+    pub(super) fn trials_started(&self) -> u64 {
         self.memory.started
     }
 
-    pub(super) fn started(&mut self, more: usize) {
+    pub(super) fn count_started(&mut self, more: usize) {
         self.memory.started += more as u64;
     }
 }
 
 impl Experiment<'_> {
-    /// Counts the trials, and compares those that have ended since the last look with the best.
-    pub(super) fn take_results(&self, status: &mut ExperimentStatus, tally: &Tally) {
+    /// Counts the trials, and compares those that ended since the last reconcile with the best one.
+    pub(super) fn collect_results(&self, status: &mut ExperimentStatus, tally: &Tally) {
         status.counts = Counts {
-            trials: tally.all(),
+            trials: tally.total(),
             trials_succeeded: tally.succeeded,
             trials_failed: tally.failed,
             trials_killed: tally.killed,
@@ -258,8 +261,8 @@ impl Experiment<'_> {
             !name.is_empty()
                 && self.view.state.tables().objects.get(&self.trial_key(name)).is_none()
         };
-        if is_gone(best) || status.pareto_front.iter().any(|one| is_gone(&one.trial_name)) {
-            // Somebody has deleted it: another one is the best.
+        if is_gone(best) || status.pareto_front.iter().any(|member| is_gone(&member.trial_name)) {
+            // The best trial, or one on the front, was deleted: recompute both from all trials.
             status.current_optimal_trial = Optimal::default();
             status.pareto_front.clear();
             (status.memory.best, status.memory.seen) = (None, 0);
@@ -272,10 +275,10 @@ impl Experiment<'_> {
                 .flat_map(move |owned| owned.objects_since(TRIALS, phase, seen))
         });
         let mut ended: Vec<_> = ended.map(|key| (objects.version(key), key)).collect();
-        // The first of several equal ones is the best.
+        // Among equal results, the one that ended first wins.
         ended.sort();
         for (_, key) in ended {
-            self.widen(&mut status.pareto_front, key);
+            self.update_front(&mut status.pareto_front, key);
             let observation = trial::status(self.view, key).and_then(|status| status.observation);
             let Some(observation) = observation else { continue };
             let Some(value) = observation.value(&self.spec.objective) else { continue };

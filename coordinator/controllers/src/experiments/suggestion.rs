@@ -1,4 +1,4 @@
-//! The Suggestion of an experiment, for clients that look at it.
+//! The Suggestion object of an experiment, which exists only for clients that read it.
 
 use muster_kinds::experiment::ResumePolicy;
 use muster_kinds::rfc3339;
@@ -11,8 +11,9 @@ use super::{Experiment, ExperimentStatus};
 use crate::conditions::Conditions;
 use crate::trials::API_VERSION;
 
-/// It is written anew when it has grown by one in so many: what it shows grows with the trials.
-const SHARE: u64 = 10;
+/// The Suggestion is rewritten only after its count has grown by this fraction (1/n), because its
+/// rendered size grows with the trials.
+const GROWTH_DIVISOR: u64 = 10;
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -24,14 +25,14 @@ struct SuggestionStatus {
 }
 
 impl Experiment<'_> {
-    /// The Suggestion, if it has to be written.
+    /// Returns the Suggestion if it needs to be written.
     pub(super) fn suggestion(&self, experiment: &ExperimentStatus) -> Option<PutOwned> {
         let view = self.view;
         let key = ObjectKey { resource: "suggestions.kubeflow.org".into(), ..view.key.clone() };
         let tables = view.state.tables();
         let old = tables.objects.get(&key);
         let owners = view.state.owners_of(&Owned::Object(key.clone()));
-        // One of the same name may be somebody else's.
+        // A Suggestion of the same name may belong to something else.
         if old.is_some_and(|old| old.deleting.is_some() || !owners.contains(&view.object.uid)) {
             return None;
         }
@@ -39,23 +40,23 @@ impl Experiment<'_> {
         let before: Option<SuggestionStatus> =
             before.and_then(|text| serde_json::from_str(text).ok());
         let mut status = before.clone().unwrap_or_default();
-        let (now, count) = (view.now, experiment.count());
+        let (now, count) = (view.now, experiment.trials_started());
         status.start_time.get_or_insert_with(|| rfc3339(now));
         status.conditions.set("Created", true, ("SuggestionCreated", "Suggestion is created"), now);
         let is_over =
             experiment.has_succeeded() && self.spec.resume_policy != ResumePolicy::LongRunning;
         if is_over {
-            let why = ("Suggestion is succeeded", "Suggestion is succeeded");
-            status.conditions.set("DeploymentReady", false, why, now);
-            status.conditions.set("Running", false, why, now);
-            let why = ("Experiment is succeeded", "Suggestion is succeeded");
-            status.conditions.set("Succeeded", true, why, now);
+            let reason_and_message = ("Suggestion is succeeded", "Suggestion is succeeded");
+            status.conditions.set("DeploymentReady", false, reason_and_message, now);
+            status.conditions.set("Running", false, reason_and_message, now);
+            let reason_and_message = ("Experiment is succeeded", "Suggestion is succeeded");
+            status.conditions.set("Succeeded", true, reason_and_message, now);
             status.completion_time.get_or_insert_with(|| rfc3339(now));
         } else {
             status.conditions.remove("Succeeded");
             status.completion_time = None;
-            let why = ("DeploymentReady", "Deployment is ready");
-            status.conditions.set("DeploymentReady", true, why, now);
+            let reason_and_message = ("DeploymentReady", "Deployment is ready");
+            status.conditions.set("DeploymentReady", true, reason_and_message, now);
             status.conditions.set(
                 "Running",
                 true,
@@ -63,7 +64,8 @@ impl Experiment<'_> {
                 now,
             );
         }
-        let has_grown = count >= status.suggestion_count + 1 + status.suggestion_count / SHARE;
+        let has_grown =
+            count >= status.suggestion_count + 1 + status.suggestion_count / GROWTH_DIVISOR;
         if has_grown || experiment.is_completed() {
             status.suggestion_count = count;
         }

@@ -1,4 +1,4 @@
-//! The trials of an experiment: those that there were, and new ones.
+//! Reads the existing trials of an experiment and creates new ones.
 
 use std::collections::BTreeMap;
 
@@ -13,41 +13,41 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::asked::Answered;
 use super::error::StartError;
 use super::history::History;
+use super::service::Suggested;
 use super::{Experiment, ExperimentStatus};
 use crate::admission::admit;
 use crate::controller::View;
 use crate::services::suggestion_services;
 use crate::trials::{API_VERSION, TRIALS, TrialStatus, phase};
 
-/// The label of trials with the name of their experiment.
-const LABEL: &str = "katib.kubeflow.org/experiment";
-/// The label of ConfigMaps whose templates are for all namespaces. Katib's own have it.
-pub(super) const SHARED: (&str, &str) = ("katib.kubeflow.org/component", "trial-templates");
-/// The letters that names of trials end in.
-const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
-/// What of the experiment's annotations says where its jobs start.
-const ORIGIN: [&str; 2] = [SUBMIT_DIR, FOLDER];
+/// The label that holds the name of a trial's experiment.
+const EXPERIMENT_LABEL: &str = "katib.kubeflow.org/experiment";
+/// The label that shares a ConfigMap's templates with all namespaces. Katib's own ConfigMap has it.
+pub(super) const SHARED_LABEL: (&str, &str) = ("katib.kubeflow.org/component", "trial-templates");
+/// The characters of the random suffix of a trial's name.
+const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+/// The annotations that determine where a job starts, which trials inherit from the experiment.
+const INHERITED_ANNOTATIONS: [&str; 2] = [SUBMIT_DIR, FOLDER];
 
-/// New trials.
-pub(super) struct Started {
+/// The trials to create.
+pub(super) struct NewTrials {
     pub(super) trials: Vec<PutOwned>,
-    /// Nothing is left to try.
+    /// Whether the search has nothing left to try.
     pub(super) is_over: bool,
-    /// What a service wants to see again.
+    /// The algorithm settings to send back to the suggestion service.
     pub(super) settings: Vec<Setting>,
 }
 
-/// The status of a trial that is there.
+/// Returns the status of a trial, if the trial exists.
 pub(super) fn status(view: &View<'_>, trial: &ObjectKey) -> Option<TrialStatus> {
     Some(TrialStatus::read(view.state.tables().objects.get(trial)?.status.as_deref()))
 }
 
-/// What of a trial as it is stored says what it tries.
+/// The parts of a trial's manifest that the search algorithm needs.
 #[derive(Default, Deserialize)]
-struct Tried {
+struct TrialManifest {
     metadata: Labels,
     spec: Assignments,
 }
@@ -65,12 +65,14 @@ struct Assignments {
     parameter_assignments: Vec<Assignment>,
 }
 
-fn tried(view: &View<'_>, trial: &ObjectKey) -> Option<Tried> {
+fn trial_manifest(view: &View<'_>, trial: &ObjectKey) -> Option<TrialManifest> {
     serde_json::from_str(&view.state.tables().objects.get(trial)?.json).ok()
 }
 
 pub(super) fn assignments(view: &View<'_>, trial: &ObjectKey) -> Vec<Assignment> {
-    tried(view, trial).map(|tried| tried.spec.parameter_assignments).unwrap_or_default()
+    trial_manifest(view, trial)
+        .map(|manifest| manifest.spec.parameter_assignments)
+        .unwrap_or_default()
 }
 
 impl Experiment<'_> {
@@ -79,70 +81,83 @@ impl Experiment<'_> {
         ObjectKey { resource: TRIALS.into(), namespace, name: name.into() }
     }
 
-    /// Trials with what is suggested next.
-    pub(super) fn start(
+    /// Builds up to `count` trials from the next suggestions.
+    pub(super) fn new_trials(
         &self,
         status: &ExperimentStatus,
         count: usize,
-    ) -> Result<Started, StartError> {
+    ) -> Result<NewTrials, StartError> {
         let services = suggestion_services(self.view.state);
-        let Answered { suggestions, settings } =
+        let Suggested { suggestions, settings } =
             if services.contains_key(&self.spec.algorithm.algorithm_name) {
-                self.ask(status, count)?
+                self.ask_service(status, count)?
             } else {
                 let search = self.search()?;
                 let seed = self.hash(0) as u64;
-                let learnt = self.learnt()?;
-                let after = |trials: &[Trial]| {
-                    search.suggest(seed, self.combined(trials).as_deref().unwrap_or(trials), count)
+                let earlier = self.earlier_trials()?;
+                let suggest_from = |trials: &[Trial]| {
+                    search.suggest(
+                        seed,
+                        self.with_combined_objectives(trials).as_deref().unwrap_or(trials),
+                        count,
+                    )
                 };
-                let suggest = |trials: &[Trial]| match &learnt[..] {
-                    [] => after(trials),
-                    learnt => after(&[learnt, trials].concat()),
+                let suggest = |trials: &[Trial]| match &earlier[..] {
+                    [] => suggest_from(trials),
+                    earlier => suggest_from(&[earlier, trials].concat()),
                 };
                 let suggestions = self.with_history(&self.view.object.uid, suggest);
-                Answered { suggestions, settings: Vec::new() }
+                Suggested { suggestions, settings: Vec::new() }
             };
         let template = self.template()?;
         let template = match (&self.spec.trial_template.trial_spec, &template) {
             (Some(job), _) => TemplateText::Inline(job),
             (None, text) => TemplateText::Yaml(text),
         };
-        let mut number = status.count();
+        let mut number = status.trials_started();
         let trials = suggestions.trials.iter().map(|suggestion| {
             number += 1;
             self.trial(number, suggestion, template)
         });
         let trials = trials.collect::<Result<_, _>>()?;
-        Ok(Started { trials, is_over: suggestions.is_over, settings })
+        Ok(NewTrials { trials, is_over: suggestions.is_over, settings })
     }
 
-    /// Looks at all trials that an experiment has, in the order of their creation.
-    pub(super) fn with_history<T>(&self, of: &Uid, look: impl FnOnce(&[Trial]) -> T) -> T {
+    /// Calls `inspect` with all trials of an experiment, in the order of their creation.
+    pub(super) fn with_history<T>(
+        &self,
+        experiment: &Uid,
+        inspect: impl FnOnce(&[Trial]) -> T,
+    ) -> T {
         let objects = &self.view.state.tables().objects;
-        let trials = self.view.state.possessions(of).into_iter().flat_map(|owned| owned.objects());
+        let trials =
+            self.view.state.possessions(experiment).into_iter().flat_map(|owned| owned.objects());
         let trials = trials.filter(|key| key.resource == TRIALS);
         let mut trials: Vec<_> =
             trials.filter_map(|key| Some((&objects.get(key)?.uid, key))).collect();
-        // Uids begin with the number of the trial.
+        // A trial's uid begins with its number.
         trials.sort();
-        let read = |key: &ObjectKey| {
-            // What does not read so was refused when it came.
-            let tried = tried(self.view, key).unwrap_or_default();
-            let assignments = tried.spec.parameter_assignments.into_iter();
+        let parse = |key: &ObjectKey| {
+            // Admission rejects a trial that does not parse.
+            let manifest = trial_manifest(self.view, key).unwrap_or_default();
+            let assignments = manifest.spec.parameter_assignments.into_iter();
             Trial {
                 name: key.name.clone(),
-                assignments: assignments.map(|one| (one.name, one.value)).collect(),
-                labels: tried.metadata.labels,
+                assignments: assignments
+                    .map(|assignment| (assignment.name, assignment.value))
+                    .collect(),
+                labels: manifest.metadata.labels,
                 outcome: self.outcome(key),
             }
         };
         let keys = trials.into_iter().filter_map(|(_, key)| Some((key, objects.version(key)?)));
-        self.view.cache.with(|history: &mut History| look(history.refresh(of, keys, read)))
+        self.view
+            .cache
+            .with(|history: &mut History| inspect(history.refresh(experiment, keys, parse)))
     }
 
     fn outcome(&self, trial: &ObjectKey) -> Outcome {
-        let phase = self.view.state.tables().objects.get(trial).map_or("", |one| &*one.phase);
+        let phase = self.view.state.tables().objects.get(trial).map_or("", |object| &*object.phase);
         let value = || status(self.view, trial)?.observation?.value(&self.spec.objective);
         match phase {
             phase::NEW | phase::REFUSED | phase::RUNNING => Outcome::Running,
@@ -152,7 +167,7 @@ impl Experiment<'_> {
         }
     }
 
-    /// The text of the template, if it is in a ConfigMap.
+    /// Returns the text of the template if it is in a ConfigMap, and otherwise an empty string.
     fn template(&self) -> Result<String, StartError> {
         let Some(source) = &self.spec.trial_template.config_map else { return Ok(String::new()) };
         let ConfigMapSource { config_map_name, config_map_namespace, template_path } = source;
@@ -163,10 +178,13 @@ impl Experiment<'_> {
         };
         let name = format!("{config_map_namespace}/{config_map_name}");
         let object = self.view.state.tables().objects.get(&key);
-        let object = object.and_then(|one| serde_json::from_str::<Value>(&one.json).ok());
-        // Who may start an experiment here need not be allowed to read what is there.
+        let object = object.and_then(|object| serde_json::from_str::<Value>(&object.json).ok());
+        // A user who may create experiments here is not necessarily allowed to read other
+        // namespaces.
         let is_own = *config_map_namespace == self.view.key.namespace;
-        let object = object.filter(|one| is_own || one["metadata"]["labels"][SHARED.0] == SHARED.1);
+        let object = object.filter(|object| {
+            is_own || object["metadata"]["labels"][SHARED_LABEL.0] == SHARED_LABEL.1
+        });
         let object = match object {
             Some(object) => object,
             None if is_own => return Err(StartError::MissingConfigMap { name }),
@@ -185,7 +203,7 @@ impl Experiment<'_> {
         let Self { view, spec, object, .. } = self;
         let hash = self.hash(number);
         let name = match &suggestion.name {
-            Some(end) => format!("{}-{end}", view.key.name),
+            Some(suffix) => format!("{}-{suffix}", view.key.name),
             None => self.name(hash),
         };
         let namespace = &view.key.namespace;
@@ -199,13 +217,16 @@ impl Experiment<'_> {
         let job = template.job(parameters, &assignments, trial);
         let mut job = job.map_err(|source| StartError::InvalidTemplate { source, is_inline })?;
         let annotations = &object["metadata"]["annotations"];
-        for name in ORIGIN.into_iter().filter(|name| annotations[*name].is_string()) {
+        for name in INHERITED_ANNOTATIONS.into_iter().filter(|name| annotations[*name].is_string())
+        {
             if job["metadata"]["annotations"][name].is_null() {
                 job["metadata"]["annotations"][name] = annotations[name].clone();
             }
         }
         admit(view, &job).map_err(|error| {
-            let values = assignments.iter().map(|one| format!("{}={}", one.name, one.value));
+            let values = assignments
+                .iter()
+                .map(|assignment| format!("{}={}", assignment.name, assignment.value));
             let assignments = values.collect::<Vec<_>>().join(", ");
             StartError::InvalidJob { assignments, source: Box::new(error), is_inline }
         })?;
@@ -226,7 +247,7 @@ impl Experiment<'_> {
         for (name, value) in &suggestion.labels {
             labels[name] = value.as_str().into();
         }
-        labels[LABEL] = view.key.name.as_str().into();
+        labels[EXPERIMENT_LABEL] = view.key.name.as_str().into();
         let manifest = json!({
             "apiVersion": API_VERSION,
             "kind": "Trial",
@@ -250,20 +271,21 @@ impl Experiment<'_> {
         Ok(PutOwned { object: put, status })
     }
 
-    /// A number that only this trial of this experiment has, and the same at every leader.
+    /// Returns a hash that is unique to this trial of this experiment, and the same on every
+    /// leader.
     fn hash(&self, number: u64) -> u128 {
         xxh3_128_with_seed(self.view.object.uid.0.as_bytes(), number)
     }
 
-    /// A name that nobody has.
+    /// Returns an unused trial name.
     fn name(&self, mut hash: u128) -> String {
         loop {
-            let mut end = String::new();
+            let mut suffix = String::new();
             for _ in 0..8 {
-                end.push(char::from(LETTERS[(hash % 27) as usize]));
+                suffix.push(char::from(SUFFIX_ALPHABET[(hash % 27) as usize]));
                 hash /= 27;
             }
-            let name = format!("{}-{end}", self.view.key.name);
+            let name = format!("{}-{suffix}", self.view.key.name);
             if self.view.state.tables().objects.get(&self.trial_key(&name)).is_none() {
                 return name;
             }
@@ -272,7 +294,7 @@ impl Experiment<'_> {
     }
 }
 
-/// A uid that sorts by the number of the trial.
+/// Returns a uid that sorts by the number of the trial.
 fn uid(number: u64, hash: u128) -> Uid {
     let hash = format!("{hash:032x}");
     Uid(format!("{number:08x}-{}-4{}-8{}-{}", &hash[..4], &hash[4..7], &hash[7..10], &hash[10..22]))

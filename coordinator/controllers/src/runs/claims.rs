@@ -1,10 +1,11 @@
-//! `CreatePVC` and `DeletePVC` of `kfp-kubernetes`: steps whose images only say what is to be done.
+//! The `CreatePVC` and `DeletePVC` steps of `kfp-kubernetes`, whose images are stubs that only name
+//! the action.
 //!
-//! A claim is a directory on the nodes, so a job has to empty it.
+//! A claim is a directory on the nodes, so deleting it takes a job that empties it.
 
 use muster_model::annotations::ENVIRONMENT;
 use muster_model::{ObjectKey, Uid};
-use muster_pipelines::{CREATE_CLAIM, Step};
+use muster_pipelines::{CREATE_CLAIM_IMAGE, Step};
 use muster_state::{Owned, PutObject, PutOwned};
 use serde_json::{Value, json};
 
@@ -13,13 +14,13 @@ use super::{owned_by_run, storage};
 use crate::admission::admit;
 use crate::controller::View;
 
-const DELETE_CLAIM: &str = "argostub/deletepvc";
-/// The volume, and the folder, of a claim that is being deleted.
+const DELETE_CLAIM_IMAGE: &str = "argostub/deletepvc";
+/// The name of the volume, and of the mount point, of a claim that is being deleted.
 pub(super) const VOLUME: &str = "deleted-claim";
 
-/// Whether a step is one of the two.
-pub(super) fn is_one(step: &Step) -> bool {
-    [CREATE_CLAIM, DELETE_CLAIM].contains(&&*step.program.image)
+/// Returns whether a step creates or deletes a claim.
+pub(super) fn is_claim_step(step: &Step) -> bool {
+    [CREATE_CLAIM_IMAGE, DELETE_CLAIM_IMAGE].contains(&&*step.program.image)
 }
 
 fn name(step: &Step) -> String {
@@ -35,11 +36,11 @@ fn key(view: &View<'_>, name: String) -> ObjectKey {
     ObjectKey { resource: "persistentvolumeclaims".into(), namespace, name }
 }
 
-/// Gives such a step a program.
-pub(super) fn fill_in(template: &mut Value, step: &Step) {
+/// Gives a claim step a real command.
+pub(super) fn set_command(template: &mut Value, step: &Step) {
     template["metadata"]["annotations"][ENVIRONMENT] = "none".into();
     let pod = &mut template["spec"];
-    pod["containers"][0]["command"] = if step.program.image == CREATE_CLAIM {
+    pod["containers"][0]["command"] = if step.program.image == CREATE_CLAIM_IMAGE {
         json!(["sh", "-c", r#"printf %s "$0" > "$1""#, name(step), step.files.get("name")])
     } else {
         let (folder, claim) = (format!("/{VOLUME}"), json!({"claimName": name(step)}));
@@ -48,10 +49,10 @@ pub(super) fn fill_in(template: &mut Value, step: &Step) {
     };
 }
 
-/// The claim that comes with a step. One that is there already is used as it is.
-pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, StepError> {
+/// Returns the claim that a step creates. An existing claim is used as it is.
+pub(super) fn to_create(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, StepError> {
     let key = key(view, name(step));
-    if step.program.image != CREATE_CLAIM || view.state.tables().objects.get(&key).is_some() {
+    if step.program.image != CREATE_CLAIM_IMAGE || view.state.tables().objects.get(&key).is_some() {
         return Ok(None);
     }
     let mut manifest = json!({
@@ -64,7 +65,7 @@ pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, 
         },
     });
     if !step.parameters.contains_key("pvc_name") {
-        // No other run knows its name.
+        // The name is generated, so no other run can use the claim.
         manifest["metadata"]["ownerReferences"] = owned_by_run(view);
     }
     admit(view, &manifest)?;
@@ -73,13 +74,14 @@ pub(super) fn created(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>, 
     Ok(Some(PutOwned { object, status: None }))
 }
 
-/// The claim that goes with a step.
-pub(super) fn deleted(view: &View<'_>, step: &Step) -> Option<Owned> {
-    (step.program.image == DELETE_CLAIM).then(|| Owned::Object(key(view, name(step))))
+/// Returns the claim that a step deletes.
+pub(super) fn to_delete(view: &View<'_>, step: &Step) -> Option<Owned> {
+    (step.program.image == DELETE_CLAIM_IMAGE).then(|| Owned::Object(key(view, name(step))))
 }
 
-/// In a run that is tried again, nothing brings back a claim that an exit task has deleted.
-pub(super) fn are_left(view: &View<'_>, step: &Step) -> Result<(), StepError> {
+/// Checks that the claims that a step mounts exist. A retried run cannot restore a claim that an
+/// exit task deleted.
+pub(super) fn check_exist(view: &View<'_>, step: &Step) -> Result<(), StepError> {
     let is_gone =
         |name: &&str| view.state.tables().objects.get(&key(view, (*name).into())).is_none();
     match step.settings.claims().find(is_gone) {

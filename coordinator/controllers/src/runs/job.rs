@@ -1,4 +1,4 @@
-//! The job of a step.
+//! Builds the job of a step.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +14,23 @@ use crate::admission::admit_job;
 use crate::controller::View;
 use crate::jobs::creation;
 
-/// The labels with the names of a step's run and task.
+/// The labels that hold the names of a step's run and task.
 const LABELS: [&str; 2] = ["pipelines.muster.dev/run", "pipelines.muster.dev/task"];
-/// The annotation with a step's place in its run.
-const PATH: &str = "pipelines.muster.dev/path";
-/// The ConfigMap and the Secret whose entries are variables of all steps, such as `MLFLOW_TRACKING_URI`.
+/// The annotation that holds a step's path in its run.
+const PATH_ANNOTATION: &str = "pipelines.muster.dev/path";
+/// The name of the ConfigMap and the Secret whose entries, such as `MLFLOW_TRACKING_URI`, become
+/// variables of all steps.
 const MLFLOW: &str = "mlflow";
-/// So long a label can be.
-const LONGEST: usize = 63;
-/// So long a job's name can be: those of its replicas have an index behind it.
-const LONGEST_JOB: usize = 52;
+/// The maximum length of a label value.
+const MAX_LABEL_LEN: usize = 63;
+/// The maximum length of a job's name, which leaves room for the index in the names of its
+/// replicas.
+const MAX_JOB_NAME_LEN: usize = 52;
 
-/// The command that creates it, or all that is wrong with it.
-pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, StepError> {
+/// Returns the command that creates the job of a step.
+pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, StepError> {
     if run.retries > 0 {
-        claims::are_left(view, step)?;
+        claims::check_exist(view, step)?;
     }
     let labels: BTreeMap<&str, String> =
         LABELS.into_iter().zip([view.key.name.clone(), label(&step.task)]).collect();
@@ -39,7 +41,7 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
             "name": name(&view.key.name, step),
             "namespace": view.key.namespace,
             "labels": labels,
-            "annotations": {PATH: step.path},
+            "annotations": {PATH_ANNOTATION: step.path},
             "ownerReferences": owned_by_run(view),
         },
         "spec": {"backoffLimit": 0, "template": template(view, run, step)?},
@@ -48,12 +50,12 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
     if let Some(seconds) = step.settings.deadline {
         manifest["spec"]["activeDeadlineSeconds"] = seconds.into();
     }
-    ranks::spread(&mut manifest, step)?;
+    ranks::distribute(&mut manifest, step)?;
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for volume in admitted.gang.roles.iter_mut().flat_map(|role| &mut role.pod.volumes) {
         if let VolumeSource::Claim { of_job, .. } = &mut volume.source {
-            // There is no object for these to wait for.
+            // These volumes have no PersistentVolumeClaim object to wait for.
             *of_job = [claims::VOLUME, storage::WORKSPACE_VOLUME].contains(&&*volume.name);
         }
     }
@@ -62,7 +64,7 @@ pub(super) fn of(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, S
     Ok(creation(admitted, Uid(step.id.0.clone()), String::new(), warnings))
 }
 
-/// The template of its pod.
+/// Returns the pod template of a step.
 fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError> {
     let program = &step.program;
     let mut command = program.command.clone();
@@ -74,21 +76,21 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
     if command.iter().any(|word| word.contains("-m kfp.dsl.executor_main")) {
         annotations[WARM] = "kfp.dsl.executor".into();
     }
-    let env = mlflow(view, run, step).into_iter().chain(program.env.iter().cloned());
+    let env = mlflow_env(view, run, step).into_iter().chain(program.env.iter().cloned());
     let env = env.map(|(name, value)| json!({"name": name, "value": value}));
-    let of_pod = [("KFP_POD_NAME", "metadata.name"), ("KFP_POD_UID", "metadata.uid")]
+    let pod_fields = [("KFP_POD_NAME", "metadata.name"), ("KFP_POD_UID", "metadata.uid")]
         .map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
     let mut container = json!({
         "name": "main",
         "image": program.image,
-        "env": env.chain(of_pod).collect::<Value>(),
+        "env": env.chain(pod_fields).collect::<Value>(),
         "envFrom": [
             {"configMapRef": {"name": MLFLOW, "optional": true}},
             {"secretRef": {"name": MLFLOW, "optional": true}},
         ],
         "resources": {"requests": program.requests, "limits": program.limits},
     });
-    // An image may have its own.
+    // Without them, the image's own entrypoint and arguments apply.
     for (name, texts) in [("command", &command), ("args", &program.args)] {
         if !texts.is_empty() {
             container[name] = json!(texts);
@@ -100,14 +102,14 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
         "spec": {"restartPolicy": "Never", "containers": [container]},
     });
     merge(&mut template, json!({"metadata": step.settings.metadata, "spec": step.settings.pod}));
-    if claims::is_one(step) {
-        claims::fill_in(&mut template, step);
+    if claims::is_claim_step(step) {
+        claims::set_command(&mut template, step);
     }
     storage::attach(&mut template["spec"], run, step)?;
     Ok(template)
 }
 
-/// Adds fields to objects and items to lists.
+/// Merges JSON recursively: objects gain fields, lists gain items, and other values are replaced.
 pub(super) fn merge(to: &mut Value, more: Value) {
     match (to, more) {
         (_, Value::Null) => {}
@@ -119,8 +121,9 @@ pub(super) fn merge(to: &mut Value, more: Value) {
     }
 }
 
-/// Where an MLflow server is known, what a step logs belongs to its pipeline, and says which step it was.
-fn mlflow(view: &View<'_>, run: &Run, step: &Step) -> Vec<(String, String)> {
+/// If MLflow is configured, returns the variables that file a step's MLflow run under its pipeline
+/// and tag it with the step.
+fn mlflow_env(view: &View<'_>, run: &Run, step: &Step) -> Vec<(String, String)> {
     let settings = ObjectKey {
         resource: "configmaps".into(),
         namespace: view.key.namespace.clone(),
@@ -140,17 +143,17 @@ fn mlflow(view: &View<'_>, run: &Run, step: &Step) -> Vec<(String, String)> {
     env.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 
-/// A name that only this step has.
+/// Returns a job name that is unique to this attempt of the step.
 fn name(run: &str, step: &Step) -> String {
     let id = &step.id.0[..8];
-    let room = LONGEST_JOB - id.len() - 1;
+    let room = MAX_JOB_NAME_LEN - id.len() - 1;
     let name: String = format!("{run}-{}", label(&step.task)).chars().take(room).collect();
     format!("{}-{id}", name.trim_end_matches(['-', '.']))
 }
 
-/// A task's name as Kubernetes takes it.
+/// Converts a task name to a valid label value.
 fn label(task: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = task.chars().map(plain).take(LONGEST).collect();
+    let name: String = task.chars().map(plain).take(MAX_LABEL_LEN).collect();
     name.trim_matches('-').to_owned()
 }

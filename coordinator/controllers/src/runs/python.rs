@@ -1,20 +1,20 @@
-//! Steps that are functions in Python begin with a shell that installs their packages. In an environment they are there
-//! already, and in a container they are not.
+//! A Python function step begins with a shell script that installs its packages. That is needed in
+//! a container, but not in an environment, which already has them.
 
-/// What the shell installs, and the command that does so only where that is needed; `None`: it is another command, or one
-/// that only a shell can understand.
+/// Returns the packages that the script installs, and a command that installs them only outside an
+/// environment. Returns `None` for any other command, and for a script too complex to parse.
 pub(super) fn packages(command: &[String]) -> Option<(Vec<String>, Vec<String>)> {
     let [shell, flag, script, rest @ ..] = command else { return None };
     let is_shell = shell == "sh" && flag == "-c" && !rest.is_empty();
-    let script = script.trim().strip_suffix("&& \"$0\" \"$@\"").filter(|_| is_shell)?;
-    if !script.contains("-m pip install") {
+    let script = script.trim().strip_suffix("&& \"$0\" \"$@\"")?;
+    if !is_shell || !script.contains("-m pip install") {
         return None;
     }
     let mut packages = Vec::new();
     for install in script.split("-m pip install").skip(1) {
         for word in words(install.split("&&").next().unwrap_or_default())? {
             match &*word {
-                // kfp is installed with what it needs: a step that has it misses nothing.
+                // Ignoring `--no-deps` is safe: kfp is then installed with its dependencies.
                 "--quiet" | "--no-warn-script-location" | "--no-deps" => {}
                 option if option.starts_with('-') => return None,
                 package if package.starts_with("typing-extensions") && package.contains(';') => {}
@@ -28,7 +28,8 @@ pub(super) fn packages(command: &[String]) -> Option<(Vec<String>, Vec<String>)>
     Some((packages, first.into_iter().chain(rest.iter().cloned()).collect()))
 }
 
-/// The words of a line, of which some are in quotes; `None` for more than that.
+/// Splits a line into words, some of them single-quoted. Returns `None` if it has other shell
+/// syntax.
 fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = line.trim();

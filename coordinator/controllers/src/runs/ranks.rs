@@ -1,4 +1,4 @@
-//! Steps that are distributed: one program on several ranks, as a PyTorchJob.
+//! Distributed steps, which run one program on several ranks as a PyTorchJob.
 
 use muster_model::annotations::{self, PodOptions, WORLD_SIZE, WorldSize};
 use muster_pipelines::Step;
@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::error::StepError;
 
-/// Turns the job of a step into one with several ranks, if that is wanted.
-pub(super) fn spread(job: &mut Value, step: &Step) -> Result<(), StepError> {
+/// Turns the job of a step into a PyTorchJob if its annotation asks for several ranks.
+pub(super) fn distribute(job: &mut Value, step: &Step) -> Result<(), StepError> {
     let template = &job["spec"]["template"];
     let annotations = annotations::of_manifest(template);
     let size = match PodOptions::new(&annotations).world_size() {
@@ -26,7 +26,7 @@ pub(super) fn spread(job: &mut Value, step: &Step) -> Result<(), StepError> {
     let master = json!({"replicas": 1, "restartPolicy": "Never", "template": template});
     let mut worker = master.clone();
     worker["replicas"] = (size - 1).into();
-    // The SDK lets only the first one write what the step gives.
+    // With this variable, the SDK lets only the first rank write the step's outputs.
     let role = json!({"name": "CLUSTER_SPEC", "value": r#"{"task": {"type": "worker"}}"#});
     if let Some(env) = worker["template"]["spec"]["containers"][0]["env"].as_array_mut() {
         env.push(role);

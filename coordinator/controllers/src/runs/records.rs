@@ -1,4 +1,4 @@
-//! What the state knows of the steps of a run.
+//! Reads the attempts of a run's steps from the state.
 
 use muster_kinds::pipeline::{RESULTS, RunStatus, Taken};
 use muster_model::{JobId, JobPhase, ObjectKey, Uid};
@@ -9,30 +9,31 @@ use serde::Deserialize;
 use super::storage;
 use crate::controller::View;
 
-/// The newest attempt of a step. One that had failed before the run was tried again does not count.
-pub(super) fn of(
+/// Returns the latest attempt of a step. An attempt that failed before the run was retried does not
+/// count.
+pub(super) fn latest_attempt(
     state: &State,
     run: &Run,
     status: &RunStatus,
     path: &str,
 ) -> Option<(Attempt, Record)> {
-    let first = Attempt { of_run: run.retries, of_step: 0 };
+    let first = Attempt { run_retries: run.retries, step_retries: 0 };
     if let Some(Taken { step, folder, files }) = status.cached.get(path) {
         let (id, folder, files) = (StepId(step.clone()), folder.clone(), files.clone());
         return Some((first, Record::Cached { id, folder, files }));
     }
-    if let Some(why) = status.impossible.get(path) {
-        return Some((first, Record::Failed { why: why.clone(), at: None }));
+    if let Some(reason) = status.impossible.get(path) {
+        return Some((first, Record::Failed { reason: reason.clone(), at: None }));
     }
-    (0..=run.retries).rev().find_map(|of_run| {
-        let jobs = (0..).map_while(|of_step| {
-            let attempt = Attempt { of_run, of_step };
+    (0..=run.retries).rev().find_map(|run_retries| {
+        let jobs = (0..).map_while(|step_retries| {
+            let attempt = Attempt { run_retries, step_retries };
             Some((attempt, state.job_by_uid(&Uid(StepId::new(&run.id, path, attempt).0))?))
         });
         let (attempt, job) = jobs.last()?;
         let record = record(state, job);
-        let counts =
-            of_run == run.retries || !matches!(record, Record::Failed { .. } | Record::Canceled);
+        let counts = run_retries == run.retries
+            || !matches!(record, Record::Failed { .. } | Record::Canceled);
         counts.then_some((attempt, record))
     })
 }
@@ -48,12 +49,13 @@ fn record(state: &State, id: JobId) -> Record {
         JobPhase::Succeeded => {
             let outputs = state.step_outputs(job);
             match outputs.error {
-                Some(why) => Record::Failed { why, at: None },
+                Some(reason) => Record::Failed { reason, at: None },
                 None => Record::Succeeded { files: outputs.values },
             }
         }
         JobPhase::Failed => {
-            // Only the cause: whether a step is tried again is not for its job to say.
+            // Report only the cause: the job's own message would say whether it restarts, but
+            // retries are up to the run.
             let generation = state.gang(id).map(|gang| gang.generation);
             let message =
                 match status.failures.last().filter(|last| Some(last.generation) == generation) {
@@ -68,17 +70,17 @@ fn record(state: &State, id: JobId) -> Record {
             let message =
                 failure.and_then(|failure| storage::explain(&failure.status)).unwrap_or(message);
             let last_lines = state.step_outputs(job).error.unwrap_or_default();
-            let why = match &*last_lines {
+            let reason = match &*last_lines {
                 "" => message,
                 lines => format!("{message}\n{lines}"),
             };
-            Record::Failed { why, at: status.completed.map(|at| at.0) }
+            Record::Failed { reason, at: status.completed.map(|at| at.0) }
         }
         _ => Record::Running,
     }
 }
 
-/// How the result of a step is stored that others may take.
+/// Returns the key of the StepResult with this cache key.
 pub(super) fn result_key(run: &ObjectKey, fingerprint: &str) -> ObjectKey {
     let name = fingerprint.chars().take(40).collect();
     ObjectKey { resource: RESULTS.into(), namespace: run.namespace.clone(), name }
@@ -90,8 +92,8 @@ struct ResultSpec {
     folder: String,
 }
 
-/// The result of an earlier step that was the same.
-pub(super) fn earlier(view: &View<'_>, step: &Step) -> Option<Taken> {
+/// Returns the result of an earlier successful step with the same cache key.
+pub(super) fn cached_result(view: &View<'_>, step: &Step) -> Option<Taken> {
     let key = result_key(view.key, step.fingerprint.as_deref()?);
     let object = view.state.tables().objects.get(&key)?;
     let ResultSpec { step, folder } = object.spec()?;

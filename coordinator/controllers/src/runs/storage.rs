@@ -1,4 +1,4 @@
-//! How a step gets at artifacts and at the workspace of its run.
+//! Gives a step access to artifacts and to the workspace of its run.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use super::error::StepError;
 use super::job::merge;
 
-/// The Secret that says where buckets are, and with which keys.
+/// The name of the Secret that holds the bucket endpoint and credentials.
 pub(super) const SECRET: &str = "pipeline-storage";
-/// The volume of the workspace.
+/// The name of the workspace volume.
 pub(super) const WORKSPACE_VOLUME: &str = "workspace";
-/// What the volumes of input artifacts begin with.
-const INPUT: &str = "input-";
+/// The prefix of the names of the volumes of input artifacts.
+const INPUT_VOLUME_PREFIX: &str = "input-";
 
 /// Mounts a volume in the container of a pod.
 pub(super) fn mount(pod: &mut Value, name: &str, path: &str, mut volume: Value) {
@@ -23,45 +23,53 @@ pub(super) fn mount(pod: &mut Value, name: &str, path: &str, mut volume: Value) 
     merge(&mut pod["containers"][0]["volumeMounts"], json!([{"name": name, "mountPath": path}]));
 }
 
-/// Gives the pod of a step what it reads, and room for what it writes.
+/// Mounts a step's input artifacts, its output folder and the workspace into its pod.
 pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), StepError> {
-    let made = |path: &str| json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}});
+    let created_host_path =
+        |path: &str| json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}});
     let folder = &step.folder;
     let is_local = folder.starts_with('/');
     if is_local {
-        mount(pod, "step", folder, made(folder));
+        mount(pod, "step", folder, created_host_path(folder));
     } else if !in_bucket(folder) {
         return Err(StepError::InvalidRoot { root: run.root.clone() });
     }
     if step.uses_workspace {
         let volume = match is_local {
-            // As deep as the folders of steps, and cleaned up with them.
-            true => made(&format!("{}/_workspace/files", run.folder())),
+            // The workspace is at the same depth as the folders of steps, so it is cleaned up with
+            // them.
+            true => created_host_path(&format!("{}/_workspace/files", run.folder())),
             false => {
                 json!({"persistentVolumeClaim": {"claimName": format!("workspace-{}", run.id)}})
             }
         };
         mount(pod, WORKSPACE_VOLUME, WORKSPACE, volume);
     }
-    let inputs = step.artifacts.values().flatten().filter(|one| !one.no_file);
-    let inputs: BTreeSet<&String> = inputs.map(|one| &one.uri).collect();
+    let inputs = step.artifacts.values().flatten().filter(|artifact| !artifact.no_file);
+    let inputs: BTreeSet<&String> = inputs.map(|artifact| &artifact.uri).collect();
     if let Some(image) = inputs.iter().find(|uri| uri.starts_with("oci://")) {
         return Err(StepError::ImageInput { uri: (*image).clone() });
     }
     for (index, path) in inputs.iter().filter(|uri| uri.starts_with('/')).enumerate() {
-        mount(pod, &format!("{INPUT}{index}"), path, json!({"hostPath": {"path": path}}));
+        mount(
+            pod,
+            &format!("{INPUT_VOLUME_PREFIX}{index}"),
+            path,
+            json!({"hostPath": {"path": path}}),
+        );
     }
     let fetched = inputs.into_iter().filter(|uri| in_bucket(uri));
     let uris: Vec<&String> = [folder].into_iter().chain(fetched).collect();
-    // A function may write an artifact to a path of its own, from where it has to be copied.
-    let has_own_paths = |word: &String| word.contains("set_path") || word.contains("custom_path");
-    if uris.iter().any(|uri| in_bucket(uri)) || step.program.command.iter().any(has_own_paths) {
+    // A function may write an artifact to a custom path, from which it must be copied.
+    let has_custom_paths =
+        |word: &String| word.contains("set_path") || word.contains("custom_path");
+    if uris.iter().any(|uri| in_bucket(uri)) || step.program.command.iter().any(has_custom_paths) {
         transfer(pod, &uris)?;
     }
     Ok(())
 }
 
-/// Puts `muster step` before the command.
+/// Wraps the command in `muster step`, which downloads and uploads artifacts.
 fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
     for (scheme, folder) in BUCKETS {
         if uris.iter().any(|uri| uri.starts_with(scheme)) {
@@ -69,12 +77,13 @@ fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
         }
     }
     let container = &mut pod["containers"][0];
-    let Some(own) = container.get("command").cloned() else {
+    let Some(original) = container.get("command").cloned() else {
         return Err(StepError::MissingCommand);
     };
-    // A shell, because in a container the variable is final only when that starts.
+    // A shell expands the variable, because in a container its value is known only at the start.
     let mut command = json!(["sh", "-c", r#"exec "$MUSTER_BINARY" step "$@""#, "sh"]);
-    for words in [uris.iter().map(|uri| uri.replace('$', "$$")).collect(), json!(["--"]), own] {
+    for words in [uris.iter().map(|uri| uri.replace('$', "$$")).collect(), json!(["--"]), original]
+    {
         merge(&mut command, words);
     }
     container["command"] = command;
@@ -82,7 +91,7 @@ fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
     Ok(())
 }
 
-/// The failure of a job in the words of pipelines, if an input artifact was not there.
+/// Describes a failure in terms of pipelines, if its cause was a missing input artifact.
 pub(super) fn explain(status: &ExitStatus) -> Option<String> {
     let ExitStatus::StartFailed {
         cause: Some(StartFailure::HostPathMissing { volume, path }), ..
@@ -90,7 +99,7 @@ pub(super) fn explain(status: &ExitStatus) -> Option<String> {
     else {
         return None;
     };
-    volume.starts_with(INPUT).then(|| format!(
+    volume.starts_with(INPUT_VOLUME_PREFIX).then(|| format!(
         "its input artifact {path} is not on its node. Put it there and retry, or start a new run; on several nodes, the \
          pipeline root has to be a bucket or a folder that all of them share"
     ))

@@ -10,7 +10,7 @@ use super::phase;
 use crate::conditions::Conditions;
 use crate::controller::View;
 
-/// What a metric has that nobody measured, or that is no number.
+/// The value shown for a metric that was not reported or is not a number.
 const UNAVAILABLE: &str = "unavailable";
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -23,19 +23,19 @@ pub(crate) struct TrialStatus {
     pub(crate) conditions: Conditions,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) observation: Option<Observation>,
-    /// Those of a service, if the experiment has one.
+    /// The rules from the early stopping service, if the experiment uses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) early_stopping_rules: Option<Vec<StoppingRule>>,
 }
 
-/// What a trial has measured.
+/// The metrics that a trial reported.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Observation {
     pub(crate) metrics: Vec<Observed>,
 }
 
-/// One metric, with numbers as the program wrote them.
+/// One metric, with its values as the program wrote them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Observed {
@@ -47,7 +47,7 @@ pub(crate) struct Observed {
 
 impl TrialStatus {
     pub(crate) fn read(text: Option<&str>) -> Self {
-        // Only its controller writes it.
+        // Only the controller writes the status, so it always parses.
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
@@ -56,7 +56,7 @@ impl TrialStatus {
         Step { status, phase: phase.into(), ..Step::default() }
     }
 
-    /// As it begins.
+    /// Returns the status of a new trial.
     pub(crate) fn created(now: Timestamp) -> Self {
         let mut status = Self { start_time: Some(rfc3339(now)), ..Self::default() };
         status.conditions.set("Created", true, ("TrialCreated", "Trial is created"), now);
@@ -68,7 +68,7 @@ impl TrialStatus {
     }
 
     fn or_created(self, now: Timestamp) -> Self {
-        if self.conditions.holds("Created") { self } else { Self::created(now) }
+        if self.conditions.is_true("Created") { self } else { Self::created(now) }
     }
 
     pub(super) fn running(self, now: Timestamp) -> Step {
@@ -77,17 +77,17 @@ impl TrialStatus {
         status.step(phase::RUNNING)
     }
 
-    /// Its job cannot be created for now.
-    pub(super) fn refused(self, why: &str, now: Timestamp) -> Step {
+    /// Records that the job cannot be created for now.
+    pub(super) fn refused(self, reason: &str, now: Timestamp) -> Step {
         let mut status = self.or_created(now);
-        let message = format!("Trial waits: {why}");
+        let message = format!("Trial is waiting: {reason}");
         status.conditions.set("Running", false, ("TrialRefused", &message), now);
         status.step(phase::REFUSED)
     }
 
-    fn end(mut self, kind: &str, why: (&str, &str), now: Timestamp) -> Self {
-        self.conditions.end("Running", now);
-        self.conditions.set(kind, true, why, now);
+    fn end(mut self, kind: &str, reason_and_message: (&str, &str), now: Timestamp) -> Self {
+        self.conditions.set_false("Running", now);
+        self.conditions.set(kind, true, reason_and_message, now);
         self.completion_time = Some(rfc3339(now));
         self
     }
@@ -98,25 +98,26 @@ impl TrialStatus {
         self.or_created(now).end("Failed", (&reason, &message), now).step(phase::FAILED)
     }
 
-    /// Somebody has deleted its job.
+    /// Ends a trial whose job was deleted.
     pub(super) fn killed(self, now: Timestamp) -> Step {
-        let why = ("TrialKilled", "Trial was killed: its job was deleted");
-        self.end("Killed", why, now).step(phase::KILLED)
+        let reason_and_message = ("TrialKilled", "Trial was killed: its job was deleted");
+        self.end("Killed", reason_and_message, now).step(phase::KILLED)
     }
 
-    /// It got nowhere.
-    pub(super) fn stopped(mut self, spec: &TrialSpec, why: &str, view: &View<'_>) -> Step {
+    /// Ends a trial that was stopped early.
+    pub(super) fn stopped(mut self, spec: &TrialSpec, reason: &str, view: &View<'_>) -> Step {
         let measured = view.state.tables().metrics.get(&view.object.uid);
-        self.observation = Some(observe(&spec.objective, measured.map_or(&[], |all| all)));
-        let message = format!("Trial is early stopped: {why}");
+        self.observation = Some(observe(&spec.objective, measured.map_or(&[], |metrics| metrics)));
+        let message = format!("Trial is early stopped: {reason}");
         self.end("EarlyStopped", ("TrialEarlyStopped", &message), view.now)
             .step(phase::EARLY_STOPPED)
     }
 
-    /// Its job has succeeded, and the trial has if it has told the objective.
+    /// Ends a trial whose job succeeded. The trial succeeds only if it reported the objective
+    /// metric.
     pub(super) fn succeeded(mut self, spec: &TrialSpec, job: &Match, view: &View<'_>) -> Step {
         let measured = view.state.tables().metrics.get(&view.object.uid);
-        let observation = observe(&spec.objective, measured.map_or(&[], |all| all));
+        let observation = observe(&spec.objective, measured.map_or(&[], |metrics| metrics));
         let is_available = observation.value(&spec.objective).is_some();
         self.observation = Some(observation);
         let (kind, reason, message, phase) = if is_available {
@@ -146,7 +147,7 @@ fn with_message(message: &str, job: &Match) -> String {
     }
 }
 
-/// The metrics that an objective names.
+/// Extracts the metrics that an objective names.
 fn observe(objective: &Objective, measured: &[Metric]) -> Observation {
     let names =
         [&objective.objective_metric_name].into_iter().chain(&objective.additional_metric_names);
@@ -155,7 +156,7 @@ fn observe(objective: &Objective, measured: &[Metric]) -> Observation {
         number.map_or_else(|| UNAVAILABLE.to_owned(), |sample| sample.value.clone())
     };
     let observed = |name: &String| {
-        let metric = measured.iter().find(|one| one.name == *name);
+        let metric = measured.iter().find(|metric| metric.name == *name);
         Observed {
             name: name.clone(),
             min: text(metric.and_then(|metric| metric.least.as_ref())),
@@ -167,10 +168,11 @@ fn observe(objective: &Objective, measured: &[Metric]) -> Observation {
 }
 
 impl Observation {
-    /// The value that counts, if the objective was told and its latest value is a number.
+    /// Returns the objective's value under its strategy, if the metric was reported and its latest
+    /// value is a finite number.
     pub(crate) fn value(&self, objective: &Objective) -> Option<f64> {
         let name = &objective.objective_metric_name;
-        let metric = self.metrics.iter().find(|one| one.name == *name)?;
+        let metric = self.metrics.iter().find(|metric| metric.name == *name)?;
         let number = |text: &str| text.trim().parse().ok().filter(|value: &f64| value.is_finite());
         let latest = number(&metric.latest)?;
         match objective.strategy(name) {

@@ -1,4 +1,4 @@
-//! Stops a trial that gets nowhere: asked at every report of its metrics.
+//! Early stopping of unpromising trials, evaluated each time a trial reports metrics.
 
 use muster_kinds::experiment::{
     Comparison, EXPERIMENTS, ObjectiveType, StoppingRule, TrialSpec, settings,
@@ -14,14 +14,14 @@ use crate::controller::View;
 use crate::question::{Answer, Question};
 use crate::services::stopping_services;
 
-/// A trial is compared with so many others of each phase, the newest.
-const MOST: usize = 500;
-/// The phases of trials that tell something about others.
-const TELLING: [&str; 3] = [phase::SUCCEEDED, phase::EARLY_STOPPED, phase::RUNNING];
+/// The maximum number of trials in each phase that a trial is compared with. The newest are used.
+const MAX_COMPARED_TRIALS: usize = 500;
+/// The phases of the trials that are used for comparison.
+const COMPARED_PHASES: [&str; 3] = [phase::SUCCEEDED, phase::EARLY_STOPPED, phase::RUNNING];
 
-/// The rules of a service for a trial that is to begin.
+/// The early stopping rules for a trial that is about to start.
 pub(super) enum Rules {
-    /// `None`: its experiment has no such service.
+    /// The rules, or `None` if the experiment uses no early stopping service.
     Known(Option<Vec<StoppingRule>>),
     Unknown(Question),
     Unavailable(String),
@@ -29,7 +29,8 @@ pub(super) enum Rules {
 
 pub(super) fn rules(view: &View<'_>) -> Rules {
     let question = || {
-        let experiment = experiment(view).filter(|one| one.json.contains("earlyStopping"))?;
+        let experiment =
+            experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
         let spec: Value = experiment.spec()?;
         stopping_services(view.state).get(spec["earlyStopping"]["algorithmName"].as_str()?)?;
         let name = &view.state.object_by_uid(&experiment.uid)?.name;
@@ -38,19 +39,20 @@ pub(super) fn rules(view: &View<'_>) -> Rules {
     let Some(question) = question() else { return Rules::Known(None) };
     match view.answers.get(&question) {
         Some(Answer::StoppingRules(rules)) => Rules::Known(Some(rules.clone())),
-        Some(Answer::Unavailable(why)) => Rules::Unavailable(why.clone()),
+        Some(Answer::Unavailable(reason)) => Rules::Unavailable(reason.clone()),
         _ => Rules::Unknown(question),
     }
 }
 
-/// Why the trial should be stopped, if each rule has held at some report. The objective counts by its best value until then.
-pub(super) fn by_rules(
+/// Returns the reason to stop the trial if every rule was met at some report. For the objective
+/// metric, the best value up to that report counts.
+pub(super) fn reason_by_rules(
     view: &View<'_>,
     spec: &TrialSpec,
     rules: &[StoppingRule],
 ) -> Option<String> {
     let objective = &spec.objective;
-    let held = |rule: &StoppingRule| {
+    let explain_if_met = |rule: &StoppingRule| {
         let bound: f64 = rule.value.trim().parse().ok()?;
         let mut best = None;
         reports(view, &view.object.uid, &rule.name)?.into_iter().find_map(
@@ -58,34 +60,38 @@ pub(super) fn by_rules(
                 let is_objective = rule.name == objective.objective_metric_name;
                 let better = best.filter(|best| is_objective && objective.is_better(*best, value));
                 let value = *best.insert(better.unwrap_or(value));
-                let (holds, words) = match rule.comparison {
+                let (is_met, comparison) = match rule.comparison {
                     Comparison::Less => (value < bound, "less than"),
                     Comparison::Equal => (value == bound, "equal to"),
                     Comparison::Greater => (value > bound, "greater than"),
                 };
-                (holds && number >= rule.start_step).then(|| {
-                    format!("its {} after {number} reports is {value}, {words} {bound}", rule.name)
+                (is_met && number >= rule.start_step).then(|| {
+                    format!(
+                        "its {} after {number} reports is {value}, {comparison} {bound}",
+                        rule.name
+                    )
                 })
             },
         )
     };
-    let all: Vec<String> = rules.iter().map(held).collect::<Option<_>>()?;
-    (!all.is_empty()).then(|| all.join("; "))
+    let reasons: Vec<String> = rules.iter().map(explain_if_met).collect::<Option<_>>()?;
+    (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
-/// Why the trial should be stopped, if its experiment wants that and it should.
-pub(super) fn reason(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
+/// Returns the reason to stop the trial if the experiment's built-in early stopping algorithm
+/// decides so.
+pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
     let metric = &spec.objective.objective_metric_name;
-    let own = reports(view, &view.object.uid, metric)?;
+    let own_reports = reports(view, &view.object.uid, metric)?;
     let experiment = experiment(view)?;
     let experiment_spec: Value = experiment.spec()?;
-    let wanted = &experiment_spec["earlyStopping"];
-    let stopping = Stopping::new(wanted["algorithmName"].as_str()?, &settings(wanted)).ok()?;
+    let config = &experiment_spec["earlyStopping"];
+    let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
     let owned = view.state.possessions(&experiment.uid)?;
     let mut others = Vec::new();
-    for phase in TELLING {
+    for phase in COMPARED_PHASES {
         let trials = owned.objects_since(TRIALS, phase, Index(0)).rev();
-        for key in trials.filter(|key| *key != view.key).take(MOST) {
+        for key in trials.filter(|key| *key != view.key).take(MAX_COMPARED_TRIALS) {
             let uid = view.state.tables().objects.get(key).map(|trial| &trial.uid);
             let reports = uid.and_then(|uid| reports(view, uid, metric));
             others.extend(reports.map(|reports| (reports, phase == phase::SUCCEEDED)));
@@ -97,7 +103,7 @@ pub(super) fn reason(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
         ObjectiveType::Minimize => Goal::Minimize,
         ObjectiveType::Maximize => Goal::Maximize,
     };
-    let reason = stopping.stops(goal, &own, &curves.collect::<Vec<_>>())?;
+    let reason = stopping.stops(goal, &own_reports, &curves.collect::<Vec<_>>())?;
     Some(reason.to_string())
 }
 
@@ -107,7 +113,7 @@ pub(super) fn experiment<'v>(view: &View<'v>) -> Option<&'v Object> {
     view.state.tables().objects.get(keys.find(|key| key.resource == EXPERIMENTS)?)
 }
 
-/// What a trial has told of a metric.
+/// Returns a trial's numeric reports of a metric.
 fn reports(view: &View<'_>, trial: &Uid, name: &str) -> Option<Vec<Report>> {
     let metrics = view.state.tables().metrics.get(trial)?;
     let metric = metrics.iter().find(|metric| metric.name == name)?;

@@ -1,24 +1,26 @@
-//! Trials of Katib's `tune()` start warm, with what their function imports.
+//! Enables warm starts for the trials of Katib's `tune()`, preloading the modules that their
+//! function imports.
 
 use std::collections::BTreeSet;
 
 use muster_model::PodSpec;
 use muster_model::annotations::WARM;
 
-/// The file to which the SDK's shell script writes the function.
+/// The files to which the SDK's shell script writes the function.
 const SCRIPTS: [&str; 2] = ["/ephemeral_script.py", "/ephemeral_objective.py"];
-/// Packages that take long to import, and are known to work after a fork.
+/// Packages that are slow to import and known to work after a fork.
 const PACKAGES: [&str; 7] =
     ["kubeflow", "numpy", "pandas", "scipy", "sklearn", "torch", "torchvision"];
 
-pub(super) fn by_default(pod: &mut PodSpec) {
+pub(super) fn enable_by_default(pod: &mut PodSpec) {
     if let Some(modules) = pod.main_container().args.iter().find_map(|script| modules(script)) {
         pod.annotations.entry(WARM.into()).or_insert(modules);
     }
 }
 
 fn modules(script: &str) -> Option<String> {
-    // A function that sets variables may mean them for its imports, and pip may bring other versions.
+    // Variables that the function sets may be meant to affect its imports, and pip may install
+    // other versions.
     let needs_fresh = ["environ", "putenv", "pip install"].iter().any(|word| script.contains(word));
     if needs_fresh || !SCRIPTS.iter().any(|name| script.contains(name)) {
         return None;
@@ -32,7 +34,7 @@ fn modules(script: &str) -> Option<String> {
         .filter(|name| name.split('.').next().is_some_and(|top| PACKAGES.contains(&top)))
         .collect();
     if names.iter().any(|name| name.starts_with("torch")) {
-        // Optimizers import it when they are first used.
+        // Optimizers import this module on first use.
         names.insert("torch._dynamo");
     }
     (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))

@@ -1,4 +1,4 @@
-//! Experiments from their first trial to the best one, on a node whose programs only say what they measure.
+//! Experiments from the first trial to the best one, on a node whose programs only report a loss.
 
 use std::collections::BTreeSet;
 
@@ -42,21 +42,21 @@ fn experiment() -> Value {
     })
 }
 
-/// What a program with a learning rate prints last, if anything, and how it ends.
+/// Maps a learning rate to the loss that the program reports, if any, and its exit code.
 type Program = fn(f64) -> (Option<String>, u8);
-/// It does not end by itself.
-const GOES_ON: u8 = 255;
+/// The exit code that stands for a program that keeps running.
+const KEEPS_RUNNING: u8 = 255;
 
 std::thread_local! {
     /// The rate of the trial that does not end.
-    static SLOW: std::cell::Cell<f64> = const { std::cell::Cell::new(0.0) };
+    static SLOW_RATE: std::cell::Cell<f64> = const { std::cell::Cell::new(0.0) };
 }
 
 fn distance(rate: f64) -> (Option<String>, u8) {
     (Some((rate - 0.03).abs().to_string()), 0)
 }
 
-fn at() -> ObjectKey {
+fn experiment_key() -> ObjectKey {
     key("experiments.kubeflow.org", "default", "lr")
 }
 
@@ -79,7 +79,7 @@ impl World {
         let resource = Resource::of_manifest(experiment).expect("it is known");
         let accepted = resource.admit(experiment, &context).expect("it is right");
         let name = experiment["metadata"]["name"].as_str().expect("it has one");
-        let key = ObjectKey { name: name.into(), ..at() };
+        let key = ObjectKey { name: name.into(), ..experiment_key() };
         let put = PutObject {
             based_on: self.member.state.tables().objects.version(&key),
             key,
@@ -92,12 +92,13 @@ impl World {
     }
 
     fn status(&self) -> Value {
-        let object = self.member.state.tables().objects.get(&at()).expect("it is there");
+        let object =
+            self.member.state.tables().objects.get(&experiment_key()).expect("it is there");
         serde_json::from_str(object.status.as_deref().expect("it has a status")).expect("in JSON")
     }
 
-    /// The reason of the last condition, and what it says.
-    fn stands(&self) -> (String, String) {
+    /// Returns the reason and the message of the last condition.
+    fn last_condition(&self) -> (String, String) {
         let status = self.status();
         let last = status["conditions"].as_array().and_then(|all| all.last()).expect("it has some");
         (last["reason"].as_str().unwrap().into(), last["message"].as_str().unwrap().into())
@@ -110,12 +111,12 @@ impl World {
             .collect()
     }
 
-    /// Places what waits, and lets programs go on by a step each.
+    /// Places the waiting jobs and advances each program by one phase.
     fn run(&mut self, program: Program) -> bool {
         self.node.advance(&mut self.member, |job| play(program, job))
     }
 
-    /// Until nothing happens any more.
+    /// Runs until nothing is left to do.
     fn finish(&mut self, program: Program) {
         self.node.finish(&mut self.member, |job| play(program, job));
     }
@@ -124,7 +125,7 @@ impl World {
 fn play(program: Program, job: &Job) -> Played {
     let (loss, code) = program(job.gang.roles[0].pod.containers[0].command[1].parse().unwrap());
     let values = loss.map(|loss| ("loss".into(), loss)).into_iter().collect();
-    Played { values, exit_code: (code != GOES_ON).then_some(code) }
+    Played { values, exit_code: (code != KEEPS_RUNNING).then_some(code) }
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn an_experiment_ends_with_its_best_trial() {
     assert_eq!(world.trials().len(), 3);
     world.finish(distance);
     let status = world.status();
-    assert_eq!(world.stands().0, "ExperimentMaxTrialsReached");
+    assert_eq!(world.last_condition().0, "ExperimentMaxTrialsReached");
     assert_eq!((&status["trials"], &status["trialsSucceeded"]), (&json!(12), &json!(12)));
     assert_eq!(world.node.ran.len(), 12);
     let best = &status["currentOptimalTrial"];
@@ -147,7 +148,7 @@ fn an_experiment_ends_with_its_best_trial() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|one| one["type"].as_str().unwrap())
+        .map(|condition| condition["type"].as_str().unwrap())
         .collect();
     assert_eq!(types, ["Created", "Running", "Succeeded"]);
     let trial = world.member.state.tables().objects.get(&world.trials()[0]).unwrap();
@@ -168,7 +169,7 @@ fn the_manager_keeps_nothing_of_a_finished_or_deleted_experiment() {
     let mut world = World::new(&experiment());
     world.member.settle();
     assert_eq!(world.member.manager.tracked_objects(), 4, "the experiment and three trials");
-    world.member.delete(&at());
+    world.member.delete(&experiment_key());
     world.member.settle();
     assert_eq!(
         (world.member.manager.tracked_objects(), world.member.manager.wakes_at()),
@@ -184,7 +185,7 @@ fn an_experiment_learns_from_earlier_ones() {
     second["metadata"]["name"] = "second".into();
     second["metadata"]["annotations"] = json!({"muster.dev/learn-from": "lr"});
     second["spec"]["algorithm"]["algorithmName"] = "tpe".into();
-    // All at once: it has no results of its own.
+    // All trials start at once, so the experiment has no results of its own.
     second["spec"]["parallelTrialCount"] = 12.into();
     world.put(&second);
     world.member.settle();
@@ -203,19 +204,21 @@ fn a_goal_ends_it_at_once_and_what_is_no_number_is_never_the_best() {
     manifest["spec"]["objective"]["goal"] = json!(0.02);
     let mut world = World::new(&manifest);
     world.finish(distance);
-    assert_eq!(world.stands().0, "ExperimentGoalReached");
+    assert_eq!(world.last_condition().0, "ExperimentGoalReached");
     assert!(world.trials().len() <= 3, "every rate is near enough");
 
-    // Those that run then run on, unless somebody wants it otherwise.
+    // Active trials keep running, unless the annotation says otherwise.
     for (stops, running, killed) in [("false", 1, 0), ("true", 0, 1)] {
         manifest["metadata"]["annotations"] = json!({"muster.dev/stop-at-goal": stops});
         let mut world = World::new(&manifest);
         world.member.settle();
         let slow = world.member.state.tables().jobs.iter().next().expect("it runs").1;
         let rate = &slow.gang.roles[0].pod.containers[0].command[1];
-        SLOW.set(rate.parse().expect("a number"));
+        SLOW_RATE.set(rate.parse().expect("a number"));
         for _ in 0..20 {
-            world.run(|rate| if rate == SLOW.get() { (None, GOES_ON) } else { distance(rate) });
+            world.run(
+                |rate| if rate == SLOW_RATE.get() { (None, KEEPS_RUNNING) } else { distance(rate) },
+            );
             world.member.settle();
         }
         let status = world.status();
@@ -227,7 +230,7 @@ fn a_goal_ends_it_at_once_and_what_is_no_number_is_never_the_best() {
     let mut world = World::new(&manifest);
     world.finish(|_| (Some("nan".into()), 0));
     let status = world.status();
-    assert_eq!(world.stands().0, "ExperimentMaxTrialsReached");
+    assert_eq!(world.last_condition().0, "ExperimentMaxTrialsReached");
     assert_eq!(status["trialMetricsUnavailable"], 12);
     assert_eq!(status["currentOptimalTrial"]["bestTrialName"], Value::Null);
 }
@@ -236,7 +239,7 @@ fn a_goal_ends_it_at_once_and_what_is_no_number_is_never_the_best() {
 fn failures_are_counted_and_the_last_one_is_told() {
     let mut world = World::new(&experiment());
     world.finish(|_| (None, 3));
-    let (reason, message) = world.stands();
+    let (reason, message) = world.last_condition();
     assert_eq!(reason, "ExperimentFailed");
     assert!(message.contains("max failed count has reached. The last: lr-"), "{message}");
     assert!(message.contains("Trial has failed"), "{message}");
@@ -283,7 +286,7 @@ fn a_trial_that_gets_nowhere_is_stopped_while_it_runs() {
     world.finish(distance);
     manifest["spec"]["maxTrialCount"] = json!(4);
     world.put(&manifest);
-    world.finish(|_| (Some("9".into()), GOES_ON));
+    world.finish(|_| (Some("9".into()), KEEPS_RUNNING));
     let status = world.status();
     assert_eq!((&status["trialsSucceeded"], &status["trialsEarlyStopped"]), (&json!(3), &json!(1)));
     assert!(world.member.state.tables().jobs.is_empty());
@@ -291,10 +294,10 @@ fn a_trial_that_gets_nowhere_is_stopped_while_it_runs() {
     let states = trials.map(|key| world.member.state.tables().objects.get(&key).unwrap());
     let stopped = states.filter(|trial| trial.phase == "EarlyStopped");
     let [stopped] = &stopped.collect::<Vec<_>>()[..] else { panic!("one was stopped") };
-    let told = stopped.status.as_deref().unwrap();
+    let status_text = stopped.status.as_deref().unwrap();
     assert!(
-        told.contains("best value after 1 reports is 9; the median of 3 other trials"),
-        "{told}"
+        status_text.contains("best value after 1 reports is 9; the median of 3 other trials"),
+        "{status_text}"
     );
 }
 
@@ -318,7 +321,11 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
     world.member.command(Body::PutObject(put)).into_result().unwrap();
     world.member.reply = Answer::Unavailable("nobody listens".into());
     world.member.settle();
-    assert!(world.stands().1.ends_with("and waits: nobody listens"), "{:?}", world.stands());
+    assert!(
+        world.last_condition().1.ends_with("and waits: nobody listens"),
+        "{:?}",
+        world.last_condition()
+    );
     assert_eq!(world.status()["waitingFor"], "nobody listens");
     let proposal = |rate: &str| muster_controllers::Proposal {
         name: String::new(),
@@ -328,11 +335,11 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
     let trials = ["0.01", "0.02", "0.03"].map(proposal).to_vec();
     let reply = muster_controllers::Reply::Suggested { trials, settings: Vec::new() };
     world.member.reply = Answer::Suggestions(reply);
-    world.member.ahead += 10_000;
+    world.member.clock_offset += 10_000;
     world.finish(distance);
     let status = world.status();
     assert_eq!(
-        (&status["trialsSucceeded"], &*world.stands().0),
+        (&status["trialsSucceeded"], &*world.last_condition().0),
         (&json!(3), "ExperimentMaxTrialsReached")
     );
     assert_eq!(status["currentOptimalTrial"]["parameterAssignments"][0]["value"], "0.03");
@@ -346,7 +353,7 @@ fn a_leader_that_is_followed_by_another_loses_no_trial_and_runs_none_twice() {
     calm.finish(distance);
     let mut world = World::new(&manifest);
     for step in 0_u32.. {
-        // It dies after some of what it wanted to do.
+        // The leader dies after performing some of its tasks.
         let now = world.member.now();
         world.member.manager = Manager::new(controllers());
         world.member.manager.observe(&world.member.state);
@@ -382,9 +389,10 @@ fn a_job_that_somebody_deletes_kills_its_trial_and_a_retained_one_stays() {
     let status = world.status();
     assert_eq!((&status["trialsKilled"], &status["trialsSucceeded"]), (&json!(1), &json!(11)));
     let owned = world.member.state.tables().statuses.iter();
-    assert_eq!(owned.filter(|(_, one)| one.phase == JobPhase::Succeeded).count(), 11);
-    // Everything goes with the experiment.
-    let delete = DeleteObject { key: at(), uid: None, unchanged_since: None, released: false };
+    assert_eq!(owned.filter(|(_, status)| status.phase == JobPhase::Succeeded).count(), 11);
+    // Everything is deleted with the experiment.
+    let delete =
+        DeleteObject { key: experiment_key(), uid: None, unchanged_since: None, released: false };
     world.member.command(Body::DeleteObject(delete)).into_result().unwrap();
     world.finish(distance);
     let tables = world.member.state.tables();
@@ -404,7 +412,7 @@ fn the_experiment_says_why_its_trials_do_not_run() {
     template.insert("failureCondition".into(), json!("status.conditions.#(type==\"Failed\")"));
     let mut world = World::new(&manifest);
     world.member.settle();
-    let (reason, message) = world.stands();
+    let (reason, message) = world.last_condition();
     assert_eq!((&*reason, world.trials().len()), ("ExperimentRunning", 0));
     assert!(message.contains("ConfigMap default/t does not exist"), "{message}");
     let put = |text: String, based_on| PutObject {
@@ -418,12 +426,16 @@ fn the_experiment_says_why_its_trials_do_not_run() {
     let wrong =
         job.to_string().replace("\"restartPolicy\":\"Never\"", "\"restartPolicy\":\"Sometimes\"");
     world.member.command(Body::PutObject(put(wrong, None))).into_result().unwrap();
-    world.member.ahead += 10_000;
+    world.member.clock_offset += 10_000;
     world.member.settle();
-    assert!(world.stands().1.contains("spec.template.spec.restartPolicy"), "{:?}", world.stands());
+    assert!(
+        world.last_condition().1.contains("spec.template.spec.restartPolicy"),
+        "{:?}",
+        world.last_condition()
+    );
     let version = world.member.state.tables().objects.version(&key("configmaps", "default", "t"));
     world.member.command(Body::PutObject(put(job.to_string(), version))).into_result().unwrap();
-    world.member.ahead += 10_000;
+    world.member.clock_offset += 10_000;
     world.finish(distance);
     assert_eq!(world.status()["trialsSucceeded"], 12);
 }
@@ -442,11 +454,11 @@ fn a_trial_waits_while_a_quota_is_full_and_the_experiment_tells() {
     world.member.command(Body::PutObject(quota)).into_result().unwrap();
     world.member.settle();
     assert_eq!(world.member.state.tables().jobs.len(), 2);
-    let (_, message) = world.stands();
+    let (_, message) = world.last_condition();
     assert!(message.contains("requested: pods=1"), "{message}");
     for _ in 0..20 {
         world.finish(distance);
-        world.member.ahead += 10_000;
+        world.member.clock_offset += 10_000;
     }
     assert_eq!(world.status()["trialsSucceeded"], 12);
 }

@@ -1,4 +1,4 @@
-//! Namespaces, owners and what they own, and questions.
+//! Namespace deletion, garbage collection and questions.
 
 use muster_controllers::{
     Answer, Controller, Manager, Namespaces, Outcome, Question, Reply, Task, View,
@@ -23,9 +23,9 @@ fn a_namespace_goes_after_everything_in_it() {
     assert_eq!(member.commands, 0, "nobody wants it to go");
     member.delete(&team);
     member.settle();
-    assert_eq!(member.left(), ["stays", "team", "held"]);
+    assert_eq!(member.object_names(), ["stays", "team", "held"]);
     assert_eq!(member.commands, 4, "many go together, and then it says what holds it up");
-    let status = member.state.tables().objects.get(&team).and_then(|one| one.status.clone());
+    let status = member.state.tables().objects.get(&team).and_then(|object| object.status.clone());
     assert!(status.expect("it has one").contains("finalizers hold secrets/held"));
     assert_eq!(member.state.tables().object_events.len(), 1);
     let version = member.state.tables().objects.version(&held);
@@ -39,7 +39,7 @@ fn a_namespace_goes_after_everything_in_it() {
     };
     member.command(Body::PutObject(put)).into_result().expect("a finalizer lets go");
     member.settle();
-    assert_eq!(member.left(), ["stays"]);
+    assert_eq!(member.object_names(), ["stays"]);
 }
 
 #[test]
@@ -51,12 +51,12 @@ fn what_has_lost_its_last_owner_goes_also_at_a_new_leader() {
     member.put(&map("c"), &["gone", "a"], &[]);
     member.put(&map("d"), &["b"], &[]);
     member.settle();
-    assert_eq!(member.left(), ["a", "b", "c", "d"]);
+    assert_eq!(member.object_names(), ["a", "b", "c", "d"]);
     member.delete(&map("a"));
-    // The leader dies before it has looked.
+    // The leader dies before it has observed the deletion.
     member.manager = Manager::new(Vec::new());
     member.settle();
-    assert_eq!(member.left(), [""; 0], "and what these have owned goes with them");
+    assert_eq!(member.object_names(), [""; 0], "and what these have owned goes with them");
 }
 
 #[test]
@@ -69,10 +69,10 @@ fn orphans_are_not_forgotten_when_their_deletion_fails() {
     let Some(Task::Submit { concern, .. }) = task else { panic!("it is not seen") };
     member.manager.done(concern, Err(None), now);
     member.settle();
-    assert_eq!(member.left(), ["a"], "a full disk is not tried again at once");
-    member.ahead += 1000;
+    assert_eq!(member.object_names(), ["a"], "a full disk is not tried again at once");
+    member.clock_offset += 1000;
     member.settle();
-    assert_eq!(member.left(), [""; 0]);
+    assert_eq!(member.object_names(), [""; 0]);
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn an_owner_that_goes_in_the_foreground_waits_for_what_it_owns() {
     member.settle();
     member.delete(&map("a"));
     member.settle();
-    assert_eq!(member.left(), ["a", "b"]);
+    assert_eq!(member.object_names(), ["a", "b"]);
     let delete = DeleteObject { key: map("b"), uid: None, unchanged_since: None, released: true };
     member.command(Body::DeleteObject(delete)).into_result().expect("it is there");
     member.settle();
-    assert_eq!(member.left(), [""; 0]);
+    assert_eq!(member.object_names(), [""; 0]);
 }
 
 /// Returns an answer that carries a text.
@@ -133,11 +133,12 @@ fn questions_are_asked_once_for_each_step() {
     let object = key("asks", "team", "a");
     member.put(&object, &[], &[]);
     member.settle();
-    let status = member.state.tables().objects.get(&object).and_then(|one| one.status.clone());
+    let status =
+        member.state.tables().objects.get(&object).and_then(|object| object.status.clone());
     assert_eq!((status.as_deref(), member.commands), (Some("XXX"), 3));
 }
 
-/// Writes the size of its object into its status, and at last what a service says.
+/// Writes the size of its object into the status, until a service's answer replaces it.
 struct Sizes;
 
 impl Controller for Sizes {
@@ -150,8 +151,8 @@ impl Controller for Sizes {
             return Outcome::default();
         }
         let question = Question::Suggestions { started: 0 };
-        let said = view.answers.get(&question).and_then(text_of);
-        let status = said.unwrap_or_else(|| view.object.json.len().to_string());
+        let answered_text = view.answers.get(&question).and_then(text_of);
+        let status = answered_text.unwrap_or_else(|| view.object.json.len().to_string());
         let step = Step { status: Some(status), ..Step::default() };
         Outcome { step, questions: vec![question], ..Outcome::default() }
     }
@@ -187,6 +188,6 @@ fn an_answer_that_comes_while_a_command_is_on_its_way_is_not_lost() {
     member.manager.done(concern, Ok(()), now);
     member.reply = answer("second");
     member.settle();
-    let status = member.state.tables().objects.get(&at).and_then(|one| one.status.clone());
+    let status = member.state.tables().objects.get(&at).and_then(|object| object.status.clone());
     assert_eq!(status.as_deref(), Some("first"));
 }

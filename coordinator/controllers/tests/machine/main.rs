@@ -1,4 +1,4 @@
-//! Controllers over a state, with decide() and apply() as in a member.
+//! Tests that run the controllers against a state, with decide() and apply() as in a member.
 
 mod experiments;
 mod general;

@@ -1,17 +1,18 @@
-//! A member whose controllers do what follows.
+//! An in-memory member that runs controllers.
 
 use muster_controllers::{Answer, Controller, Manager, Task};
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_state::{Body, Command, DeleteObject, Index, Policy, PutObject, Reply, State, decide};
 use serde_json::Value;
 
-/// A lone member without a disk.
+/// The only member of a cluster, without storage.
 pub(crate) struct Member {
     pub(crate) state: State,
     pub(crate) manager: Manager,
     pub(crate) commands: usize,
-    /// Beyond the index of the state, by which the clock goes otherwise.
-    pub(crate) ahead: u64,
+    /// An offset of the clock in milliseconds. Otherwise the clock advances by one for each
+    /// command.
+    pub(crate) clock_offset: u64,
     /// The answer to every question.
     pub(crate) reply: Answer,
 }
@@ -27,7 +28,7 @@ impl Member {
             state: State::new(),
             manager: Manager::new(controllers),
             commands: 0,
-            ahead: 0,
+            clock_offset: 0,
             reply: Answer::Unavailable("no service".into()),
         };
         let (id, address) = (muster_model::MemberId(1), "a:1".into());
@@ -37,7 +38,7 @@ impl Member {
     }
 
     pub(crate) fn now(&self) -> Timestamp {
-        Timestamp(self.state.applied().0 + self.ahead)
+        Timestamp(self.state.applied().0 + self.clock_offset)
     }
 
     pub(crate) fn command(&mut self, body: Body) -> Reply {
@@ -87,7 +88,7 @@ impl Member {
         self.command(Body::DeleteObject(delete)).into_result().expect("it is there");
     }
 
-    /// Does what follows until nothing does.
+    /// Performs the manager's tasks until there are none.
     pub(crate) fn settle(&mut self) {
         for _ in 0..1000 {
             let now = self.now();
@@ -112,7 +113,7 @@ impl Member {
         panic!("it does not come to an end");
     }
 
-    pub(crate) fn left(&self) -> Vec<&str> {
+    pub(crate) fn object_names(&self) -> Vec<&str> {
         self.state.tables().objects.iter().map(|(key, _)| &*key.name).collect()
     }
 }

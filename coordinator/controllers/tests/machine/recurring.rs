@@ -38,7 +38,7 @@ fn start(fields: &Value) -> Member {
 }
 
 fn advance_to(member: &mut Member, second: u64) {
-    member.ahead = second * 1000;
+    member.clock_offset = second * 1000;
     member.settle();
 }
 
@@ -134,6 +134,6 @@ fn deleting_a_recurring_run_deletes_its_runs() {
     assert_eq!(scheduled_seconds(&member), [60, 120]);
     member.delete(&recurring_key());
     member.settle();
-    assert!(member.left().is_empty() && member.state.tables().jobs.is_empty());
+    assert!(member.object_names().is_empty() && member.state.tables().jobs.is_empty());
     assert_eq!((member.manager.tracked_objects(), member.manager.wakes_at()), (0, None));
 }

@@ -218,10 +218,10 @@ fn with_deadline() -> Value {
 #[test]
 fn a_run_fails_at_its_deadline() {
     let (mut member, _) = start(&with_deadline());
-    member.ahead += 59_000;
+    member.clock_offset += 59_000;
     member.settle();
     assert_eq!(status(&member, "a").state, state::RUNNING);
-    member.ahead += 1_000;
+    member.clock_offset += 1_000;
     member.settle();
     let status = status(&member, "a");
     assert!(
@@ -261,7 +261,7 @@ fn a_run_reports_a_full_quota_and_continues_without_it() {
     assert!(waiting.error.contains("requested: pods=1") && node.ran.is_empty(), "{waiting:?}");
 
     member.delete(&quota);
-    member.ahead += 10_000;
+    member.clock_offset += 10_000;
     node.finish(&mut member, echo);
     assert_eq!(status(&member, "a").state, state::SUCCEEDED);
 }
@@ -274,5 +274,5 @@ fn the_manager_keeps_nothing_of_a_run_that_is_deleted_while_it_runs() {
     member.delete(&run_key("a"));
     member.settle();
     assert_eq!((member.manager.tracked_objects(), member.manager.wakes_at()), (0, None));
-    assert!(arguments(&member).is_empty() && member.left().is_empty());
+    assert!(arguments(&member).is_empty() && member.object_names().is_empty());
 }

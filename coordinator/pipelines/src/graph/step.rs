@@ -9,7 +9,7 @@ use crate::cache;
 use crate::contract::{Attempt, Contract, StepId};
 use crate::error::TaskError;
 use crate::placeholders::Placeholders;
-use crate::platform::{CREATE_CLAIM, WORKSPACE};
+use crate::platform::{CREATE_CLAIM_IMAGE, WORKSPACE};
 use crate::program;
 use crate::run::{Program, Record, Step, TaskProgress, TaskState};
 use crate::spec::{Component, Container, Importer, ParameterType, Task};
@@ -33,17 +33,17 @@ impl Evaluator<'_> {
         }
         let mut with_defaults = inputs.clone();
         apply_defaults(component, &mut with_defaults);
-        let first = Attempt { of_run: self.run.retries, of_step: 0 };
+        let first = Attempt { run_retries: self.run.retries, step_retries: 0 };
         let (attempt, mut record) = (self.latest_attempt)(path).unzip();
         let (mut attempt, mut not_before) = (attempt.unwrap_or(first), 0);
         if let Some(Record::Failed { at: Some(at), .. }) = record
-            && let Some(delay) = task.retry_policy.delay(attempt.of_step)
+            && let Some(delay) = task.retry_policy.delay(attempt.step_retries)
         {
-            attempt.of_step += 1;
+            attempt.step_retries += 1;
             (record, not_before) = (None, at.saturating_add(delay));
         }
         if let Some(Record::Succeeded { files }) = &record
-            && attempt.of_run < first.of_run
+            && attempt.run_retries < first.run_retries
             && Contract::values(&component.output_definitions.parameters, files).is_err()
         {
             (attempt, record) = (first, None);
@@ -71,7 +71,8 @@ impl Evaluator<'_> {
                 let has_started = attempt != first;
                 let state = if has_started { TaskState::Running } else { TaskState::Pending };
                 let mut containers = executors.values().flat_map(|executor| &executor.container);
-                let creates_claims = containers.any(|container| container.image == CREATE_CLAIM);
+                let creates_claims =
+                    containers.any(|container| container.image == CREATE_CLAIM_IMAGE);
                 prepare_step(task, container, path, &contract, inputs, creates_claims).map(|step| {
                     Evaluation {
                         start: vec![Step { not_before, ..step }],
@@ -168,7 +169,7 @@ fn evaluate_record(record: Record, contract: &Contract<'_>) -> Result<Evaluation
         Record::Cached { files, .. } => {
             Evaluation { outputs: contract.outputs(&files)?, ..Evaluation::new(TaskState::Cached) }
         }
-        Record::Failed { why, .. } => Evaluation::with_reason(TaskState::Failed, why),
+        Record::Failed { reason, .. } => Evaluation::with_reason(TaskState::Failed, reason),
         Record::Canceled => Evaluation::with_reason(TaskState::Canceled, "it was stopped"),
     };
     Ok(Evaluation { has_started: true, ..evaluation })

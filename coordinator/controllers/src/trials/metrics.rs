@@ -1,21 +1,22 @@
-//! Which metrics of a trial's job are read, and where.
+//! Determines which metrics are collected from a trial's job, and from where.
 
 use muster_kinds::experiment::{TrialSpec, filter};
 use muster_kinds::{Admitted, replica_labels};
 use muster_model::{MetricsFormat, MetricsSource, MetricsSpec, Millis, Rank};
 use serde_json::Value;
 
-/// How often metrics are reported while the trial runs.
-const EVERY: Millis = Millis(1_000);
+/// The interval at which metrics are reported while the trial runs.
+const REPORT_INTERVAL: Millis = Millis(1_000);
 
-/// `None`: none, because somebody else collects them.
-pub(super) fn wanted(spec: &TrialSpec, job: &Admitted) -> Option<MetricsSpec> {
+/// Returns how to collect the trial's metrics, or `None` if its Prometheus collector has no valid
+/// port.
+pub(super) fn metrics_spec(spec: &TrialSpec, job: &Admitted) -> Option<MetricsSpec> {
     let objective = &spec.objective;
     let additional = objective.additional_metric_names.iter();
     let names = [&objective.objective_metric_name].into_iter().chain(additional);
     let names = names.cloned().collect();
     let source = source(&spec.metrics_collector)?;
-    Some(MetricsSpec { rank: rank(spec, job), names, source, every: EVERY })
+    Some(MetricsSpec { rank: primary_rank(spec, job), names, source, every: REPORT_INTERVAL })
 }
 
 fn source(collector: &Value) -> Option<MetricsSource> {
@@ -43,8 +44,9 @@ fn source(collector: &Value) -> Option<MetricsSource> {
     })
 }
 
-/// The first replica with the labels of the primary pod, or with the primary container.
-fn rank(spec: &TrialSpec, job: &Admitted) -> Rank {
+/// Returns the first rank that has the primary container, preferring one that also has the primary
+/// pod's labels.
+fn primary_rank(spec: &TrialSpec, job: &Admitted) -> Rank {
     let gang = &job.gang;
     let wanted = spec.primary_pod_labels.as_object();
     let has_labels = |rank: Rank| {
