@@ -1,4 +1,4 @@
-//! Deciding a batch of commands into one entry.
+//! Decides a batch of commands, whose changes become one log entry.
 
 use std::collections::VecDeque;
 
@@ -10,20 +10,21 @@ use muster_state::{
 use crate::host::Host;
 use crate::refused::{Outcome, Refused};
 
-/// An entry holds at most this many commands,
+/// Maximum number of commands in one entry.
 const MAX_COMMANDS: usize = 1024;
-/// and about this many bytes of changes, or one command that needs more,
-const MAX_BYTES: usize = 1 << 20;
-/// which is refused beyond this: an entry and its envelope travel in one message.
+/// A batch takes no further command once its changes reach this size.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// A command with larger changes is rejected, because an entry and its envelope must fit in one
+/// message.
 const MAX_COMMAND_BYTES: usize = 14 << 20;
-/// The most that an entry may measure, in bytes.
-pub const MAX_ENTRY_BYTES: usize = MAX_COMMAND_BYTES + MAX_BYTES;
+/// Maximum size of an entry, in bytes.
+pub const MAX_ENTRY_BYTES: usize = MAX_COMMAND_BYTES + MAX_BATCH_BYTES;
 
 /// A command that waits to be decided.
-pub(crate) struct Waiting<R> {
+pub(crate) struct QueuedCommand<R> {
     pub(crate) request: Option<RequestId>,
     pub(crate) body: Body,
-    /// Nobody waits for what a member asks of itself.
+    /// `None` for a command that the member issued itself.
     pub(crate) reply: Option<R>,
 }
 
@@ -35,10 +36,10 @@ pub(crate) struct Batch<R> {
 }
 
 impl<R> Batch<R> {
-    /// Decides as many of the waiting commands as go into one entry, and a tick if one is due. The state is moved on to
-    /// what it will be when the entry at `index` is committed.
+    /// Decides a tick, if one is due, and as many queued commands as fit in one entry. Advances
+    /// `state` to what it will be once the entry at `index` is committed.
     pub(crate) fn decide(
-        waiting: &mut VecDeque<Waiting<R>>,
+        queue: &mut VecDeque<QueuedCommand<R>>,
         state: &mut State,
         policy: &Policy,
         index: Index,
@@ -49,20 +50,22 @@ impl<R> Batch<R> {
         let mut bytes = 0;
         if state.next_due().is_some_and(|due| due <= now) {
             let command = Command { request: None, at: now, body: Body::Tick };
-            bytes += batch.take(state, policy, index, &command).1;
+            bytes += batch.add(state, policy, index, &command).1;
         }
-        while batch.replies.len() < MAX_COMMANDS && bytes < MAX_BYTES {
-            let Some(Waiting { request, body, reply }) = waiting.pop_front() else { break };
+        while batch.replies.len() < MAX_COMMANDS && bytes < MAX_BATCH_BYTES {
+            let Some(QueuedCommand { request, body, reply }) = queue.pop_front() else { break };
             let request = request.filter(|_| !seeded_bug("forget_requests"));
             let command = Command { request, at: now, body };
-            let (answer, size) = batch.take(state, policy, index, &command);
+            let (outcome, size) = batch.add(state, policy, index, &command);
             bytes += size;
-            batch.replies.push((reply, answer));
+            batch.replies.push((reply, outcome));
         }
         batch
     }
 
-    fn take(
+    /// Decides one command and adds it to the batch. Returns its outcome and the size of its
+    /// changes.
+    fn add(
         &mut self,
         state: &mut State,
         policy: &Policy,
@@ -80,33 +83,33 @@ impl<R> Batch<R> {
             state.apply(index, &changes);
             self.changes.append(changes);
         }
-        let answer = match reply {
+        let outcome = match reply {
             Reply::Accepted(accepted) => Ok(accepted),
             Reply::Rejected(reason) => Err(Refused::Rejected(reason)),
         };
-        (answer, bytes)
+        (outcome, bytes)
     }
 
-    /// The entry is committed (or there was nothing to commit): everybody is answered.
+    /// Sends all replies. Call this once the entry is committed, or if there was nothing to commit.
     pub(crate) fn answer<H: Host<Reply = R>>(self, host: &mut H) {
-        for (reply, answer) in self.replies {
+        for (reply, outcome) in self.replies {
             if let Some(reply) = reply {
-                host.answer(reply, answer);
+                host.answer(reply, outcome);
             }
         }
     }
 
-    /// What no member may do: `answer_before_commit`.
+    /// Sends the replies too early. Only the seeded bug `answer_before_commit` calls this.
     pub(crate) fn answer_now<H: Host<Reply = R>>(mut self, host: &mut H) -> Self {
-        for (reply, answer) in &mut self.replies {
+        for (reply, outcome) in &mut self.replies {
             if let Some(reply) = reply.take() {
-                host.answer(reply, answer.clone());
+                host.answer(reply, outcome.clone());
             }
         }
         self
     }
 
-    /// The outcome is not known.
+    /// Fails every command of the batch with `error`.
     pub(crate) fn fail<H: Host<Reply = R>>(self, error: &Refused, host: &mut H) {
         for (reply, _) in self.replies {
             if let Some(reply) = reply {
@@ -115,7 +118,7 @@ impl<R> Batch<R> {
         }
     }
 
-    /// How many commands were decided.
+    /// Returns the number of commands in the batch.
     pub(crate) fn len(&self) -> usize {
         self.replies.len()
     }

@@ -1,4 +1,4 @@
-//! What a member does when another one has died.
+//! Fast failover after the death of another member.
 
 use muster_consensus::MemberId;
 
@@ -7,9 +7,10 @@ use crate::member::Member;
 // === impl Member: failover ===
 
 impl<R, L> Member<R, L> {
-    /// The process of another member has died, which is more than that it cannot be reached: see
-    /// [`muster_consensus::Node::report_dead`]. If it led, the others replace it without waiting for a timeout.
-    pub fn died(&mut self, member: MemberId) {
+    /// Reports that another member's process has died, which is a stronger claim than being
+    /// unreachable: see [`muster_consensus::Node::report_dead`]. If it was the leader, the others
+    /// replace it without waiting for a timeout.
+    pub fn report_dead(&mut self, member: MemberId) {
         self.node.report_dead(member);
     }
 }

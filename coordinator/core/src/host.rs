@@ -1,4 +1,4 @@
-//! What a member needs of the machine that it runs on.
+//! The I/O interface between a member and the machine it runs on.
 
 use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
 use muster_state::{Changes, Effect, State};
@@ -6,14 +6,15 @@ use muster_state::{Changes, Effect, State};
 use crate::member::RoleView;
 use crate::refused::{NoRoom, Outcome, Refused};
 
-/// Disk, network and callers of a member. Everything is done when a method returns, except for [`Host::send`], whose messages
-/// may be lost, late, doubled and out of order, and for [`Host::snapshot`], which takes its time.
+/// A member's disk, network and callers. All methods are synchronous except [`Host::send`], whose
+/// messages may be lost, delayed, duplicated or reordered, and [`Host::snapshot`], which works in
+/// the background.
 pub trait Host {
-    /// What a caller of a command is answered through.
+    /// The handle for replying to a command.
     type Reply;
-    /// Who waits for the state.
+    /// The handle for replying to a read.
     type Read;
-    /// Why a disk cannot be used any more.
+    /// A fatal disk error.
     type Error: std::error::Error;
 
     /// Sends messages to peers.
@@ -25,80 +26,82 @@ pub trait Host {
     /// The member must stop.
     fn persist(&mut self, write: &Write) -> Result<(), Self::Error>;
 
-    /// Makes a write with a snapshot durable: the snapshot (which arrived before the message that names it) replaces
-    /// log and state. Answers the state that it holds.
+    /// Makes a write with a snapshot durable and returns the snapshot's state. The snapshot, which
+    /// arrived before the message that refers to it, replaces the log and the state.
     ///
     /// # Errors
     /// The member must stop.
     fn install(&mut self, snapshot: &Snapshot, write: &Write) -> Result<State, Self::Error>;
 
-    /// An entry was committed and applied; `state` is what came of it, and what callers are answered next may be read from
-    /// it. Need not be durable: the log is.
+    /// Called after an entry was committed and applied. `state` is the result, and later replies
+    /// may be read from it. It need not be made durable, because the log already is.
     fn applied(&mut self, at: Position, changes: &Changes, state: &State);
 
-    /// Whether there is room for changes.
+    /// Checks that the disk has space for further changes.
     ///
     /// # Errors
     /// The disk is nearly full.
-    fn room(&mut self) -> Result<(), NoRoom>;
+    fn check_free_space(&mut self) -> Result<(), NoRoom>;
 
-    /// Whether so much has happened that a snapshot should be written.
+    /// Whether the log has grown enough for a new snapshot.
     fn snapshot_is_due(&self) -> bool;
 
-    /// Begins to write a snapshot of a state. Does nothing while another one is being written.
+    /// Starts writing a snapshot of `state`. Does nothing while another snapshot is being written.
     fn snapshot(&mut self, meta: &SnapshotMeta, state: &State);
 
-    /// When the snapshot that was begun is durable: lets the log on disk forget what is long before it, and answers up to
-    /// where the log may be forgotten in memory, too. Answers so once for each snapshot; never for one that there was no
-    /// room for, or that an [installed](Host::install) one has overtaken.
+    /// If the started snapshot has become durable, compacts the log on disk and returns the index
+    /// up to which the in-memory log may be compacted. Returns an index once per snapshot, and
+    /// never for a snapshot that ran out of space or was superseded by an
+    /// [installed](Host::install) one.
     ///
     /// # Errors
     /// The member must stop.
     fn snapshot_written(&mut self) -> Result<Option<Index>, Self::Error>;
 
-    /// The newest durable snapshot that is a point of the log, if any.
+    /// Returns the newest durable snapshot that corresponds to a log position.
     fn newest_snapshot(&self) -> Option<SnapshotMeta>;
 
-    /// Answers a caller.
+    /// Replies to a command.
     fn answer(&mut self, reply: Self::Reply, outcome: Outcome);
 
-    /// Hands out the committed state, or tells why not. What is made of it is made elsewhere: a member that renders a large
-    /// answer sends no heartbeats meanwhile.
-    fn hand_out(&mut self, read: Self::Read, state: Result<&State, Refused>);
+    /// Replies to a read with the committed state or an error. Responses must be rendered on
+    /// another thread, because a busy member sends no heartbeats.
+    fn answer_read(&mut self, read: Self::Read, state: Result<&State, Refused>);
 
-    /// What a commit means for others: hints, which can be recomputed from the state at any time.
+    /// Publishes the effects of a commit. They are hints that can be recomputed from the state at
+    /// any time.
     fn publish(&mut self, effects: &[Effect]);
 
-    /// Role, term or leader have changed.
+    /// Called when the role, the term or the leader has changed.
     fn role_changed(&mut self, view: RoleView);
 
-    /// Something worth counting has happened.
-    fn note(&mut self, note: Note) {
-        let _ = note;
+    /// Records an event for metrics.
+    fn observe(&mut self, event: HostEvent) {
+        let _ = event;
     }
 }
 
-/// Something worth counting.
+/// An event that the host may record in its metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Note {
-    /// An entry with so many commands was decided and proposed.
+pub enum HostEvent {
+    /// An entry was decided and proposed.
     Proposed {
-        /// How many commands it holds.
+        /// The number of commands in the entry.
         commands: usize,
     },
     /// An entry was committed and applied.
     Committed {
-        /// Which.
+        /// The index of the entry.
         index: Index,
         /// Whether this member proposed it.
         ours: bool,
     },
-    /// So many commands were refused.
+    /// This many commands were decided without producing an entry.
     Refused(usize),
-    /// So many commands wait.
-    Waiting(usize),
+    /// The current length of the command queue.
+    Queued(usize),
     /// A snapshot was written.
     SnapshotWritten,
-    /// The leadership was lost with an entry in flight.
-    FlightLost,
+    /// Leadership was lost while an entry was in flight.
+    InFlightLost,
 }

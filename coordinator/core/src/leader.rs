@@ -1,8 +1,9 @@
-//! What a leader does by itself beside deciding. It declares nodes unreachable whose agents are silent for a lease, gives up
-//! what those must have stopped by now, answers heartbeats, and says when to plan.
+//! The leader's background duties. It declares a node unreachable when the agent's lease expires,
+//! gives up the jobs that such an agent must have stopped by now, acknowledges heartbeats, and
+//! decides when to run the planner.
 //!
-//! Nothing here waits. The daemon and the simulator tell it what happens, do the [`Task`]s that it names, and tell it what has
-//! come of them. What it knows belongs to one leadership.
+//! Nothing here blocks. The daemon and the simulator report events, run the returned [`Task`]s and
+//! report their results. All state belongs to one term of leadership.
 
 mod contacts;
 mod pace;
@@ -12,80 +13,84 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_model::{Millis, NodeId};
 use muster_state::{CutOff, HeldUp, State};
 
-pub use contacts::Beat;
 use contacts::Contacts;
-use pace::Pace;
+pub use contacts::Heartbeat;
+use pace::PlanPacer;
 
-/// Heartbeats are collected for so long: a thousand agents cost the majority twenty rounds a second.
-const TOGETHER: Millis = Millis(50);
-/// After something that passes, such as a full disk, what failed is tried again.
-const TRY_AGAIN: Millis = Millis(500);
-/// How often leases, and what unreachable nodes hold up, are looked at in the length of a lease.
-const LOOKS_PER_LEASE: u64 = 8;
+/// Heartbeats are batched for this long, so that even a thousand agents cause only twenty quorum
+/// rounds per second.
+const HEARTBEAT_WINDOW: Millis = Millis(50);
+/// Delay before planning is retried after a transient failure, such as a full disk.
+const PLAN_RETRY_INTERVAL: Millis = Millis(500);
+/// How many times per lease duration the leader checks leases and the jobs on unreachable nodes.
+const CHECKS_PER_LEASE: u64 = 8;
 
-/// Something that a leader has to do now. `A` is what an agent's heartbeat is answered through.
+/// Work that the leader must do now. `A` is the handle for acknowledging an agent's heartbeat.
 #[derive(Debug)]
 pub enum Task<A> {
-    /// Ask a majority whether this member still leads, and tell [`LeaderServices::confirmed`].
-    Confirm,
-    /// Tell an agent that this heartbeat was heard.
-    Answer(A, u64),
-    /// Commit that a node is unreachable, and tell [`LeaderServices::declared`].
-    Declare(NodeId),
-    /// An agent came back just when its node was declared unreachable. If the node is still not ready, the agent must begin
-    /// another session.
-    Renew(NodeId),
-    /// Look with [`Lost::find`] at what these nodes hold up, and tell [`LeaderServices::found`].
-    FindLost(Vec<NodeId>),
-    /// Commit that these jobs are given up. It follows again if that fails.
+    /// Confirm leadership with a majority, then call [`LeaderServices::confirmed`].
+    ConfirmLeadership,
+    /// Acknowledge the heartbeat with this number.
+    Acknowledge(A, u64),
+    /// Commit that a node is unreachable, then call [`LeaderServices::declared`].
+    DeclareUnreachable(NodeId),
+    /// An agent reconnected just as its node was declared unreachable. If the node is still not
+    /// ready, the agent must open a new session.
+    RenewSession(NodeId),
+    /// Call [`UnreachableNode::find`] for these nodes and pass the result to
+    /// [`LeaderServices::found`].
+    FindBlockedJobs(Vec<NodeId>),
+    /// Commit that these jobs are given up. The task is issued again if the commit fails.
     GiveUp(CutOff),
-    /// Find places for gangs, on nodes that have a session alone, and tell [`LeaderServices::planned`]. A node counts as
-    /// ready for a whole lease after its agent was last heard: an agent that is gone would hold up the whole gang.
+    /// Place gangs on these nodes, which have a session, then call [`LeaderServices::planned`].
+    /// Readiness is not enough: a node stays ready for a whole lease after its agent was last
+    /// heard, and a missing agent would block the whole gang.
     Plan(BTreeSet<NodeId>),
 }
 
-/// What is known of a node that was declared unreachable.
+/// A node that was declared unreachable, and the jobs that it blocks.
 #[derive(Debug, Clone)]
-pub struct Lost {
+pub struct UnreachableNode {
     node: NodeId,
     is_known: bool,
-    holds: Option<HeldUp>,
+    blocked: Option<HeldUp>,
 }
 
-impl Lost {
-    /// Looks at what such nodes hold up.
+impl UnreachableNode {
+    /// Looks up the jobs that each of `nodes` blocks.
     #[must_use]
     pub fn find(state: &State, nodes: &[NodeId]) -> Vec<Self> {
-        let look = |node: &NodeId| Self {
+        let lookup = |node: &NodeId| Self {
             node: *node,
             is_known: state.node(*node).is_some(),
-            holds: state.held_up(*node),
+            blocked: state.held_up(*node),
         };
-        nodes.iter().map(look).collect()
+        nodes.iter().map(lookup).collect()
     }
 }
 
-/// A heartbeat that waits for its answer.
+/// A heartbeat that is not acknowledged yet.
 #[derive(Debug)]
-struct Waiting<A> {
+struct PendingHeartbeat<A> {
     number: u64,
     answer: A,
 }
 
-/// See the module. Moments are milliseconds of a monotonic clock, from wherever it begins.
+/// Schedules the leader's background duties. Times are milliseconds of a monotonic clock with an
+/// arbitrary origin.
 #[derive(Debug)]
 pub struct LeaderServices<A> {
     leads: bool,
     contacts: Contacts,
-    /// When to look at leases next, while any agent has no session.
-    look_at: Option<Millis>,
-    finding: bool,
-    /// The newest heartbeat of each node that is to be answered, and since when there are any.
-    beats: BTreeMap<NodeId, Waiting<A>>,
+    /// When to check leases next. Set while any agent has no session.
+    check_at: Option<Millis>,
+    lookup_running: bool,
+    /// The newest unacknowledged heartbeat of each node.
+    heartbeats: BTreeMap<NodeId, PendingHeartbeat<A>>,
     confirm_at: Option<Millis>,
-    /// Those for which a majority is being asked.
-    confirming: Option<BTreeMap<NodeId, Waiting<A>>>,
-    pace: Pace,
+    /// Heartbeats that wait for the running leadership confirmation.
+    confirming: Option<BTreeMap<NodeId, PendingHeartbeat<A>>>,
+    pace: PlanPacer,
     plan_at: Option<Millis>,
     planning: bool,
 }
@@ -93,25 +98,26 @@ pub struct LeaderServices<A> {
 // === impl LeaderServices: leadership and sessions ===
 
 impl<A> LeaderServices<A> {
-    /// Of a member that does not lead yet, with leases of this length for agents.
+    /// Creates the services of a member that is not the leader yet. `lease` is the agents' lease
+    /// duration.
     #[must_use]
     pub fn new(lease: Millis) -> Self {
         Self {
             leads: false,
             contacts: Contacts::new(lease),
-            look_at: None,
-            finding: false,
-            beats: BTreeMap::new(),
+            check_at: None,
+            lookup_running: false,
+            heartbeats: BTreeMap::new(),
             confirm_at: None,
             confirming: None,
-            pace: Pace::default(),
+            pace: PlanPacer::default(),
             plan_at: None,
             planning: false,
         }
     }
 
-    /// This member begins to lead. These are all nodes, and whether each is ready, and those that have a session already.
-    pub fn began(
+    /// Starts leading. `nodes` lists all nodes with their readiness; `connected` have a session.
+    pub fn start_leading(
         &mut self,
         nodes: impl IntoIterator<Item = (NodeId, bool)>,
         connected: impl IntoIterator<Item = NodeId>,
@@ -123,52 +129,52 @@ impl<A> LeaderServices<A> {
                 self.contacts.attached(node);
             }
         }
-        self.contacts.began(nodes, now);
-        self.look_later(now);
-        // Whatever waits is planned by the new leader.
+        self.contacts.start_leading(nodes, now);
+        self.schedule_lease_check(now);
+        // The new leader plans all pending jobs.
         self.plan_at = Some(now);
     }
 
-    /// This member leads no longer.
-    pub fn ended(&mut self) {
+    /// Resets everything after this member has lost leadership.
+    pub fn stop_leading(&mut self) {
         *self = Self::new(self.contacts.lease());
     }
 
-    /// A node has a session.
+    /// Records that a node's agent has opened a session.
     pub fn attached(&mut self, node: NodeId, now: Millis) {
         self.contacts.attached(node);
-        // Gangs may have waited for just this node.
-        self.ask_for_plan(now);
+        // Pending gangs may fit on this node.
+        self.request_plan(now);
     }
 
-    /// A node's session is gone.
+    /// Records that a node's session has ended.
     pub fn detached(&mut self, node: NodeId, now: Millis) {
         self.contacts.detached(node, now);
-        self.look_later(now);
+        self.schedule_lease_check(now);
     }
 
-    /// A node was registered for a session that had ended by then.
+    /// Records that a node's registration was committed after its session had ended.
     pub fn registered(&mut self, node: NodeId, now: Millis) {
         self.contacts.registered(node, now);
-        self.look_later(now);
+        self.schedule_lease_check(now);
     }
 
-    /// A heartbeat has come.
-    pub fn heard(&mut self, node: NodeId, beat: Beat, answer: A, now: Millis) {
-        self.contacts.heard(node, beat, now);
-        self.beats.insert(node, Waiting { number: beat.number, answer });
-        self.confirm_at.get_or_insert(Millis(now.0 + TOGETHER.0));
+    /// Records a heartbeat, to be acknowledged through `answer`.
+    pub fn heartbeat_received(&mut self, node: NodeId, beat: Heartbeat, answer: A, now: Millis) {
+        self.contacts.heartbeat_received(node, beat, now);
+        self.heartbeats.insert(node, PendingHeartbeat { number: beat.number, answer });
+        self.confirm_at.get_or_insert(Millis(now.0 + HEARTBEAT_WINDOW.0));
     }
 
-    /// Planning may find something.
-    pub fn ask_for_plan(&mut self, now: Millis) {
+    /// Requests a planning round.
+    pub fn request_plan(&mut self, now: Millis) {
         self.plan_at.get_or_insert(now);
     }
 
-    fn look_later(&mut self, now: Millis) {
+    fn schedule_lease_check(&mut self, now: Millis) {
         if self.contacts.any_absent() {
-            let pause = self.contacts.lease().0 / LOOKS_PER_LEASE;
-            self.look_at.get_or_insert(Millis(now.0 + pause));
+            let pause = self.contacts.lease().0 / CHECKS_PER_LEASE;
+            self.check_at.get_or_insert(Millis(now.0 + pause));
         }
     }
 }
@@ -176,24 +182,25 @@ impl<A> LeaderServices<A> {
 // === impl LeaderServices: tasks ===
 
 impl<A> LeaderServices<A> {
-    /// What is to be done now. `submissions` counts those of clients since the start.
+    /// Returns the tasks that are due. `submissions` is the total number of client submissions so
+    /// far.
     pub fn due(&mut self, now: Millis, submissions: u64) -> Vec<Task<A>> {
         let mut tasks = Vec::new();
         if !self.leads {
             return tasks;
         }
         let is_due = |at: &mut Millis| *at <= now;
-        if self.look_at.take_if(is_due).is_some() {
-            tasks.extend(self.contacts.ended(now).into_iter().map(Task::Declare));
-            let lost: Vec<NodeId> = self.contacts.declared().collect();
-            if !lost.is_empty() && !std::mem::replace(&mut self.finding, true) {
-                tasks.push(Task::FindLost(lost));
+        if self.check_at.take_if(is_due).is_some() {
+            tasks.extend(self.contacts.take_expired(now).into_iter().map(Task::DeclareUnreachable));
+            let unreachable: Vec<NodeId> = self.contacts.declared().collect();
+            if !unreachable.is_empty() && !std::mem::replace(&mut self.lookup_running, true) {
+                tasks.push(Task::FindBlockedJobs(unreachable));
             }
-            self.look_later(now);
+            self.schedule_lease_check(now);
         }
         if self.confirming.is_none() && self.confirm_at.take_if(is_due).is_some() {
-            self.confirming = Some(std::mem::take(&mut self.beats));
-            tasks.push(Task::Confirm);
+            self.confirming = Some(std::mem::take(&mut self.heartbeats));
+            tasks.push(Task::ConfirmLeadership);
         }
         if !self.planning && self.plan_at.take_if(is_due).is_some() {
             match self.pace.plan_now(now, submissions) {
@@ -207,50 +214,58 @@ impl<A> LeaderServices<A> {
         tasks
     }
 
-    /// When something is due next, unless something happens before.
+    /// Returns when the next task is due, if no event arrives first.
     #[must_use]
-    pub fn wakes_at(&self) -> Option<Millis> {
+    pub fn next_deadline(&self) -> Option<Millis> {
         let confirm = self.confirm_at.filter(|_| self.confirming.is_none());
         let plan = self.plan_at.filter(|_| !self.planning);
-        [self.look_at, confirm, plan].into_iter().flatten().min().filter(|_| self.leads)
+        [self.check_at, confirm, plan].into_iter().flatten().min().filter(|_| self.leads)
     }
 
-    /// Whether a majority has confirmed that this member leads. If so, the heartbeats from before that are answered. An agent
-    /// takes an answer as proof that its leader led when the heartbeat was sent, so that nobody else gives its replicas up.
+    /// Records whether a majority has confirmed this member's leadership. If so, acknowledges the
+    /// heartbeats that arrived before the confirmation started. An agent takes the acknowledgement
+    /// as proof that this member was the leader when the heartbeat was sent, so no other member can
+    /// give up its replicas.
     pub fn confirmed(&mut self, leads: bool, now: Millis) -> Vec<Task<A>> {
         let confirmed = self.confirming.take().unwrap_or_default();
         if !leads {
-            // Nothing is proved. The agents will ask whoever leads.
+            // Leadership is not confirmed. The agents will contact the actual leader.
             return Vec::new();
         }
-        let answer = |(node, Waiting { number, answer })| {
-            self.contacts.answers(node, number, now);
-            Task::Answer(answer, number)
+        let answer = |(node, PendingHeartbeat { number, answer })| {
+            self.contacts.heartbeat_acknowledged(node, number, now);
+            Task::Acknowledge(answer, number)
         };
         confirmed.into_iter().map(answer).collect()
     }
 
-    /// Whether it is committed that a node is unreachable. If not, it is tried again.
+    /// Records the result of [`Task::DeclareUnreachable`]. A failed commit is retried.
     pub fn declared(&mut self, node: NodeId, is_committed: bool) -> Option<Task<A>> {
         if !is_committed {
-            self.contacts.not_declared(node);
+            self.contacts.declaration_failed(node);
         }
-        // It may have come back just then, have seen that it was ready still, and have been declared after that.
-        (is_committed && self.contacts.is_present(node)).then_some(Task::Renew(node))
+        // The agent may have reconnected and seen its node still ready just before the declaration
+        // was committed.
+        (is_committed && self.contacts.is_present(node)).then_some(Task::RenewSession(node))
     }
 
-    /// What unreachable nodes hold up; nothing if that could not be found. What their agents must have stopped is given up.
-    pub fn found(&mut self, lost: Vec<Lost>, now: Millis) -> Vec<Task<A>> {
-        self.finding = false;
-        lost.into_iter().filter_map(|lost| self.give_up(lost, now)).map(Task::GiveUp).collect()
+    /// Takes the result of [`Task::FindBlockedJobs`], which is empty if the lookup failed, and
+    /// gives up the jobs that the agents must have stopped.
+    pub fn found(&mut self, unreachable: Vec<UnreachableNode>, now: Millis) -> Vec<Task<A>> {
+        self.lookup_running = false;
+        unreachable
+            .into_iter()
+            .filter_map(|unreachable| self.give_up(unreachable, now))
+            .map(Task::GiveUp)
+            .collect()
     }
 
-    fn give_up(&mut self, lost: Lost, now: Millis) -> Option<CutOff> {
-        let Lost { node, is_known, holds } = lost;
+    fn give_up(&mut self, unreachable: UnreachableNode, now: Millis) -> Option<CutOff> {
+        let UnreachableNode { node, is_known, blocked } = unreachable;
         if !is_known {
             self.contacts.removed(node);
         }
-        let HeldUp { since, cut_off, jobs } = holds?;
+        let HeldUp { since, cut_off, jobs } = blocked?;
         let stopped = |witnesses: &[NodeId]| {
             self.contacts.stopped_at(node, cut_off, witnesses).is_some_and(|at| at <= now)
         };
@@ -259,11 +274,12 @@ impl<A> LeaderServices<A> {
         (!jobs.is_empty()).then_some(CutOff { node, since, jobs })
     }
 
-    /// Places were looked for, and those that were found are committed or were overtaken. Otherwise it is done again.
+    /// Records the end of a planning round. `is_done` means that all placements were committed or
+    /// superseded; otherwise the round is retried.
     pub fn planned(&mut self, is_done: bool, now: Millis) {
         self.planning = false;
         if !is_done {
-            self.plan_at.get_or_insert(Millis(now.0 + TRY_AGAIN.0));
+            self.plan_at.get_or_insert(Millis(now.0 + PLAN_RETRY_INTERVAL.0));
         }
     }
 }

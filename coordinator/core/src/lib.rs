@@ -1,7 +1,7 @@
 //! L1: one member of the coordinator, without I/O, clock, threads or randomness.
 //!
 //! ```text
-//!   command  read  message  tick            a Host does what needs a machine
+//!   command  read  message  tick            a Host does the I/O
 //!      |       |      |      |                 ^
 //!      v       v      v      v                 |  persist, send, answer, publish, ...
 //!   +------------------------------------------+--+
@@ -10,13 +10,13 @@
 //!   +---------------------------------------------+
 //! ```
 //!
-//! A single member goes through the very same steps as several: propose, durable, commit, apply. The leader has at most
-//! one entry in flight. It decides a batch of commands against its state, applies them there, and gives answers and
-//! effects out only once the entry is committed. If it loses the leadership in between, it goes back to the state before.
+//! A single member takes the same steps as several: propose, persist, commit, apply. The leader has at most
+//! one entry in flight. It decides a batch of commands against its state, applies them there, and releases replies and
+//! effects only once the entry is committed. If it loses leadership in between, it restores the previous state.
 //!
 //! Reads are linearizable: the leader asks a majority whether it still leads (ReadIndex, Raft thesis section 6.4), and
-//! hands out a state that contains everything which was acknowledged before the read came, and nothing that is not
-//! committed. The copy takes constant time, and what is made of it is made elsewhere.
+//! returns a state that contains everything acknowledged before the read arrived, and nothing that is not
+//! committed. The copy takes constant time, and responses are rendered from it on other threads.
 //!
 //! The coordinator daemon and the simulator drive the same code; they differ in their [`Host`] alone.
 
@@ -32,7 +32,7 @@ mod refused;
 mod time;
 
 pub use batch::MAX_ENTRY_BYTES;
-pub use host::{Host, Note};
-pub use leader::{Beat, LeaderServices, Lost, Task};
+pub use host::{Host, HostEvent};
+pub use leader::{Heartbeat, LeaderServices, Task, UnreachableNode};
 pub use member::{Fatal, Member, Parts, RoleView};
 pub use refused::{NoRoom, Outcome, Refused};

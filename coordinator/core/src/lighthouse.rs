@@ -1,8 +1,10 @@
-//! One torchft lighthouse as the leader runs it: which replica groups make the next step together.
+//! A torchft lighthouse, run by the leader: decides which replica groups take the next step
+//! together.
 //!
-//! Shims report who is alive and who asks, always all of it. A round answers the calls of one step. Rounds are not
-//! committed, so a leader may die when it has answered some groups only. Those wait in a collective for the others and do
-//! not ask again. So their shims bring the round to the next leader, which hands it to the rest (ADR 25).
+//! Each report from a shim lists all its live groups and their quorum calls. A round answers the
+//! calls of one step. Rounds are not committed, so a leader may die after answering only some
+//! groups. Those groups wait for the others in a collective and do not call again, so their shims
+//! pass the round to the next leader, which delivers it to the rest (ADR 25).
 
 #[cfg(test)]
 mod tests;
@@ -14,90 +16,90 @@ use muster_model::{LighthouseSettings, Millis, QuorumId};
 use muster_state::{GroupHost, Quorum};
 use thiserror::Error;
 
-/// Names a call. A shim counts up from a random number.
+/// Identifies a call. A shim counts up from a random number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub u64);
 
-/// A group asks for the quorum of a step.
+/// A group's request for the quorum of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Its id.
+    /// Identifies the call in a [`Round`].
     pub id: CallId,
-    /// No group is to join in this step.
+    /// No new group may join in this step.
     pub shrink_only: bool,
-    /// Its last step has failed, so that all have to connect anew.
+    /// The group's last step failed, so all groups must reconnect.
     pub has_failed: bool,
-    /// What it tells the others.
+    /// Opaque data that is passed to the other groups.
     pub member: Bytes,
 }
 
-/// All that a shim knows.
+/// The complete state of one shim.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// Counts the shim's reports, which may overtake each other on different connections.
+    /// A sequence number, because reports on different connections may be reordered.
     pub number: u64,
-    /// What its job asks for.
+    /// The settings of the shim's job.
     pub settings: LighthouseSettings,
-    /// The groups that are alive there, by torchft's `replica_id`.
+    /// The shim's live groups and their pending calls, by torchft's `replica_id`.
     pub groups: BTreeMap<String, Option<Call>>,
 }
 
-/// The answer to the calls of one step. Later rounds are greater.
+/// The reply to the calls of one step. Later rounds compare greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Round {
-    /// The quorum.
+    /// The quorum that takes the step.
     pub quorum: QuorumId,
-    /// In the order of the quorum's groups.
+    /// The answered calls, in the order of the quorum's groups.
     pub calls: Vec<CallId>,
-    /// What the callers get.
+    /// The encoded reply that every caller receives.
     pub reply: Bytes,
 }
 
 /// Calls that can be answered.
 #[derive(Debug)]
 pub struct Ready {
-    /// In the order of their groups.
+    /// The calls, in the order of their groups.
     pub calls: Vec<Call>,
-    /// Their quorum.
+    /// The quorum that the callers form.
     pub membership: Membership,
 }
 
 /// How the quorum of a round relates to the committed one.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Membership {
-    /// It is that one.
+    /// The committed quorum is unchanged.
     Same(QuorumId),
     /// These groups have to be committed under a new id first.
     New(BTreeMap<String, GroupHost>),
 }
 
-/// Why there is no round.
+/// Why the next round cannot start yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Wait {
-    /// See the message.
+    /// No group has a pending call.
     #[error("no group asks")]
     Idle,
-    /// See the message.
+    /// Groups of the last quorum may still be reconnecting.
     #[error("groups of the last quorum may be on their way to this leader")]
     Reconnecting,
-    /// See the message.
+    /// Fewer groups have called than the configured minimum.
     #[error("fewer groups ask than the {0} of muster.dev/lighthouse-min-replicas")]
     TooFew(usize),
-    /// See the message.
+    /// At most half of the live groups have called.
     #[error("no majority of the {0} live groups asks")]
     Minority(usize),
-    /// See the message.
+    /// Some live groups have not called, and the join timeout has not expired.
     #[error("{0} live groups have not asked yet")]
     Stragglers(usize),
 }
 
 #[derive(Debug)]
-struct Heard {
+struct ReceivedReport {
     at: Millis,
     report: Report,
 }
 
-impl Heard {
+impl ReceivedReport {
     fn is_fresh(&self, now: Millis) -> bool {
         now.0 < self.at.0 + self.report.settings.heartbeat_timeout.0
     }
@@ -109,55 +111,57 @@ struct Group<'a> {
     call: Option<&'a Call>,
 }
 
-/// See the module. Times are those of a monotonic clock.
+/// The state of one lighthouse. Times come from a monotonic clock.
 #[derive(Debug, Default)]
 pub struct Lighthouse {
-    hosts: BTreeMap<GroupHost, Heard>,
+    hosts: BTreeMap<GroupHost, ReceivedReport>,
     latest: Round,
-    /// When the first shim spoke after all had been silent, which is more likely the leader's fault than theirs.
+    /// When the first report arrived after all shims had been silent. Such a silence is more likely
+    /// the leader's fault than theirs.
     resumed: Millis,
-    /// Since when calls wait for the next round.
-    asked: Option<Millis>,
+    /// When the first call for the next round arrived.
+    waiting_since: Option<Millis>,
 }
 
 impl Lighthouse {
-    /// How long agents get to find a leader: longer than their pause between attempts plus one attempt.
-    const RECONNECT: Millis = Millis(10_000);
+    /// Time for agents to find a new leader. It exceeds their retry interval plus one attempt.
+    const RECONNECT_TIMEOUT: Millis = Millis(10_000);
 
-    /// A shim has spoken.
+    /// Records a shim's report.
     pub fn report(&mut self, now: Millis, host: GroupHost, mut report: Report) {
         if self.hosts.get(&host).is_some_and(|known| known.report.number > report.number) {
             return;
         }
-        if !self.hosts.values().any(|heard| heard.is_fresh(now)) {
+        if !self.hosts.values().any(|received| received.is_fresh(now)) {
             self.resumed = now;
         }
         drop_answered(&mut report, &self.latest);
-        self.hosts.insert(host, Heard { at: now, report });
+        self.hosts.insert(host, ReceivedReport { at: now, report });
     }
 
-    /// Takes a round that this leader has made, or that a shim has from an earlier one. Answers whether it is new, and so
-    /// to be sent to all shims.
-    pub fn answered(&mut self, round: &Round, committed: Option<&Quorum>) -> bool {
+    /// Records a round made by this leader, or by an earlier leader and passed on by a shim.
+    /// Returns whether the round is new and must be sent to all shims.
+    pub fn record_round(&mut self, round: &Round, committed: Option<&Quorum>) -> bool {
         if *round <= self.latest || committed.is_none_or(|quorum| quorum.id != round.quorum) {
             return false;
         }
-        self.hosts.values_mut().for_each(|heard| drop_answered(&mut heard.report, round));
+        self.hosts.values_mut().for_each(|received| drop_answered(&mut received.report, round));
         self.latest = round.clone();
-        self.asked = None;
+        self.waiting_since = None;
         true
     }
 
-    /// How long the oldest call has waited.
+    /// Returns how long the oldest call has waited.
     #[must_use]
     pub fn waited(&self, now: Millis) -> Millis {
-        Millis(self.asked.map_or(0, |asked| now.0 - asked.0))
+        Millis(self.waiting_since.map_or(0, |waiting_since| now.0 - waiting_since.0))
     }
 
-    /// The next round, by torchft's rule. `can_step` says which replicas the state still knows as running.
+    /// Forms the next round by torchft's rule. `can_step` returns whether a replica is still
+    /// running according to the state.
     ///
     /// # Errors
-    /// Why there is none yet.
+    /// The reason why the round cannot start yet.
     pub fn next(
         &mut self,
         now: Millis,
@@ -165,27 +169,27 @@ impl Lighthouse {
         can_step: impl Fn(GroupHost) -> bool,
     ) -> Result<Ready, Wait> {
         self.hosts.retain(|host, _| can_step(*host));
-        let fresh = || self.hosts.iter().filter(|(_, heard)| heard.is_fresh(now));
+        let fresh = || self.hosts.iter().filter(|(_, received)| received.is_fresh(now));
         let mut live = BTreeMap::new();
-        for (host, heard) in fresh() {
-            for (name, call) in &heard.report.groups {
-                // Of two with one name, the older job's counts.
+        for (host, received) in fresh() {
+            for (name, call) in &received.report.groups {
+                // If two groups have the same name, the older job's group wins.
                 live.entry(name).or_insert(Group { host: *host, call: call.as_ref() });
             }
         }
-        let anyone_asks = live.values().any(|group| group.call.is_some());
-        self.asked = anyone_asks.then(|| self.asked.unwrap_or(now));
-        let settings = fresh().map(|(_, heard)| heard.report.settings);
+        let has_calls = live.values().any(|group| group.call.is_some());
+        self.waiting_since = has_calls.then(|| self.waiting_since.unwrap_or(now));
+        let settings = fresh().map(|(_, received)| received.report.settings);
         let settings = settings.reduce(LighthouseSettings::greatest);
-        let settings = settings.filter(|_| anyone_asks).ok_or(Wait::Idle)?;
+        let settings = settings.filter(|_| has_calls).ok_or(Wait::Idle)?;
 
-        let none = BTreeMap::new();
-        let last = committed.map_or(&none, |quorum| &quorum.groups);
+        let empty = BTreeMap::new();
+        let last = committed.map_or(&empty, |quorum| &quorum.groups);
         let is_missed = |host: &GroupHost| {
-            self.hosts.get(host).map_or_else(|| can_step(*host), |heard| !heard.is_fresh(now))
+            self.hosts.get(host).map_or_else(|| can_step(*host), |received| !received.is_fresh(now))
         };
-        let patience = Self::RECONNECT.max(settings.heartbeat_timeout);
-        if now.0 < self.resumed.0 + patience.0 && last.values().any(is_missed) {
+        let timeout = Self::RECONNECT_TIMEOUT.max(settings.heartbeat_timeout);
+        if now.0 < self.resumed.0 + timeout.0 && last.values().any(is_missed) {
             return Err(Wait::Reconnecting);
         }
 
@@ -195,9 +199,9 @@ impl Lighthouse {
         {
             live.retain(|name, group| is_member(name, group));
         }
-        let asking = || live.iter().filter(|(_, group)| group.call.is_some());
-        let members = asking().filter(|(name, group)| is_member(name, group)).count();
-        let count = asking().count();
+        let callers = || live.iter().filter(|(_, group)| group.call.is_some());
+        let members = callers().filter(|(name, group)| is_member(name, group)).count();
+        let count = callers().count();
         if last.is_empty() || members < last.len() {
             if count < settings.min_replicas {
                 return Err(Wait::TooFew(settings.min_replicas));
@@ -215,7 +219,9 @@ impl Lighthouse {
             members == last.len() && members == count && !calls.iter().any(|call| call.has_failed);
         let membership = match committed {
             Some(quorum) if is_same => Membership::Same(quorum.id),
-            _ => Membership::New(asking().map(|(name, one)| ((*name).clone(), one.host)).collect()),
+            _ => Membership::New(
+                callers().map(|(name, group)| ((*name).clone(), group.host)).collect(),
+            ),
         };
         Ok(Ready { calls, membership })
     }

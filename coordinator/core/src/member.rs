@@ -1,4 +1,4 @@
-//! The member: inputs, and the rounds of work between them.
+//! A coordinator member: its inputs and its work loop.
 
 use std::collections::VecDeque;
 
@@ -11,100 +11,100 @@ use muster_model::{RequestId, Timestamp, seeded_bug};
 use muster_state::{Body, Changes, CodecError, Index, Policy, State, effects};
 use thiserror::Error;
 
-use crate::batch::{Batch, Waiting};
-use crate::host::{Host, Note};
+use crate::batch::{Batch, QueuedCommand};
+use crate::host::{Host, HostEvent};
 use crate::membership;
 use crate::reads::Reads;
 use crate::refused::Refused;
 use crate::time::Time;
 
-/// Why a member cannot go on. The process must end: what is in memory may not be what is on disk.
+/// An error that stops the member. The process must exit, because memory and disk may disagree.
 #[derive(Debug, Error)]
 pub enum Fatal<E: std::error::Error> {
-    /// The disk.
+    /// The disk failed.
     #[error(transparent)]
     Host(E),
     /// A committed entry does not decode.
     #[error("entry {index} cannot be read: {source}")]
     Entry {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
-        /// Why.
+        /// The decoding error.
         source: CodecError,
     },
-    /// An entry came back at another place than it was decided for.
+    /// An entry was appended at a different index than it was decided for.
     #[error("an entry was decided for index {decided} and proposed at {proposed}")]
     Index {
-        /// Where it was meant to be.
+        /// The expected index.
         decided: u64,
-        /// Where it is.
+        /// The actual index.
         proposed: u64,
     },
 }
 
-/// Which role a member has.
+/// A member's view of the current leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RoleView {
-    /// This member.
+    /// The id of this member.
     pub member: u64,
     /// The member that leads, if one is known.
     pub leader: Option<u64>,
-    /// The term.
+    /// The current Raft term.
     pub term: u64,
     /// Whether this member leads and has applied everything that was committed before.
     pub leads: bool,
 }
 
-/// How long due timers wait on a full disk before room is looked for again, in milliseconds.
-const FULL: u64 = 500;
+/// How long due timers wait before a full disk is checked again.
+const DISK_FULL_RETRY_MILLIS: u64 = 500;
 
-/// What one round of consensus has made possible: entries to apply, and a changed leadership.
+/// The result of one consensus round: entries to apply, and any leadership change.
 type Round = (Vec<Committed>, Option<Leadership>);
 
 /// An entry that is proposed and not committed yet.
-struct Flight<R> {
+struct InFlightEntry<R> {
     position: Position,
     batch: Batch<R>,
-    /// The state without it, which is what is committed.
+    /// The committed state, without this entry.
     before: State,
 }
 
-/// What a member is made of.
+/// The inputs of [`Member::new`].
 pub struct Parts {
-    /// Consensus, as it was recovered.
+    /// The recovered Raft node.
     pub node: Node,
     /// The applied state.
     pub state: State,
     /// The position of the entry that was applied last.
     pub applied: Position,
-    /// The leader's numbers.
+    /// The limits and timeouts with which commands are decided.
     pub policy: Policy,
 }
 
 /// One member of the coordinator. See the crate's documentation.
 pub struct Member<R, W> {
     pub(crate) node: Node,
-    /// The committed state or, while an entry is in flight, that with the entry applied.
+    /// The committed state, plus the entry in flight if there is one.
     pub(crate) state: State,
     applied: Position,
     policy: Policy,
     time: Time,
-    pub(crate) waiting: VecDeque<Waiting<R>>,
+    pub(crate) queue: VecDeque<QueuedCommand<R>>,
     reads: Reads<W>,
-    flight: Option<Flight<R>>,
+    in_flight: Option<InFlightEntry<R>>,
     role: RoleView,
-    /// The entry that a new leader must have applied before it decides anything.
+    /// The index that a new leader must have applied before it decides anything.
     leads_from: Option<u64>,
-    /// The disk is full: timers that are due wait until then.
-    full_until: Option<Timestamp>,
-    /// It hands its leadership over and takes no more commands.
+    /// While the disk is full, due timers wait until this time.
+    disk_full_until: Option<Timestamp>,
+    /// Whether the member is transferring leadership and accepts no more commands.
     retiring: bool,
 }
 
 // === impl Member: inputs ===
 
 impl<R, W> Member<R, W> {
-    /// A member that has been recovered.
+    /// Creates a member from its recovered state.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         let Parts { node, state, applied, policy } = parts;
@@ -114,51 +114,51 @@ impl<R, W> Member<R, W> {
             applied,
             policy,
             time: Time::default(),
-            waiting: VecDeque::new(),
+            queue: VecDeque::new(),
             reads: Reads::new(),
-            flight: None,
+            in_flight: None,
             role: RoleView::default(),
             leads_from: None,
-            full_until: None,
+            disk_full_until: None,
             retiring: false,
         }
     }
 
-    /// Somebody asks for a change.
+    /// Queues a command.
     pub fn command(&mut self, request: Option<RequestId>, body: Body, reply: R) {
-        self.waiting.push_back(Waiting { request, body, reply: Some(reply) });
+        self.queue.push_back(QueuedCommand { request, body, reply: Some(reply) });
     }
 
-    /// Somebody wants the state, with everything that was acknowledged before.
+    /// Queues a linearizable read.
     pub fn read(&mut self, read: W) {
         self.reads.add(read);
     }
 
-    /// Time passes: one tick of consensus.
+    /// Advances consensus by one tick.
     pub fn tick(&mut self) {
         self.node.tick();
     }
 
-    /// A message from a peer, whom the transport has authenticated.
+    /// Handles a message from a peer that the transport has authenticated.
     ///
     /// # Errors
-    /// The message was not taken. See [`StepError`].
+    /// The message was rejected. See [`StepError`].
     pub fn step(&mut self, message: &Bytes) -> Result<(), StepError> {
         self.node.step(message)
     }
 
-    /// The transport could not deliver to a member.
-    pub fn unreachable(&mut self, member: MemberId) {
+    /// Reports that the transport could not reach a member.
+    pub fn report_unreachable(&mut self, member: MemberId) {
         self.node.report_unreachable(member);
     }
 
-    /// The sending of a snapshot to a member has ended.
+    /// Reports the outcome of sending a snapshot to a member.
     pub fn snapshot_sent(&mut self, member: MemberId, outcome: SnapshotOutcome) {
         self.node.report_snapshot(member, outcome);
     }
 
-    /// The member is about to stop: it hands the leadership to the member that is furthest, if there is one. Answers
-    /// whether it has to be waited for.
+    /// Prepares to stop by transferring leadership to the most up-to-date voter, if there is one.
+    /// Returns whether a transfer is in progress.
     pub fn retire(&mut self) -> bool {
         self.retiring = true;
         self.hand_over()
@@ -169,22 +169,23 @@ impl<R, W> Member<R, W> {
         is_under_way || self.transfer(None).is_ok()
     }
 
-    /// Gives the leadership to a certain voter, or to the one that is furthest.
+    /// Transfers leadership to the given voter, or to the most up-to-date one.
     ///
     /// # Errors
-    /// Nothing was started.
+    /// The transfer was not started.
     pub fn transfer(&mut self, to: Option<MemberId>) -> Result<(), ElectionError> {
         let status = self.node.status();
         let voters = &status.membership.voters;
-        let fit = status.peers.iter().filter(|peer| peer.active && voters.contains(&peer.id));
-        let furthest = fit.max_by_key(|peer| (peer.matched, std::cmp::Reverse(peer.id)));
-        let to = to.or(furthest.map(|peer| peer.id));
-        // Without anybody else it is this member itself, which is refused.
+        let candidates =
+            status.peers.iter().filter(|peer| peer.active && voters.contains(&peer.id));
+        let most_recent = candidates.max_by_key(|peer| (peer.matched, std::cmp::Reverse(peer.id)));
+        let to = to.or(most_recent.map(|peer| peer.id));
+        // Without a candidate, pass an invalid id so that consensus returns the error.
         self.node.transfer_leader(to.unwrap_or(MemberId(0)))
     }
 }
 
-// === impl Member: what it is ===
+// === impl Member: queries ===
 
 impl<R, W> Member<R, W> {
     /// Whether this member leads and has applied everything that was committed before.
@@ -193,35 +194,36 @@ impl<R, W> Member<R, W> {
         self.leads_from.is_some_and(|index| self.state.applied().0 >= index)
     }
 
-    /// How consensus stands.
+    /// Returns the consensus status.
     #[must_use]
     pub fn status(&self) -> muster_consensus::Status {
         self.node.status()
     }
 
-    /// The state as far as this member has applied committed entries.
+    /// Returns the applied state, without the entry in flight.
     #[must_use]
     pub fn committed_state(&self) -> &State {
-        self.flight.as_ref().map_or(&self.state, |flight| &flight.before)
+        self.in_flight.as_ref().map_or(&self.state, |in_flight| &in_flight.before)
     }
 
-    /// When the next timer is due, if this member would act on it, by the clock that it works with.
+    /// Returns the system clock time of the next timer, if this member would act on it.
     #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
-        let idle = self.flight.is_none() && self.leads();
+        let idle = self.in_flight.is_none() && self.leads();
         let due = self.state.next_due().filter(|_| idle)?;
-        Some(self.time.shown_at(self.full_until.map_or(due, |until| due.max(until))))
+        Some(self.time.clock_time_at(self.disk_full_until.map_or(due, |until| due.max(until))))
     }
 
-    /// Whether commands or reads wait.
+    /// Whether no command or read is queued and no entry is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.reads.is_empty() && self.flight.is_none()
+        self.queue.is_empty() && self.reads.is_empty() && self.in_flight.is_none()
     }
 
-    /// Whether every entry of the log is applied. Only then may a batch be decided: its state is that with the entry
-    /// applied, so nothing may be committed in between, neither a membership change nor what raft appends to end one.
-    fn is_settled(&self) -> bool {
+    /// Whether every log entry is applied. Only then may a batch be decided: the batch is applied
+    /// to the state immediately, so no other entry may be committed before it, including a
+    /// membership change or the entry that Raft appends to finish one.
+    fn is_fully_applied(&self) -> bool {
         self.node.last() == self.applied.index
     }
 
@@ -229,7 +231,8 @@ impl<R, W> Member<R, W> {
         Refused::NotLeader { leader: self.node.leadership().leader, undecided: false }
     }
 
-    /// For those whose entry was proposed: somebody else may commit it.
+    /// Returns the error for commands whose entry was proposed and may still be committed by
+    /// another leader.
     fn undecided(&self) -> Refused {
         Refused::NotLeader { leader: self.node.leadership().leader, undecided: true }
     }
@@ -238,7 +241,7 @@ impl<R, W> Member<R, W> {
 // === impl Member: work ===
 
 impl<R, W> Member<R, W> {
-    /// Does everything that can be done without waiting. `clock` is what the machine's clock shows.
+    /// Does all work that is possible without waiting. `clock` is the system time.
     ///
     /// # Errors
     /// The member must stop. See [`Fatal`].
@@ -246,44 +249,45 @@ impl<R, W> Member<R, W> {
     where
         H: Host<Reply = R, Read = W>,
     {
-        let seen = self.state.tables().meta.get(&()).map_or(Timestamp(0), |meta| meta.now);
-        let now = self.time.look(clock, seen);
+        let state_time = self.state.tables().meta.get(&()).map_or(Timestamp(0), |meta| meta.now);
+        let now = self.time.advance(clock, state_time);
         loop {
-            self.ask_for_reads(host);
+            self.request_read_index(host);
             self.drive(host)?;
             self.answer_reads(host);
-            // Also while an entry is in flight: it may wait for a follower that needs a snapshot first.
-            self.snapshots(host)?;
-            if self.flight.is_some() {
+            // Do this even with an entry in flight, which may be waiting for a follower that needs
+            // a snapshot.
+            self.maintain_snapshots(host)?;
+            if self.in_flight.is_some() {
                 break;
             }
-            if self.is_settled() {
+            if self.is_fully_applied() {
                 membership::reconcile(self);
             }
             if !self.propose(now, host)? && !self.node.has_ready() {
                 break;
             }
         }
-        host.note(Note::Waiting(self.waiting.len()));
+        host.observe(HostEvent::Queued(self.queue.len()));
         Ok(())
     }
 
-    /// Answers everybody who waits; the member stops.
+    /// Fails all pending commands and reads, because the member is stopping.
     pub fn stop<H: Host<Reply = R, Read = W>>(&mut self, host: &mut H) {
-        if let Some(flight) = self.flight.take() {
-            flight.batch.fail(&self.undecided(), host);
+        if let Some(in_flight) = self.in_flight.take() {
+            in_flight.batch.fail(&self.undecided(), host);
         }
-        for waiting in self.waiting.drain(..) {
-            if let Some(reply) = waiting.reply {
+        for command in self.queue.drain(..) {
+            if let Some(reply) = command.reply {
                 host.answer(reply, Err(Refused::Stopping));
             }
         }
         for read in self.reads.take_all() {
-            host.hand_out(read, Err(Refused::Stopping));
+            host.answer_read(read, Err(Refused::Stopping));
         }
     }
 
-    /// Handles what consensus has to do until it has nothing more.
+    /// Runs consensus rounds until none is ready.
     fn drive<H: Host<Reply = R, Read = W>>(&mut self, host: &mut H) -> Result<(), Fatal<H::Error>> {
         while let Some((committed, leadership)) = self.round(host)? {
             if let Some(leadership) = leadership {
@@ -297,7 +301,7 @@ impl<R, W> Member<R, W> {
         Ok(())
     }
 
-    /// One round of consensus: write, then hear what that has made possible.
+    /// Runs one consensus round: sends its messages and persists its write.
     fn round<H: Host<Reply = R, Read = W>>(
         &mut self,
         host: &mut H,
@@ -325,8 +329,8 @@ impl<R, W> Member<R, W> {
         committed.extend(persisted.committed);
         if let Some(at) = installed {
             self.applied = at;
-            if let Some(flight) = self.flight.take() {
-                flight.batch.fail(&self.undecided(), host);
+            if let Some(in_flight) = self.in_flight.take() {
+                in_flight.batch.fail(&self.undecided(), host);
             }
         }
         Ok(Some((committed, leadership)))
@@ -342,13 +346,13 @@ impl<R, W> Member<R, W> {
         self.leads_from = None;
         let error = self.not_leader();
         for read in self.reads.take_all() {
-            host.hand_out(read, Err(error.clone()));
+            host.answer_read(read, Err(error.clone()));
         }
-        if let Some(flight) = self.flight.take() {
-            host.note(Note::FlightLost);
-            flight.batch.fail(&self.undecided(), host);
+        if let Some(in_flight) = self.in_flight.take() {
+            host.observe(HostEvent::InFlightLost);
+            in_flight.batch.fail(&self.undecided(), host);
             if !seeded_bug("keep_lost_flight") {
-                self.state = flight.before;
+                self.state = in_flight.before;
             }
         }
     }
@@ -367,7 +371,7 @@ impl<R, W> Member<R, W> {
         }
     }
 
-    /// Applies a committed entry; one of our own is applied already.
+    /// Applies a committed entry. An entry that this member has in flight is already applied.
     fn commit<H: Host<Reply = R, Read = W>>(
         &mut self,
         entry: Committed,
@@ -375,15 +379,15 @@ impl<R, W> Member<R, W> {
     ) -> Result<(), Fatal<H::Error>> {
         let index = Index(entry.index.0);
         let position = Position::new(entry.index, entry.term);
-        let flight = self.flight.take_if(|flight| flight.position == position);
-        let ours = flight.is_some();
-        if let Some(Flight { batch, .. }) = flight {
+        let in_flight = self.in_flight.take_if(|in_flight| in_flight.position == position);
+        let ours = in_flight.is_some();
+        if let Some(InFlightEntry { batch, .. }) = in_flight {
             host.applied(position, &batch.changes, &self.state);
             host.publish(&batch.effects);
             batch.answer(host);
         } else {
             debug_assert!(
-                self.flight.is_none(),
+                self.in_flight.is_none(),
                 "nothing is committed between a decision and its entry"
             );
             let changes = match &entry.payload {
@@ -391,17 +395,17 @@ impl<R, W> Member<R, W> {
                     .map_err(|source| Fatal::Entry { index: index.0, source })?,
                 Payload::Nothing | Payload::Membership { .. } => Changes::default(),
             };
-            let found = effects(&self.state, &changes);
+            let entry_effects = effects(&self.state, &changes);
             self.state.apply(index, &changes);
             host.applied(position, &changes, &self.state);
-            host.publish(&found);
+            host.publish(&entry_effects);
         }
         self.applied = position;
-        host.note(Note::Committed { index: entry.index, ours });
+        host.observe(HostEvent::Committed { index: entry.index, ours });
         Ok(())
     }
 
-    /// Decides what waits and proposes it. Answers whether there is more to drive.
+    /// Decides the queued commands and proposes the entry. Returns whether there is more work.
     fn propose<H: Host<Reply = R, Read = W>>(
         &mut self,
         now: Timestamp,
@@ -409,37 +413,37 @@ impl<R, W> Member<R, W> {
     ) -> Result<bool, Fatal<H::Error>> {
         if !self.leads() || self.retiring {
             let error = self.not_leader();
-            self.refuse_waiting(&error, host);
+            self.reject_queued(&error, host);
             return Ok(false);
         }
         let tick_is_due = self.state.next_due().is_some_and(|due| due <= now);
-        if self.waiting.is_empty() && !tick_is_due || !self.is_settled() {
+        if self.queue.is_empty() && !tick_is_due || !self.is_fully_applied() {
             return Ok(false);
         }
-        let room = host.room();
-        self.full_until = room.is_err().then(|| Timestamp(now.0 + FULL));
-        if let Err(full) = room {
-            self.refuse_waiting(&Refused::DiskFull(full), host);
-            // Somebody else may have room. What that sends makes for another round; nothing else may, or a timer that
-            // is due would bring it here again and again.
+        let space = host.check_free_space();
+        self.disk_full_until = space.is_err().then(|| Timestamp(now.0 + DISK_FULL_RETRY_MILLIS));
+        if let Err(full) = space {
+            self.reject_queued(&Refused::DiskFull(full), host);
+            // Another member may have disk space. Return false, or a due timer would loop here
+            // forever; messages of the transfer still trigger another round.
             self.hand_over();
             return Ok(false);
         }
         let index = Index(self.node.last().0 + 1);
         let before = self.state.clone();
-        let batch = Batch::decide(&mut self.waiting, &mut self.state, &self.policy, index, now);
+        let batch = Batch::decide(&mut self.queue, &mut self.state, &self.policy, index, now);
         if batch.changes.is_empty() {
-            host.note(Note::Refused(batch.len()));
+            host.observe(HostEvent::Refused(batch.len()));
             batch.answer(host);
             return Ok(true);
         }
         let data = Bytes::from(batch.changes.encode());
         match self.node.propose(data, Bytes::new()) {
             Ok(position) if position.index.0 == index.0 => {
-                host.note(Note::Proposed { commands: batch.len() });
+                host.observe(HostEvent::Proposed { commands: batch.len() });
                 let is_early = seeded_bug("answer_before_commit");
                 let batch = if is_early { batch.answer_now(host) } else { batch };
-                self.flight = Some(Flight { position, batch, before });
+                self.in_flight = Some(InFlightEntry { position, batch, before });
                 Ok(true)
             }
             Ok(position) => Err(Fatal::Index { decided: index.0, proposed: position.index.0 }),
@@ -458,67 +462,68 @@ impl<R, W> Member<R, W> {
         }
     }
 
-    fn refuse_waiting<H: Host<Reply = R, Read = W>>(&mut self, error: &Refused, host: &mut H) {
-        for waiting in self.waiting.drain(..) {
-            if let Some(reply) = waiting.reply {
+    fn reject_queued<H: Host<Reply = R, Read = W>>(&mut self, error: &Refused, host: &mut H) {
+        for command in self.queue.drain(..) {
+            if let Some(reply) = command.reply {
                 host.answer(reply, Err(error.clone()));
             }
         }
     }
 
-    fn ask_for_reads<H: Host<Reply = R, Read = W>>(&mut self, host: &mut H) {
-        let Some(id) = self.reads.to_ask() else { return };
+    fn request_read_index<H: Host<Reply = R, Read = W>>(&mut self, host: &mut H) {
+        let Some(id) = self.reads.next_request_id() else { return };
         if seeded_bug("read_without_majority") && self.leads() {
-            self.reads.were_asked();
+            self.reads.mark_requested();
             let index = muster_consensus::Index(0);
             self.reads.confirmed(&[muster_consensus::ReadReady { id, index }]);
             return;
         }
         if self.leads() {
-            // Otherwise it is asked again when the new leader's first entry is committed.
+            // If this fails, it is retried once the new leader's first entry is committed.
             if self.node.read_index(id).is_ok() {
-                self.reads.were_asked();
+                self.reads.mark_requested();
             }
         } else if self.leads_from.is_none() {
             let error = self.not_leader();
             for read in self.reads.take_all() {
-                host.hand_out(read, Err(error.clone()));
+                host.answer_read(read, Err(error.clone()));
             }
         }
     }
 
-    /// From the state without the entry in flight, which nobody may be told of.
+    /// Answers confirmed reads from the committed state. The entry in flight must stay invisible.
     fn answer_reads<H: Host<Reply = R, Read = W>>(&mut self, host: &mut H) {
-        let committed = self.flight.as_ref().map_or(&self.state, |flight| &flight.before);
+        let committed = self.in_flight.as_ref().map_or(&self.state, |in_flight| &in_flight.before);
         let state = if seeded_bug("read_in_flight") { &self.state } else { committed };
         let applied = muster_consensus::Index(state.applied().0);
         for read in self.reads.take_ready(applied) {
-            host.hand_out(read, Ok(state));
+            host.answer_read(read, Ok(state));
         }
     }
 
-    /// Has a snapshot written when one is due or a follower needs one, and supplies followers with what was written.
-    fn snapshots<H: Host<Reply = R, Read = W>>(
+    /// Starts a snapshot when one is due or a follower needs one, and offers finished snapshots to
+    /// followers.
+    fn maintain_snapshots<H: Host<Reply = R, Read = W>>(
         &mut self,
         host: &mut H,
     ) -> Result<(), Fatal<H::Error>> {
-        if let Some(forget) = host.snapshot_written().map_err(Fatal::Host)? {
-            host.note(Note::SnapshotWritten);
-            // Going back does nothing, and more than was applied is never forgotten.
-            let _ = self.node.compact(forget);
-            // It has replaced the one before. A follower that is offered that one would wait for it for ever.
+        if let Some(compact_to) = host.snapshot_written().map_err(Fatal::Host)? {
+            host.observe(HostEvent::SnapshotWritten);
+            // Compacting to an older index is a no-op, and unapplied entries are never compacted.
+            let _ = self.node.compact(compact_to);
+            // The new snapshot replaced the previous one, which a follower would wait for forever.
             self.node.withdraw_snapshot();
         }
         let wanted = self.node.snapshot_request().map(|wanted| wanted.at_least);
-        let fit =
+        let suitable =
             wanted.and_then(|least| host.newest_snapshot().filter(|meta| meta.at.index >= least));
-        let is_due = self.flight.is_none() && host.snapshot_is_due();
-        if is_due || wanted.is_some() && fit.is_none() {
+        let is_due = self.in_flight.is_none() && host.snapshot_is_due();
+        if is_due || wanted.is_some() && suitable.is_none() {
             let meta = SnapshotMeta { at: self.applied, membership: self.node.membership() };
             host.snapshot(&meta, self.committed_state());
         }
-        if let Some(meta) = fit {
-            // A follower that cannot go on from it asks again, and the next one will be newer.
+        if let Some(meta) = suitable {
+            // If a follower cannot continue from this snapshot, it asks again and gets a newer one.
             let supplied =
                 self.node.supply_snapshot(muster_consensus::Snapshot { meta, data: Bytes::new() });
             if supplied.is_ok() {

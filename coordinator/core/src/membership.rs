@@ -1,27 +1,28 @@
-//! Consensus follows the records: whoever is to stay becomes a learner and, once it has caught up, a voter; whoever is
-//! to leave is taken out, and then its record goes.
+//! Reconciles the Raft membership with the member records. A joining member becomes a learner, and
+//! a voter once it has caught up. A leaving member is removed from Raft, and then its record is
+//! deleted.
 //!
-//! One step at a time, and only between entries. Every step is computed anew from records and membership, so that a new
-//! leader goes on where the old one stopped.
+//! Steps are taken one at a time, between entries. Each is computed from the records and the
+//! membership alone, so a new leader continues where the old one stopped.
 
 use bytes::Bytes;
 use muster_consensus::{Change, Index, MemberId, Role, Status, Step};
 use muster_state::{Body, MemberLeft, MemberPhase, State};
 
-use crate::batch::Waiting;
+use crate::batch::QueuedCommand;
 use crate::member::Member;
 
-/// A learner gets its vote when it lacks at most so many entries.
-const CAUGHT_UP: u64 = 1000;
+/// A learner is promoted when it lags by at most this many entries.
+const MAX_LEARNER_LAG: u64 = 1000;
 
-/// What is to be done next.
+/// The next reconciliation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Next {
+enum Action {
     Change(Step),
-    /// This member is to leave and must not lead then.
+    /// This member is leaving and must transfer leadership first.
     HandOver(MemberId),
-    /// The record can go.
-    Forget(MemberId),
+    /// The member has left Raft, so its record can be deleted.
+    DeleteRecord(MemberId),
 }
 
 /// Takes the next step, if there is one.
@@ -29,23 +30,23 @@ pub(crate) fn reconcile<R, L>(member: &mut Member<R, L>) {
     if !member.leads() {
         return;
     }
-    match next(&member.state, &member.node.status()) {
+    match next_action(&member.state, &member.node.status()) {
         None => {}
-        Some(Next::Change(step)) => {
-            // Refused while another change is under way; then it is computed again.
+        Some(Action::Change(step)) => {
+            // Raft rejects this while another change is in progress; the step is then recomputed.
             let _ = member.node.propose_membership(&Change::Now(vec![step]), Bytes::new());
         }
-        Some(Next::HandOver(to)) => {
+        Some(Action::HandOver(to)) => {
             let _ = member.transfer(Some(to));
         }
-        Some(Next::Forget(id)) => {
+        Some(Action::DeleteRecord(id)) => {
             let body = Body::MemberLeft(MemberLeft { id: muster_model::MemberId(id.0) });
-            member.waiting.push_back(Waiting { request: None, body, reply: None });
+            member.queue.push_back(QueuedCommand { request: None, body, reply: None });
         }
     }
 }
 
-fn next(state: &State, status: &Status) -> Option<Next> {
+fn next_action(state: &State, status: &Status) -> Option<Action> {
     let membership = &status.membership;
     if status.leadership.role != Role::Leader
         || membership.is_joint()
@@ -58,28 +59,28 @@ fn next(state: &State, status: &Status) -> Option<Next> {
         let leaves = record.phase == MemberPhase::Leaving;
         let peer = status.peers.iter().find(|peer| peer.id == id);
         let caught_up =
-            peer.is_some_and(|peer| peer.active && reaches(peer.matched, status.commit));
+            peer.is_some_and(|peer| peer.active && has_caught_up(peer.matched, status.commit));
         match (leaves, membership.contains(id)) {
-            (true, false) => Some(Next::Forget(id)),
+            (true, false) => Some(Action::DeleteRecord(id)),
             (true, true) if id == status.id => {
-                let fit = status.peers.iter().filter(|peer| {
+                let candidates = status.peers.iter().filter(|peer| {
                     peer.active
                         && membership.voters.contains(&peer.id)
-                        && reaches(peer.matched, status.commit)
+                        && has_caught_up(peer.matched, status.commit)
                 });
-                fit.max_by_key(|peer| peer.matched).map(|peer| Next::HandOver(peer.id))
+                candidates.max_by_key(|peer| peer.matched).map(|peer| Action::HandOver(peer.id))
             }
-            (true, true) => Some(Next::Change(Step::Remove(id))),
-            (false, false) => Some(Next::Change(Step::Learner(id))),
+            (true, true) => Some(Action::Change(Step::Remove(id))),
+            (false, false) => Some(Action::Change(Step::Learner(id))),
             (false, true) if membership.learners.contains(&id) && caught_up => {
-                Some(Next::Change(Step::Voter(id)))
+                Some(Action::Change(Step::Voter(id)))
             }
             (false, true) => None,
         }
     })
 }
 
-/// A member that has acknowledged nothing yet is no member to count on, however short the log is.
-fn reaches(matched: Index, commit: Index) -> bool {
-    matched.0 > 0 && matched.0 + CAUGHT_UP >= commit.0
+/// A member that has acknowledged nothing has not caught up, however short the log is.
+fn has_caught_up(matched: Index, commit: Index) -> bool {
+    matched.0 > 0 && matched.0 + MAX_LEARNER_LAG >= commit.0
 }

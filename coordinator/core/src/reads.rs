@@ -1,71 +1,72 @@
-//! Reads on their way: new, asked of a majority, and ready once an entry is applied.
+//! Pending linearizable reads. A read is first new, then waits for a majority to confirm its read
+//! index, and then waits for that index to be applied.
 
 use std::collections::BTreeMap;
 
 use muster_consensus::{Index, ReadId, ReadReady};
 
-/// Reads that wait.
+/// The pending reads, by stage.
 pub(crate) struct Reads<L> {
     new: Vec<L>,
-    asked: BTreeMap<ReadId, Vec<L>>,
+    requested: BTreeMap<ReadId, Vec<L>>,
     ready: Vec<(Index, Vec<L>)>,
     next: u64,
 }
 
 impl<L> Reads<L> {
     pub(crate) fn new() -> Self {
-        Self { new: Vec::new(), asked: BTreeMap::new(), ready: Vec::new(), next: 1 }
+        Self { new: Vec::new(), requested: BTreeMap::new(), ready: Vec::new(), next: 1 }
     }
 
-    pub(crate) fn add(&mut self, look: L) {
-        self.new.push(look);
+    pub(crate) fn add(&mut self, read: L) {
+        self.new.push(read);
     }
 
-    /// The number under which the new ones are to be asked for, if there are any.
-    pub(crate) fn to_ask(&self) -> Option<ReadId> {
+    /// Returns the id under which to request a read index, if there are new reads.
+    pub(crate) fn next_request_id(&self) -> Option<ReadId> {
         (!self.new.is_empty()).then_some(ReadId(self.next))
     }
 
-    /// The new ones were asked for under the number of [`Reads::to_ask`].
-    pub(crate) fn were_asked(&mut self) {
-        self.asked.insert(ReadId(self.next), std::mem::take(&mut self.new));
+    /// Records that a read index was requested under the id from [`Reads::next_request_id`].
+    pub(crate) fn mark_requested(&mut self) {
+        self.requested.insert(ReadId(self.next), std::mem::take(&mut self.new));
         self.next += 1;
     }
 
-    /// A majority has answered.
+    /// Records read indexes that a majority has confirmed.
     pub(crate) fn confirmed(&mut self, reads: &[ReadReady]) {
         for read in reads {
-            // Consensus confirms in the order of asking, and what it confirms covers everything that was asked before.
-            let later = self.asked.split_off(&ReadId(read.id.0 + 1));
-            let confirmed = std::mem::replace(&mut self.asked, later);
-            self.ready.extend(confirmed.into_values().map(|looks| (read.index, looks)));
+            // Consensus confirms in request order, so a confirmation covers all earlier requests.
+            let later = self.requested.split_off(&ReadId(read.id.0 + 1));
+            let confirmed = std::mem::replace(&mut self.requested, later);
+            self.ready.extend(confirmed.into_values().map(|batch| (read.index, batch)));
         }
     }
 
-    /// Takes what may be answered from a state that has applied `applied`.
+    /// Removes the reads that a state at index `applied` can answer.
     pub(crate) fn take_ready(&mut self, applied: Index) -> Vec<L> {
         let mut due = Vec::new();
-        self.ready.retain_mut(|(index, looks)| {
+        self.ready.retain_mut(|(index, batch)| {
             let is_due = *index <= applied;
             if is_due {
-                due.append(looks);
+                due.append(batch);
             }
             !is_due
         });
         due
     }
 
-    /// Takes everything: this member does not lead any more.
+    /// Removes all reads, for when this member is no longer the leader.
     pub(crate) fn take_all(&mut self) -> Vec<L> {
-        let mut all = std::mem::take(&mut self.new);
-        all.extend(std::mem::take(&mut self.asked).into_values().flatten());
-        all.extend(std::mem::take(&mut self.ready).into_iter().flat_map(|(_, looks)| looks));
-        all
+        let mut reads = std::mem::take(&mut self.new);
+        reads.extend(std::mem::take(&mut self.requested).into_values().flatten());
+        reads.extend(std::mem::take(&mut self.ready).into_iter().flat_map(|(_, batch)| batch));
+        reads
     }
 
-    /// Whether none waits.
+    /// Whether no read is pending.
     pub(crate) fn is_empty(&self) -> bool {
-        self.new.is_empty() && self.asked.is_empty() && self.ready.is_empty()
+        self.new.is_empty() && self.requested.is_empty() && self.ready.is_empty()
     }
 }
 
@@ -76,13 +77,13 @@ mod tests {
     #[test]
     fn a_read_is_answered_once_a_majority_confirmed_it_and_the_entry_is_applied() {
         let mut reads = Reads::new();
-        assert_eq!(reads.to_ask(), None);
+        assert_eq!(reads.next_request_id(), None);
         reads.add("a");
-        let first = reads.to_ask().unwrap();
-        reads.were_asked();
+        let first = reads.next_request_id().unwrap();
+        reads.mark_requested();
         reads.add("b");
-        let second = reads.to_ask().unwrap();
-        reads.were_asked();
+        let second = reads.next_request_id().unwrap();
+        reads.mark_requested();
         assert_ne!(first, second);
         assert!(reads.take_ready(Index(9)).is_empty(), "nobody has confirmed them");
         reads.confirmed(&[ReadReady { id: first, index: Index(5) }]);
@@ -96,10 +97,10 @@ mod tests {
     #[test]
     fn reads_of_a_leader_that_was_deposed_are_all_given_back() {
         let mut reads = Reads::new();
-        for look in ["a", "b", "c"] {
-            reads.add(look);
-            if look != "c" {
-                reads.were_asked();
+        for read in ["a", "b", "c"] {
+            reads.add(read);
+            if read != "c" {
+                reads.mark_requested();
             }
         }
         reads.confirmed(&[ReadReady { id: ReadId(1), index: Index(3) }]);

@@ -1,11 +1,11 @@
-//! Why a member did not do what it was asked to.
+//! Errors for commands and reads.
 
 use muster_consensus::MemberId;
 use muster_model::Reason;
 use muster_state::Accepted;
 use thiserror::Error;
 
-/// What became of a command.
+/// The result of a command.
 pub type Outcome = Result<Accepted, Refused>;
 
 /// A member's disk has too little free space for further changes.
@@ -18,21 +18,22 @@ pub struct NoRoom {
     pub free_bytes: u64,
 }
 
-/// Why a member did not do what it was asked to.
+/// Why a command or read failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {
-    /// It was judged, and refused.
+    /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(Reason),
-    /// Another member leads, or none.
+    /// This member is not the leader.
     #[error("this member does not lead{}; try again", hint(.leader))]
     NotLeader {
         /// The member that leads, if one is known.
         leader: Option<MemberId>,
-        /// Whether the command was on its way then: it may be committed all the same. Ask again with the same request id.
+        /// Whether the command was already proposed and may still be committed. Retry with the same
+        /// request id.
         undecided: bool,
     },
-    /// There is too much to do.
+    /// The coordinator is overloaded.
     #[error("the coordinator is overloaded; try again in a moment")]
     Overloaded,
     /// The disk is full.
@@ -40,7 +41,7 @@ pub enum Refused {
         "the coordinator's disk is full, so it accepts no changes; what it knows is safe and what runs goes on. {0}"
     )]
     DiskFull(NoRoom),
-    /// The member stops.
+    /// The member is shutting down.
     #[error("the coordinator is stopping; try again")]
     Stopping,
 }

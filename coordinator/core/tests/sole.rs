@@ -1,4 +1,4 @@
-//! A lone member on a machine of memory.
+//! Tests of a single member on an in-memory host.
 
 use std::convert::Infallible;
 
@@ -13,14 +13,14 @@ use muster_state::{
     Accepted, AddMember, AnnounceMember, Body, Changes, Effect, Policy, RemoveMember, State,
 };
 
-/// What a look found: how many members the state knows.
-type Look = u32;
+/// Identifies a read in these tests.
+type ReadTag = u32;
 
 #[derive(Debug, Default)]
 struct Memory {
     state: State,
     answers: Vec<(u32, Outcome)>,
-    seen: Vec<(Look, Option<usize>)>,
+    reads: Vec<(ReadTag, Option<usize>)>,
     sent: Vec<Message>,
     role: RoleView,
     snapshot: Option<SnapshotMeta>,
@@ -28,7 +28,7 @@ struct Memory {
 
 impl Host for Memory {
     type Reply = u32;
-    type Read = Look;
+    type Read = ReadTag;
     type Error = Infallible;
 
     fn send(&mut self, messages: Vec<Message>) {
@@ -47,7 +47,7 @@ impl Host for Memory {
         self.state = state.clone();
     }
 
-    fn room(&mut self) -> Result<(), NoRoom> {
+    fn check_free_space(&mut self) -> Result<(), NoRoom> {
         Ok(())
     }
 
@@ -71,8 +71,8 @@ impl Host for Memory {
         self.answers.push((reply, outcome));
     }
 
-    fn hand_out(&mut self, look: Look, state: Result<&State, Refused>) {
-        self.seen.push((look, state.ok().map(|state| state.tables().members.iter().count())));
+    fn answer_read(&mut self, tag: ReadTag, state: Result<&State, Refused>) {
+        self.reads.push((tag, state.ok().map(|state| state.tables().members.iter().count())));
     }
 
     fn publish(&mut self, _effects: &[Effect]) {}
@@ -82,7 +82,7 @@ impl Host for Memory {
     }
 }
 
-fn lone() -> (Member<u32, Look>, Memory) {
+fn single_member() -> (Member<u32, ReadTag>, Memory) {
     let boot = Boot::first_start(Membership::of_voters([MemberId(1)]));
     let mut state = State::new();
     state.apply(muster_state::Index(boot.applied.0), &Changes::default());
@@ -105,7 +105,7 @@ fn add(address: &str) -> Body {
 
 #[test]
 fn a_lone_member_leads_at_once_and_answers_what_is_committed() {
-    let (mut member, mut host) = lone();
+    let (mut member, mut host) = single_member();
     assert!(host.role.leads);
     member.command(None, announce(), 7);
     member.read(1);
@@ -114,14 +114,14 @@ fn a_lone_member_leads_at_once_and_answers_what_is_committed() {
     assert_eq!(host.answers, [(7, Ok(Accepted::Member(id)))]);
     member.read(2);
     member.work(Timestamp(3), &mut host).expect("it works");
-    assert_eq!(host.seen.last(), Some(&(2, Some(1))));
-    assert!(host.seen.iter().all(|(_, found)| found.is_some()), "{:?}", host.seen);
+    assert_eq!(host.reads.last(), Some(&(2, Some(1))));
+    assert!(host.reads.iter().all(|(_, found)| found.is_some()), "{:?}", host.reads);
     assert!(member.is_idle());
 }
 
 #[test]
 fn members_that_join_at_the_same_time_hold_up_nobody() {
-    let (mut member, mut host) = lone();
+    let (mut member, mut host) = single_member();
     member.command(None, announce(), 1);
     member.work(Timestamp(2), &mut host).expect("it works");
     member.command(None, add("b:1"), 2);
@@ -137,12 +137,12 @@ fn members_that_join_at_the_same_time_hold_up_nobody() {
     let ids: Vec<u32> = host.answers.iter().map(|(reply, _)| *reply).collect();
     assert_eq!(ids, [1, 2, 3, 4], "{:?}", host.answers);
     assert!(member.is_idle());
-    let seen = host.seen.last().and_then(|(_, found)| *found);
-    assert!(seen >= Some(2), "it saw what was acknowledged before: {:?}", host.seen);
+    let reads = host.reads.last().and_then(|(_, found)| *found);
+    assert!(reads >= Some(2), "it saw what was acknowledged before: {:?}", host.reads);
     let learners = member.status().membership.learners;
     assert_eq!(learners, [MemberId(2), MemberId(3), MemberId(4)].into());
     assert!(host.sent.iter().any(|message| message.to == MemberId(2)), "the learner hears of it");
-    // Nobody has answered, so that none of them has caught up: they go again.
+    // No learner has responded, so none has caught up. Remove them again.
     for id in 2..=4 {
         let body = Body::RemoveMember(RemoveMember { id: muster_model::MemberId(id) });
         member.command(None, body, 100);

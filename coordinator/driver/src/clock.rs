@@ -9,7 +9,8 @@ use muster_model::Timestamp;
 pub struct Clock;
 
 impl Clock {
-    /// Now. A clock before 1970 reads as 1970; the state never goes back in any case.
+    /// Returns the current time. A clock before 1970 reads as 1970; the state's time never goes
+    /// back anyway.
     #[must_use]
     pub fn now(self) -> Timestamp {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

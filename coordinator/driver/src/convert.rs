@@ -1,4 +1,4 @@
-//! Between the types of consensus and those of the store, which do not know each other.
+//! Conversions between consensus types and store types; neither crate depends on the other.
 
 use muster_consensus as raft;
 use muster_store::{Entry, HardState, Position};
@@ -19,17 +19,17 @@ pub(crate) fn to_hard_state(state: raft::HardState) -> HardState {
     }
 }
 
-/// The numbers of entry kinds in the log; never reused.
-const DATA: u8 = 0;
-const MEMBERSHIP: u8 = 1;
+/// Entry kinds as stored in the log. Numbers must never be reused.
+const KIND_DATA: u8 = 0;
+const KIND_MEMBERSHIP: u8 = 1;
 
 pub(crate) fn to_entry(entry: &raft::Entry) -> Entry {
     Entry {
         index: muster_store::Index(entry.index.0),
         term: muster_store::Term(entry.term.0),
         kind: match entry.kind {
-            raft::EntryKind::Data => DATA,
-            raft::EntryKind::Membership => MEMBERSHIP,
+            raft::EntryKind::Data => KIND_DATA,
+            raft::EntryKind::Membership => KIND_MEMBERSHIP,
         },
         data: entry.data.clone(),
         context: entry.context.clone(),
@@ -40,7 +40,7 @@ pub(crate) fn from_entry(entry: &Entry) -> raft::Entry {
     raft::Entry {
         index: raft::Index(entry.index.0),
         term: raft::Term(entry.term.0),
-        kind: if entry.kind == MEMBERSHIP {
+        kind: if entry.kind == KIND_MEMBERSHIP {
             raft::EntryKind::Membership
         } else {
             raft::EntryKind::Data

@@ -1,4 +1,4 @@
-//! What a member writes while it runs: log, snapshots and applied records.
+//! A member's storage: the log, snapshots and applied records.
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -20,65 +20,65 @@ use crate::recorder::Recorder;
 use crate::request_batches::RequestBatches;
 use crate::snapshot;
 
-/// A snapshot is written after so many bytes of entries, or as many as the last one has, if that is more: else a large state
-/// would be written again and again.
+/// A snapshot is due after this many bytes of entries, or after the size of the last snapshot if
+/// that is larger, so that a large state is not rewritten constantly.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
-/// After so many entries a quarter of the last one's bytes is enough.
+/// After this many entries, a quarter of the last snapshot's size is enough to trigger a snapshot.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
-/// With less than this free, changes are refused instead of running into the end of the disk.
+/// With less free space than this, changes are refused before the disk fills up completely.
 const RESERVE_BYTES: u64 = 4 << 20;
-/// So many entries before a snapshot are kept, so that a follower that was away for a moment needs none.
+/// Entries kept before a snapshot, so that a briefly absent follower needs no snapshot.
 const TAIL_ENTRIES: u64 = 2_000;
-/// How long to wait before a write that found the disk full is tried again.
-const FULL_PAUSE: Duration = Duration::from_millis(500);
+/// Delay before retrying a write that found the disk full.
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why a disk cannot be used.
+/// A storage error.
 #[derive(Debug, Error)]
 pub enum DiskError {
     /// There is no room for a snapshot.
     #[error("{0}")]
     Full(String),
-    /// Log or snapshots.
+    /// The log or a snapshot cannot be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The applied records.
+    /// The applied records cannot be read or written.
     #[error(transparent)]
     Records(#[from] RecordError),
     /// A snapshot or a record does not decode.
     #[error("the stored state cannot be read: {0}")]
     Codec(#[from] CodecError),
-    /// A snapshot is not what it says.
-    #[error("the snapshot at {at} {what}; restore the directory from a copy")]
+    /// A snapshot is corrupt.
+    #[error("the snapshot at {at} {problem}; restore the directory from a copy")]
     Snapshot {
-        /// Which.
+        /// The index of the snapshot.
         at: u64,
         /// What is wrong.
-        what: String,
+        problem: String,
     },
-    /// The log ends before what was applied from it.
+    /// The log ends before the last applied entry.
     #[error(
         "{} ends at entry {last}, but entry {applied} had been applied: acknowledged entries are missing. Restore the \
          directory from a copy; or, if other members have the entries, remove this member, empty its data directory and \
          let it join again", .dir.display()
     )]
     LogLost {
-        /// The log.
+        /// The log directory.
         dir: PathBuf,
         /// The last entry that was applied.
         applied: u64,
-        /// The last entry that is there.
+        /// The last entry in the log.
         last: u64,
     },
-    /// The membership of a snapshot.
+    /// A snapshot's membership does not decode.
     #[error("the snapshot's membership cannot be read: {0}")]
     Membership(#[from] raft::MembershipError),
-    /// The cluster file.
-    #[error("{path}: {what}")]
+    /// The cluster file, or another path in the data directory, is unusable.
+    #[error("{path}: {problem}")]
     Cluster {
-        /// The file.
+        /// The affected path.
         path: PathBuf,
         /// What is wrong with it.
-        what: String,
+        problem: String,
     },
 }
 
@@ -86,41 +86,41 @@ pub enum DiskError {
 pub(crate) struct Disk {
     pub(crate) dir: PathBuf,
     pub(crate) log: LogStore,
-    /// `None` after a write failed: the next start makes them anew.
+    /// `None` after a failed write. The next start rebuilds the records.
     pub(crate) records: Option<Recorder>,
     pub(crate) cluster: ClusterId,
     /// The entry that was applied last.
     pub(crate) applied: raft::Position,
-    /// The newest snapshot that is a point of the log.
+    /// The newest snapshot that corresponds to a log position.
     pub(crate) newest: raft::SnapshotMeta,
     pub(crate) snapshot_at: u64,
     pub(crate) bytes_since_snapshot: u64,
-    pub(crate) writing: Option<Writing>,
-    /// How large the newest snapshot is, as far as this process has written one.
+    pub(crate) writing: Option<PendingSnapshot>,
+    /// The size of the last snapshot that this process wrote, or 0.
     pub(crate) snapshot_bytes: u64,
-    pub(crate) told_full: bool,
+    pub(crate) logged_disk_full: bool,
 }
 
-/// A snapshot that a thread writes.
-pub(crate) struct Writing {
-    of: raft::SnapshotMeta,
-    /// Answers how many bytes it has.
+/// A snapshot that a background thread is writing.
+pub(crate) struct PendingSnapshot {
+    raft_meta: raft::SnapshotMeta,
+    /// Returns the size of the snapshot in bytes.
     thread: JoinHandle<Result<u64, StoreError>>,
 }
 
-/// A file system that does not tell how much is free may have enough.
+/// Returns the free space, or `u64::MAX` if the file system does not report it.
 fn free_bytes(dir: &Path) -> u64 {
     muster_store::free_bytes(dir).unwrap_or(u64::MAX)
 }
 
-/// Whether a member with its files in this directory has room for changes.
+/// Whether the file system of `dir` has enough free space to accept changes.
 #[must_use]
 pub fn has_room(dir: &Path) -> bool {
     free_bytes(dir) >= RESERVE_BYTES
 }
 
 impl Disk {
-    /// The snapshots, to be sent and received beside the log.
+    /// Returns a handle for sending and receiving snapshots independently of the log.
     pub(crate) fn snapshots(&self) -> muster_store::Snapshots {
         self.log.snapshots()
     }
@@ -130,7 +130,8 @@ impl Disk {
         self.append(write, None)
     }
 
-    /// Makes a write durable whose snapshot lies in the directory already. The snapshot replaces log and records.
+    /// Persists a write whose snapshot is already in the directory. The snapshot replaces the log
+    /// and the records.
     pub(crate) fn install(
         &mut self,
         snapshot: &raft::Snapshot,
@@ -139,9 +140,9 @@ impl Disk {
         let at = to_position(snapshot.meta.at);
         let bytes = self.log.snapshots().read(at)?.read_all()?;
         let state = snapshot::from_snapshot(Index(at.index.0), &bytes)
-            .map_err(|what| DiskError::Snapshot { at: at.index.0, what })?;
+            .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
         self.append(write, Some(at))?;
-        // What is still being written is older, and of no use any more.
+        // A snapshot that is still being written is older, and therefore obsolete.
         self.writing = None;
         self.applied = snapshot.meta.at;
         self.newest = snapshot.meta.clone();
@@ -160,7 +161,7 @@ impl Disk {
             }
         };
         let records = vacancy.rebuild(records.collect::<Vec<Record>>(), &applied)?;
-        self.records = Some(record(&self.dir, records, RequestBatches::default())?);
+        self.records = Some(start_recorder(&self.dir, records, RequestBatches::default())?);
         Ok(state)
     }
 
@@ -176,19 +177,19 @@ impl Disk {
         loop {
             match self.log.append(&batch) {
                 Ok(()) => return Ok(()),
-                // Consensus waits for this write, so all that can be done is to wait for room. New
-                // changes are refused before it comes to this.
+                // Consensus cannot continue without this write, so wait for space. Normally new
+                // changes are refused before this happens.
                 Err(full @ StoreError::DiskFull { .. }) => {
                     error!(%full, "waiting for room");
-                    std::thread::park_timeout(FULL_PAUSE);
+                    std::thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Writes the records that an applied entry changed. The records are a cache: when they cannot be written,
-    /// the member goes on without them.
+    /// Writes the records that an applied entry changed. The records are a cache: if they cannot be
+    /// written, the member continues without them.
     pub(crate) fn record(&mut self, at: raft::Position, changes: &Changes, state: &State) {
         self.applied = at;
         let Some(records) = &self.records else { return };
@@ -202,53 +203,58 @@ impl Disk {
         }
     }
 
-    /// How many bytes the log takes, without what it has made in advance.
+    /// Returns the size of the log, excluding preallocated space.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
 
-    /// Whether there is room for changes.
-    pub(crate) fn has_room(&mut self) -> Result<(), NoRoom> {
+    /// Checks that the disk has space for further changes.
+    pub(crate) fn check_free_space(&mut self) -> Result<(), NoRoom> {
         let free = free_bytes(&self.dir);
         if free >= RESERVE_BYTES {
-            self.told_full = false;
+            self.logged_disk_full = false;
             return Ok(());
         }
-        if !self.told_full {
+        if !self.logged_disk_full {
             error!(path = %self.dir.display(), free, "the disk is full; changes are refused");
-            self.told_full = true;
+            self.logged_disk_full = true;
         }
         Err(NoRoom { directory: self.dir.display().to_string(), free_bytes: free })
     }
 
-    /// Whether so much has happened that a snapshot should be written.
+    /// Whether the log has grown enough for a new snapshot.
     pub(crate) fn snapshot_is_due(&self) -> bool {
         let entries = self.applied.index.0.saturating_sub(self.snapshot_at);
         let (bytes, last) = (self.bytes_since_snapshot, self.snapshot_bytes);
-        let are_many = entries >= SNAPSHOT_ENTRIES && bytes >= last / 4;
-        are_many || (entries > 0 && bytes >= SNAPSHOT_BYTES.max(last))
+        let has_many_entries = entries >= SNAPSHOT_ENTRIES && bytes >= last / 4;
+        has_many_entries || (entries > 0 && bytes >= SNAPSHOT_BYTES.max(last))
     }
 
-    /// The newest snapshot that is a point of the log; none in a member that has just joined.
+    /// Returns the newest snapshot that corresponds to a log position. A member that has just
+    /// joined has none.
     pub(crate) fn newest_snapshot(&self) -> Option<raft::SnapshotMeta> {
         (self.newest.at.index.0 > 0).then(|| self.newest.clone())
     }
 
-    /// Begins to write a snapshot of the applied state, on a thread of its own: a large one takes seconds, and a leader that
-    /// is silent for so long is none any more. Does nothing while one is being written.
-    pub(crate) fn begin_snapshot(&mut self, of: &raft::SnapshotMeta, state: &State) {
+    /// Starts writing a snapshot on a separate thread: a large snapshot takes seconds, and a leader
+    /// that is silent for that long loses leadership. Does nothing while another snapshot is being
+    /// written.
+    pub(crate) fn begin_snapshot(&mut self, raft_meta: &raft::SnapshotMeta, state: &State) {
         if self.writing.is_some() {
             return;
         }
-        // Whether it succeeds or not, the next try comes only after as much more has happened.
+        // Reset the counters now, so that a failed snapshot is not retried immediately.
         self.snapshot_at = self.applied.index.0;
         self.bytes_since_snapshot = 0;
-        let meta = SnapshotMeta { at: to_position(of.at), meta: of.membership.to_bytes().into() };
+        let meta = SnapshotMeta {
+            at: to_position(raft_meta.at),
+            meta: raft_meta.membership.to_bytes().into(),
+        };
         let (snapshots, state) = (self.log.snapshots(), state.clone());
         let write = move || {
             let mut writer = snapshots.begin(&meta)?;
             let mut bytes = 0;
-            for piece in snapshot::snapshot_pieces(&state) {
+            for piece in snapshot::snapshot_chunks(&state) {
                 bytes += piece.len() as u64;
                 writer.add(&piece)?;
             }
@@ -256,32 +262,37 @@ impl Disk {
             Ok(bytes)
         };
         match std::thread::Builder::new().name("snapshot".into()).spawn(write) {
-            Ok(thread) => self.writing = Some(Writing { of: of.clone(), thread }),
+            Ok(thread) => {
+                self.writing = Some(PendingSnapshot { raft_meta: raft_meta.clone(), thread })
+            }
             Err(error) => error!(%error, "no thread can be started to write a snapshot"),
         }
     }
 
-    /// When the snapshot that was begun is there: lets the log forget what is long before it, and answers up to where.
+    /// If the background snapshot has finished, compacts the log and returns the compaction index.
     pub(crate) fn snapshot_written(&mut self) -> Result<Option<raft::Index>, DiskError> {
-        let is_done = |writing: &mut Writing| writing.thread.is_finished();
-        let Some(Writing { of, thread }) = self.writing.take_if(is_done) else { return Ok(None) };
+        let is_done = |writing: &mut PendingSnapshot| writing.thread.is_finished();
+        let Some(PendingSnapshot { raft_meta, thread }) = self.writing.take_if(is_done) else {
+            return Ok(None);
+        };
         let full = |error: StoreError| match error {
             StoreError::DiskFull { .. } => DiskError::Full(error.to_string()),
             other => DiskError::Store(other),
         };
         let written = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         self.snapshot_bytes = written.map_err(full)?;
-        let forget = of.at.index.0.saturating_sub(TAIL_ENTRIES).max(self.log.base().index.0);
-        self.log.compact(muster_store::Index(forget)).map_err(full)?;
-        info!(index = of.at.index.0, bytes = self.snapshot_bytes, "snapshot written");
-        self.newest = of;
+        let compact_to =
+            raft_meta.at.index.0.saturating_sub(TAIL_ENTRIES).max(self.log.base().index.0);
+        self.log.compact(muster_store::Index(compact_to)).map_err(full)?;
+        info!(index = raft_meta.at.index.0, bytes = self.snapshot_bytes, "snapshot written");
+        self.newest = raft_meta;
         if let Some(records) = &self.records {
             records.flush();
         }
-        Ok(Some(raft::Index(forget)))
+        Ok(Some(raft::Index(compact_to)))
     }
 
-    /// Leaves everything in order.
+    /// Flushes the applied records before shutdown.
     pub(crate) fn close(&mut self) {
         if let Some(records) = self.records.take().and_then(Recorder::finish)
             && let Err(error) = records.flush()
@@ -292,14 +303,14 @@ impl Disk {
 }
 
 /// Starts the thread that writes the applied records.
-pub(crate) fn record(
+pub(crate) fn start_recorder(
     dir: &Path,
     records: RecordStore,
     batches: RequestBatches,
 ) -> Result<Recorder, DiskError> {
     let failed = |error: std::io::Error| DiskError::Cluster {
         path: dir.join("records"),
-        what: format!("no thread can be started for it: {error}"),
+        problem: format!("no thread can be started for it: {error}"),
     };
     Recorder::start(records, batches).map_err(failed)
 }

@@ -1,32 +1,36 @@
-//! Notices a disk that is too slow to lead with.
+//! Detects a disk that is too slow for a leader.
 
 use std::time::{Duration, Instant};
 
-/// Every change waits for the leader's disk. Others begin to campaign after less than half a second of silence.
-const SLOW: Duration = Duration::from_millis(200);
-/// How long one verdict stands. All disks may be slow, and the leadership should not go round.
-const STANDS: Duration = Duration::from_secs(60);
+/// Mean write latency at which a disk counts as slow. Every change waits for the leader's disk, and
+/// followers campaign after less than half a second of silence.
+const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(200);
+/// Minimum time between two reports. All disks may be slow, and leadership should not keep
+/// rotating.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long the last writes took to be durable, on average.
+/// A moving average of the latency of durable writes.
 #[derive(Debug, Default)]
 pub(crate) struct DiskLatency {
     mean: Duration,
-    judged: Option<Instant>,
+    last_report: Option<Instant>,
 }
 
 impl DiskLatency {
-    /// Notes how long a write took.
-    pub(crate) fn wrote(&mut self, took: Duration) {
-        self.mean = (self.mean * 7 + took) / 8;
+    /// Records the latency of a write.
+    pub(crate) fn observe(&mut self, elapsed: Duration) {
+        self.mean = (self.mean * 7 + elapsed) / 8;
     }
 
-    /// The average, once in a while, when it is too slow to lead with.
-    pub(crate) fn verdict(&mut self, now: Instant) -> Option<Duration> {
-        let stands = self.judged.is_some_and(|judged| now.duration_since(judged) < STANDS);
-        if self.mean < SLOW || stands {
+    /// Returns the mean latency if the disk is slow, at most once per [`REPORT_INTERVAL`].
+    pub(crate) fn report_if_slow(&mut self, now: Instant) -> Option<Duration> {
+        let reported_recently = self
+            .last_report
+            .is_some_and(|last_report| now.duration_since(last_report) < REPORT_INTERVAL);
+        if self.mean < SLOW_WRITE_THRESHOLD || reported_recently {
             return None;
         }
-        self.judged = Some(now);
+        self.last_report = Some(now);
         Some(self.mean)
     }
 }
@@ -37,16 +41,16 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_noticed_after_some_writes_and_a_single_late_one_is_not() {
-        let (mut pace, now) = (DiskLatency::default(), Instant::now());
-        let mut wrote = |ms, after| {
-            pace.wrote(Duration::from_millis(ms));
-            pace.verdict(now + Duration::from_secs(after)).is_some()
+        let (mut latency, now) = (DiskLatency::default(), Instant::now());
+        let mut observe = |ms, after| {
+            latency.observe(Duration::from_millis(ms));
+            latency.report_if_slow(now + Duration::from_secs(after)).is_some()
         };
-        assert!(!wrote(1500, 0), "one late write");
-        assert!((0..40).all(|_| !wrote(5, 0)));
-        let slow = (0..20).filter(|_| wrote(300, 1)).count();
+        assert!(!observe(1500, 0), "one late write");
+        assert!((0..40).all(|_| !observe(5, 0)));
+        let slow = (0..20).filter(|_| observe(300, 1)).count();
         assert_eq!(slow, 1, "it is said once");
-        assert!(!wrote(300, 60));
-        assert!(wrote(300, 61));
+        assert!(!observe(300, 60));
+        assert!(observe(300, 61));
     }
 }

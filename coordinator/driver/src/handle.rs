@@ -13,31 +13,32 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, debug_span};
 
-/// How many inputs may wait. A caller that finds the queue full waits, which is the backpressure that reaches clients and
-/// agents through their streams.
-pub(crate) const QUEUE: usize = 4096;
-/// How many deliveries of peers may wait. A peer's stream waits then, and its messages are lost at its end.
-pub(crate) const PEER_QUEUE: usize = 256;
+/// Capacity of the input queue. Callers wait when it is full, which applies backpressure to the
+/// streams of clients and agents.
+pub(crate) const INPUT_QUEUE_CAPACITY: usize = 4096;
+/// Capacity of the peer queue. When it is full, a peer's stream waits and the sender drops
+/// messages.
+pub(crate) const PEER_QUEUE_CAPACITY: usize = 256;
 
-/// Who waits for the committed state.
+/// The reply channel of a read.
 pub(crate) type Reader = oneshot::Sender<Result<Arc<State>, Refused>>;
 
-/// Who waits for the outcome of a command.
+/// The reply channel of a command.
 pub(crate) type Reply = oneshot::Sender<CoreOutcome>;
 
-/// What callers ask for.
+/// A request to the Raft thread.
 pub(crate) enum Input {
-    /// Something to decide.
+    /// Decide and commit a command.
     Command { request: Option<RequestId>, body: Box<Body>, reply: Reply },
-    /// The state with everything that was acknowledged before.
+    /// Read the state linearizably.
     Read(Reader),
-    /// How consensus stands.
+    /// Return the consensus status.
     Status(oneshot::Sender<Status>),
-    /// Another voter shall lead: a certain one, or whichever is furthest.
+    /// Transfer leadership to the given voter, or to the most up-to-date one.
     Transfer { to: Option<MemberId>, reply: oneshot::Sender<Result<(), ElectionError>> },
 }
 
-/// What peers bring; it goes first.
+/// An event from the peer transport. These take priority over [`Input`]s.
 pub(crate) enum PeerInput {
     /// Messages of one peer.
     Messages(Vec<Bytes>),
@@ -49,26 +50,26 @@ pub(crate) enum PeerInput {
     SnapshotSent(MemberId, SnapshotOutcome),
 }
 
-/// Where members are, by id.
+/// Member addresses, by id.
 pub type AddressBook = BTreeMap<u64, String>;
 
-/// Why something was not done.
+/// Why a request to the driver failed.
 #[derive(Debug, Clone, Error)]
 pub enum DriverError {
-    /// It was refused.
+    /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(Reason),
-    /// Another member leads, or none.
-    #[error("{}", not_leading(*.leader, *.undecided))]
+    /// This member is not the leader.
+    #[error("{}", not_leader_message(*.leader, *.undecided))]
     NotLeader {
         /// The member that leads, if one is known.
         leader: Option<u64>,
-        /// Where it is.
+        /// The leader's address.
         address: Option<String>,
-        /// Whether what was asked for may be done all the same.
+        /// Whether the command may still be committed.
         undecided: bool,
     },
-    /// There is too much to do.
+    /// The coordinator is overloaded.
     #[error("the coordinator is overloaded; try again in a moment")]
     Overloaded,
     /// The disk is full.
@@ -76,12 +77,12 @@ pub enum DriverError {
         "the coordinator's disk is full, so it accepts no changes; its state is safe and running jobs go on. {0}"
     )]
     DiskFull(NoRoom),
-    /// The coordinator stops.
+    /// The coordinator is shutting down.
     #[error("the coordinator is stopping; try again")]
     Stopping,
 }
 
-fn not_leading(leader: Option<u64>, undecided: bool) -> String {
+fn not_leader_message(leader: Option<u64>, undecided: bool) -> String {
     match leader {
         _ if undecided => "the leader changed before this was committed, and it may be done all the same; look before you ask \
                            for it once more"
@@ -109,7 +110,8 @@ impl fmt::Debug for Driver {
 // === impl Driver: changes ===
 
 impl Driver {
-    /// Decides a command. Answers once the outcome is committed; by then [`Driver::applied`] has it.
+    /// Submits a command and returns once its outcome is committed and visible in
+    /// [`Driver::applied`].
     ///
     /// # Errors
     /// See [`DriverError`].
@@ -119,23 +121,24 @@ impl Driver {
         body: Body,
     ) -> Result<Accepted, DriverError> {
         let committed = async {
-            let outcome = self.begin(request, body).await?;
+            let outcome = self.enqueue(request, body).await?;
             self.outcome(outcome).await
         };
         committed.instrument(debug_span!("commit")).await
     }
 
-    /// Decides commands that need not wait for each other. Answers in their order, when all are committed.
+    /// Submits independent commands together. Returns their outcomes in order, once all are
+    /// committed.
     pub async fn submit_all(
         &self,
         bodies: impl IntoIterator<Item = Body>,
     ) -> Vec<Result<Accepted, DriverError>> {
-        let mut begun = Vec::new();
+        let mut pending = Vec::new();
         for body in bodies {
-            begun.push(self.begin(None, body).await);
+            pending.push(self.enqueue(None, body).await);
         }
-        let mut outcomes = Vec::with_capacity(begun.len());
-        for outcome in begun {
+        let mut outcomes = Vec::with_capacity(pending.len());
+        for outcome in pending {
             outcomes.push(match outcome {
                 Ok(outcome) => self.outcome(outcome).await,
                 Err(error) => Err(error),
@@ -151,7 +154,7 @@ impl Driver {
         outcome.await.unwrap_or(Err(Refused::Stopping)).map_err(|refused| self.error(refused))
     }
 
-    async fn begin(
+    async fn enqueue(
         &self,
         request: Option<RequestId>,
         body: Body,
@@ -162,7 +165,7 @@ impl Driver {
         Ok(outcome)
     }
 
-    /// Hands the leadership to another voter. The inner error says why consensus refused.
+    /// Transfers leadership to another voter. The inner error is a refusal by consensus.
     ///
     /// # Errors
     /// See [`DriverError`].
@@ -184,8 +187,8 @@ impl Driver {
 // === impl Driver: reads ===
 
 impl Driver {
-    /// A snapshot of the committed state that misses nothing which was acknowledged before: a majority has confirmed since
-    /// that this member leads.
+    /// Returns a linearizable snapshot of the committed state: it contains everything acknowledged
+    /// before the call, because a majority has since confirmed this member's leadership.
     ///
     /// # Errors
     /// See [`DriverError`].
@@ -195,7 +198,7 @@ impl Driver {
         state.await.unwrap_or(Err(Refused::Stopping)).map_err(|refused| self.error(refused))
     }
 
-    /// Looks something up in such a snapshot.
+    /// Runs a quick lookup on a linearizable snapshot.
     ///
     /// # Errors
     /// See [`DriverError`].
@@ -206,7 +209,7 @@ impl Driver {
         Ok(read(&*self.snapshot().await?))
     }
 
-    /// Makes something of such a snapshot that may take long, on a thread where nothing else waits.
+    /// Runs a slow computation on a linearizable snapshot, on a blocking thread.
     ///
     /// # Errors
     /// See [`DriverError`].
@@ -222,7 +225,7 @@ impl Driver {
         }
     }
 
-    /// What this member has applied of the committed entries, which may be old.
+    /// Returns this member's applied state, which may be stale.
     #[must_use]
     pub fn applied(&self) -> Arc<State> {
         Arc::clone(&self.state.borrow())
@@ -233,32 +236,32 @@ impl Driver {
         read(&self.applied())
     }
 
-    /// [`Driver::applied`], now and as it changes.
+    /// Subscribes to [`Driver::applied`].
     #[must_use]
     pub fn states(&self) -> watch::Receiver<Arc<State>> {
         self.state.clone()
     }
 
-    /// Lets the other members know what is committed so far. They would hear of it with the next heartbeat only, and a user
-    /// may show a new token to any member.
+    /// Sends the commit index to the other members now instead of with the next heartbeat. This
+    /// matters when, for example, a user may present a new token to any member.
     ///
     /// # Errors
     /// See [`DriverError`].
-    pub async fn spread_commit(&self) -> Result<(), DriverError> {
+    pub async fn broadcast_commit(&self) -> Result<(), DriverError> {
         self.snapshot().await.map(drop)
     }
 
-    /// How consensus stands.
+    /// Returns the consensus status.
     ///
     /// # Errors
-    /// When the coordinator stops.
+    /// The coordinator is stopping.
     pub async fn status(&self) -> Result<Status, DriverError> {
         let (reply, answer) = oneshot::channel();
         self.inputs.send(Input::Status(reply)).await.map_err(|_| DriverError::Stopping)?;
         answer.await.map_err(|_| DriverError::Stopping)
     }
 
-    /// Where members are, now and as it changes.
+    /// Subscribes to the member addresses.
     #[must_use]
     pub fn members(&self) -> watch::Receiver<AddressBook> {
         self.members.clone()
@@ -275,7 +278,7 @@ impl Driver {
                 self.not_leader(leader.map(|member| member.0), undecided)
             }
             Refused::Overloaded => DriverError::Overloaded,
-            Refused::DiskFull(why) => DriverError::DiskFull(why),
+            Refused::DiskFull(no_room) => DriverError::DiskFull(no_room),
             Refused::Stopping => DriverError::Stopping,
         }
     }
@@ -291,7 +294,7 @@ impl Driver {
         *self.role.borrow()
     }
 
-    /// This member's role, now and as it changes.
+    /// Subscribes to this member's role.
     #[must_use]
     pub fn roles(&self) -> watch::Receiver<RoleView> {
         self.role.clone()
@@ -317,15 +320,15 @@ impl Driver {
         known.await.map(|role| *role).map_err(|_| DriverError::Stopping)
     }
 
-    /// The answer that sends callers to the leader, when that is another member.
+    /// Returns a redirect to the leader, if the leader is another member.
     #[must_use]
-    pub fn led_by_another(&self) -> Option<DriverError> {
+    pub fn redirect_to_leader(&self) -> Option<DriverError> {
         let role = self.role();
         let leader = role.leader.filter(|leader| !role.leads && *leader != role.member)?;
         Some(self.not_leader(Some(leader), false))
     }
 
-    /// Waits until this member does not lead, and answers what callers are told then.
+    /// Waits until this member is not the leader, and returns the error to give to callers.
     pub async fn deposed(&self) -> DriverError {
         let mut role = self.role.clone();
         match role.wait_for(|role| !role.leads).await {
@@ -335,38 +338,39 @@ impl Driver {
     }
 }
 
-/// Hands on what peers send; cheap to clone.
+/// Passes events from peers to the Raft thread; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct PeerInbox {
     pub(crate) inputs: mpsc::Sender<PeerInput>,
 }
 
 impl PeerInbox {
-    /// Messages of a peer. Waits while there are too many.
+    /// Delivers messages from a peer, waiting while the queue is full.
     ///
     /// # Errors
-    /// When the coordinator stops.
+    /// The coordinator is stopping.
     pub async fn messages(&self, messages: Vec<Bytes>) -> Result<(), DriverError> {
-        self.put(PeerInput::Messages(messages)).await
+        self.send(PeerInput::Messages(messages)).await
     }
 
-    /// A peer cannot be reached. Only a hint, so it does not wait.
-    pub fn unreachable(&self, member: u64) {
+    /// Reports that a peer cannot be reached. This hint is dropped if the queue is full.
+    pub fn report_unreachable(&self, member: u64) {
         let _ = self.inputs.try_send(PeerInput::Unreachable(MemberId(member)));
     }
 
-    /// The process of a peer has died: its machine refuses connections, and none of its own is left. Silence or a broken
-    /// connection is not enough. To be repeated as long as that is so, because it does not wait either.
-    pub fn died(&self, member: u64) {
+    /// Reports that a peer's process has died: its machine refuses connections and no connection
+    /// from it remains. Silence or a broken connection is not enough. Repeat the call while this
+    /// holds, because the report is dropped if the queue is full.
+    pub fn report_dead(&self, member: u64) {
         let _ = self.inputs.try_send(PeerInput::Died(MemberId(member)));
     }
 
-    /// The sending of a snapshot has ended.
+    /// Reports the outcome of sending a snapshot.
     pub async fn snapshot_sent(&self, member: u64, outcome: SnapshotOutcome) {
-        let _ = self.put(PeerInput::SnapshotSent(MemberId(member), outcome)).await;
+        let _ = self.send(PeerInput::SnapshotSent(MemberId(member), outcome)).await;
     }
 
-    async fn put(&self, input: PeerInput) -> Result<(), DriverError> {
+    async fn send(&self, input: PeerInput) -> Result<(), DriverError> {
         self.inputs.send(input).await.map_err(|_| DriverError::Stopping)
     }
 }

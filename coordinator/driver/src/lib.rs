@@ -1,4 +1,4 @@
-//! L2: the thread that drives Raft, its disk, and the snapshots of the state that it hands out.
+//! L2: the thread that drives Raft, its disk, and the snapshots of the state that it publishes.
 //!
 //! ```text
 //!  API, sessions, planner             the Raft thread
@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Nothing is rendered on that thread: a leader that is busy with an answer sends no heartbeats, and loses its leadership.
-//! It hands out the state as a persistent copy, which takes constant time, and whoever asked reads that where it likes.
-//! What happens in the box is the business of `muster-coordinator-core`.
+//! It returns the state as a persistent copy, which takes constant time, and callers read it on their own threads.
+//! `muster-coordinator-core` implements the logic in the box.
 
 mod clock;
 mod convert;
@@ -35,7 +35,7 @@ pub use disk::{DiskError, has_room};
 pub use handle::{AddressBook, Driver, DriverError, PeerInbox};
 pub use machine::Subscriber;
 pub use metrics::Metrics;
-pub use outbox::{Letter, Outbox};
-pub use recovery::{Origin, is_member, make_from};
-pub use snapshot::{from_snapshot, snapshot_pieces};
+pub use outbox::{Outbox, OutgoingMessage};
+pub use recovery::{Origin, create_from_state, is_member};
+pub use snapshot::{from_snapshot, snapshot_chunks};
 pub use thread::{DriverConfig, Fatal, OpenError, Opened, Parts, open};

@@ -1,10 +1,10 @@
-//! The machine that the member runs on: its disk, its peers, and everybody who waits for it.
+//! The production [`Host`]: connects a member to its disk, its peers and its callers.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
-use muster_coordinator_core::{Host, NoRoom, Note, Outcome, Refused, RoleView};
+use muster_coordinator_core::{Host, HostEvent, NoRoom, Outcome, Refused, RoleView};
 use muster_state::{Change, Changes, Effect, State};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -15,17 +15,19 @@ use crate::handle::{AddressBook, Reader, Reply};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 
-/// Who has to hear of commits before callers are answered. It is told on the Raft thread: it takes a note and is done.
+/// Is notified of commits before callers get their replies. Its methods run on the Raft thread and
+/// must return quickly.
 pub trait Subscriber: Send {
-    /// An entry was applied, and [`Driver::applied`](crate::Driver::applied) has it; `None`: a whole state has replaced the
-    /// one before.
+    /// Called once an applied entry is visible in [`Driver::applied`](crate::Driver::applied).
+    /// `None` means that a snapshot replaced the whole state.
     fn applied(&mut self, changes: Option<&Changes>);
 
-    /// What a commit means for others: hints, which can be recomputed from the state at any time.
+    /// Receives the effects of a commit. They are hints that can be recomputed from the state at
+    /// any time.
     fn publish(&mut self, effects: &[Effect]);
 }
 
-/// See the module's documentation.
+/// The disk and the channels that the Raft thread writes to.
 pub(crate) struct Machine {
     pub(crate) disk: Disk,
     pub(crate) subscriber: Box<dyn Subscriber>,
@@ -40,18 +42,19 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Hands the committed state to whoever reads it.
-    fn show(&mut self, changes: Option<&Changes>, state: &State) {
+    /// Publishes the committed state to readers.
+    fn publish_state(&mut self, changes: Option<&Changes>, state: &State) {
         self.state.send_replace(Arc::new(state.clone()));
         self.subscriber.applied(changes);
     }
 
-    /// Tells where the members are.
-    pub(crate) fn show_members(&self, state: &State) {
+    /// Publishes the member addresses.
+    pub(crate) fn publish_members(&self, state: &State) {
         let members = state.tables().members.iter();
         let book: AddressBook =
             members.map(|(id, member)| (id.0, member.address.clone())).collect();
-        // A member that has just joined knows some addresses from its sponsor, until the state tells it all.
+        // A member that has just joined keeps the addresses from the join reply until the state
+        // lists members.
         if !book.is_empty() {
             self.members.send_if_modified(|old| {
                 let changed = *old != book;
@@ -77,9 +80,9 @@ impl Host for Machine {
         let started = Instant::now();
         self.disk.persist(write)?;
         if write.sync {
-            let took = started.elapsed();
-            self.metrics.fsync_seconds.observe(took.as_secs_f64());
-            self.latency.wrote(took);
+            let elapsed = started.elapsed();
+            self.metrics.fsync_seconds.observe(elapsed.as_secs_f64());
+            self.latency.observe(elapsed);
         }
         Ok(())
     }
@@ -87,21 +90,21 @@ impl Host for Machine {
     fn install(&mut self, snapshot: &Snapshot, write: &Write) -> Result<State, DiskError> {
         let state = self.disk.install(snapshot, write)?;
         info!(index = %snapshot.meta.at.index, "took the state over from the leader's snapshot");
-        self.show_members(&state);
-        self.show(None, &state);
+        self.publish_members(&state);
+        self.publish_state(None, &state);
         Ok(state)
     }
 
     fn applied(&mut self, at: Position, changes: &Changes, state: &State) {
         self.disk.record(at, changes, state);
         if changes.iter().any(|change| matches!(change, Change::Member(..))) {
-            self.show_members(state);
+            self.publish_members(state);
         }
-        self.show(Some(changes), state);
+        self.publish_state(Some(changes), state);
     }
 
-    fn room(&mut self) -> Result<(), NoRoom> {
-        self.disk.has_room()
+    fn check_free_space(&mut self) -> Result<(), NoRoom> {
+        self.disk.check_free_space()
     }
 
     fn snapshot_is_due(&self) -> bool {
@@ -114,9 +117,9 @@ impl Host for Machine {
 
     fn snapshot_written(&mut self) -> Result<Option<Index>, DiskError> {
         match self.disk.snapshot_written() {
-            // The log stays as it is; the next try comes with the next entries.
-            Err(DiskError::Full(why)) => {
-                error!(%why, "no snapshot could be written");
+            // The log stays uncompacted. Later entries trigger another attempt.
+            Err(DiskError::Full(reason)) => {
+                error!(%reason, "no snapshot could be written");
                 Ok(None)
             }
             written => written,
@@ -132,9 +135,9 @@ impl Host for Machine {
         let _ = reply.send(outcome);
     }
 
-    fn hand_out(&mut self, reader: Reader, state: Result<&State, Refused>) {
-        let shown = || Arc::clone(&self.state.borrow());
-        let _ = reader.send(state.map(|_| shown()));
+    fn answer_read(&mut self, reader: Reader, state: Result<&State, Refused>) {
+        let published = || Arc::clone(&self.state.borrow());
+        let _ = reader.send(state.map(|_| published()));
     }
 
     fn publish(&mut self, effects: &[Effect]) {
@@ -158,14 +161,14 @@ impl Host for Machine {
         }
     }
 
-    fn note(&mut self, note: Note) {
-        let whole = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-        match note {
-            Note::Proposed { commands } => {
+    fn observe(&mut self, event: HostEvent) {
+        let to_gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+        match event {
+            HostEvent::Proposed { commands } => {
                 self.proposed = Some(Instant::now());
                 self.metrics.batch_commands.observe(commands as f64);
             }
-            Note::Committed { index, ours } => {
+            HostEvent::Committed { index, ours } => {
                 if let Some(since) = self.proposed.take_if(|_| ours) {
                     self.metrics.commit_seconds.observe(since.elapsed().as_secs_f64());
                 }
@@ -175,16 +178,16 @@ impl Host for Machine {
                     .set(i64::try_from(self.disk.log_bytes()).unwrap_or(i64::MAX));
                 self.metrics.applied_index.set(i64::try_from(index.0).unwrap_or(i64::MAX));
             }
-            Note::Refused(count) => {
+            HostEvent::Refused(count) => {
                 self.metrics.refused.inc_by(count as u64);
             }
-            Note::Waiting(count) => {
-                self.metrics.queue_depth.set(whole(count));
+            HostEvent::Queued(count) => {
+                self.metrics.queue_depth.set(to_gauge(count));
             }
-            Note::SnapshotWritten => {
+            HostEvent::SnapshotWritten => {
                 self.metrics.snapshots.inc();
             }
-            Note::FlightLost => {
+            HostEvent::InFlightLost => {
                 warn!("lost the leadership with an entry in flight; undoing it");
             }
         }

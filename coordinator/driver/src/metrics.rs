@@ -1,4 +1,4 @@
-//! What is measured of consensus and its disk.
+//! Metrics of consensus and its storage.
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-/// See the module.
+/// The metrics that the Raft thread updates.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     pub(crate) commit_seconds: Histogram,
@@ -24,7 +24,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers everything.
+    /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let latency = || Histogram::new(exponential_buckets(0.000_05, 2.0, 18));
         let metrics = Self {

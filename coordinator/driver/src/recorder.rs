@@ -1,7 +1,7 @@
-//! Writes the applied records beside the Raft thread.
+//! Writes the applied records in batches on a background thread.
 //!
-//! Nobody waits for them: they are a cache of what log and snapshot say. What comes close together is written together.
-//! After a crash the records may be some entries behind, which are applied again from the log.
+//! No caller waits for them, because they are a cache of the log and the snapshot. After a crash
+//! the records may be some entries behind; those entries are applied again from the log.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -14,19 +14,19 @@ use tracing::warn;
 
 use crate::request_batches::{RequestBatches, is_batched};
 
-/// So many entries may wait to be recorded; then the Raft thread waits, too.
-const WAITING: usize = 64;
-/// Writes are put together up to about this many,
-const TOGETHER: usize = 4096;
-/// or so many bytes,
-const TOGETHER_BYTES: usize = 4 << 20;
-/// or for so long.
-const TOGETHER_FOR: Duration = Duration::from_millis(100);
+/// Maximum number of queued entries. The Raft thread blocks when the queue is full.
+const QUEUE_CAPACITY: usize = 64;
+/// A batch is written once it has this many writes.
+const MAX_BATCH_WRITES: usize = 4096;
+/// A batch is written once it has this many bytes.
+const MAX_BATCH_BYTES: usize = 4 << 20;
+/// A batch is written at the latest this long after its first write.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// See the module's documentation.
+/// The handle of the thread that writes the applied records.
 pub(crate) struct Recorder {
     jobs: SyncSender<Job>,
-    /// Gives the records back when it ends.
+    /// Returns the record store when it ends.
     thread: JoinHandle<RecordStore>,
 }
 
@@ -38,7 +38,7 @@ enum Job {
 impl Recorder {
     /// Starts the thread.
     pub(crate) fn start(store: RecordStore, batches: RequestBatches) -> std::io::Result<Self> {
-        let (jobs, queue) = sync_channel(WAITING);
+        let (jobs, queue) = sync_channel(QUEUE_CAPACITY);
         let thread = std::thread::Builder::new().name("records".into()).spawn(move || {
             write(&store, batches, &queue);
             store
@@ -46,18 +46,18 @@ impl Recorder {
         Ok(Self { jobs, thread })
     }
 
-    /// Records an entry, soon. Answers whether records can still be written.
+    /// Queues the writes of an entry. Returns whether the thread is still running.
     pub(crate) fn record(&self, writes: Vec<RecordWrite>, applied: Applied) -> bool {
         self.jobs.send(Job::Write(writes, applied)).is_ok()
     }
 
-    /// Brings to the disk what was recorded, soon.
+    /// Queues a flush to disk.
     pub(crate) fn flush(&self) {
-        // A thread that has ended has said why.
+        // If the thread has ended, it has already logged the reason.
         let _ = self.jobs.send(Job::Flush);
     }
 
-    /// Writes what waits and gives the records back; none after a panic.
+    /// Writes everything that is queued and returns the store, or `None` if the thread panicked.
     pub(crate) fn finish(self) -> Option<RecordStore> {
         drop(self.jobs);
         self.thread.join().ok()
@@ -65,45 +65,45 @@ impl Recorder {
 }
 
 fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<Job>) {
-    let mut gathered = Gathered::default();
-    let mut put = |gathered: &mut Gathered| gathered.put(store, &mut batches);
+    let mut buffer = WriteBuffer::default();
+    let mut write_out = |buffer: &mut WriteBuffer| buffer.write_out(store, &mut batches);
     loop {
-        let job = match gathered.due {
+        let job = match buffer.due {
             None => queue.recv().map_err(RecvTimeoutError::from),
             Some(due) => queue.recv_timeout(due.saturating_duration_since(Instant::now())),
         };
-        let is_over = matches!(job, Err(RecvTimeoutError::Disconnected));
-        let done = match job {
+        let is_closed = matches!(job, Err(RecvTimeoutError::Disconnected));
+        let result = match job {
             Ok(Job::Write(writes, applied)) => {
-                gathered.add(writes, applied);
-                if gathered.is_full() { put(&mut gathered) } else { Ok(()) }
+                buffer.add(writes, applied);
+                if buffer.is_full() { write_out(&mut buffer) } else { Ok(()) }
             }
-            Ok(Job::Flush) => put(&mut gathered).and_then(|()| store.flush()),
-            Err(_) => put(&mut gathered),
+            Ok(Job::Flush) => write_out(&mut buffer).and_then(|()| store.flush()),
+            Err(_) => write_out(&mut buffer),
         };
-        if let Err(error) = done {
-            warn!(%error, "the applied records cannot be written; they are made anew at the next start");
+        if let Err(error) = result {
+            warn!(%error, "the applied records cannot be written; they are rebuilt at the next start");
             return;
         }
-        if is_over {
+        if is_closed {
             return;
         }
     }
 }
 
-/// What waits to be written. Of what changes again and again only the last value is left.
+/// Buffered writes. Only the last value of each key is kept.
 #[derive(Default)]
-struct Gathered {
+struct WriteBuffer {
     writes: BTreeMap<(TableId, Bytes), Option<Bytes>>,
-    /// Outcomes of requests, which change once.
+    /// Request outcomes, which are written only once.
     outcomes: Vec<(Bytes, Option<Bytes>)>,
     bytes: usize,
     applied: Option<Applied>,
-    /// When it is written at the latest.
+    /// The deadline for writing the buffer.
     due: Option<Instant>,
 }
 
-impl Gathered {
+impl WriteBuffer {
     fn add(&mut self, writes: Vec<RecordWrite>, applied: Applied) {
         for RecordWrite { table, key, value } in writes {
             self.bytes += value.as_ref().map_or(0, Bytes::len);
@@ -114,14 +114,14 @@ impl Gathered {
             }
         }
         self.applied = Some(applied);
-        self.due.get_or_insert_with(|| Instant::now() + TOGETHER_FOR);
+        self.due.get_or_insert_with(|| Instant::now() + MAX_BATCH_DELAY);
     }
 
     fn is_full(&self) -> bool {
-        self.writes.len() + self.outcomes.len() >= TOGETHER || self.bytes >= TOGETHER_BYTES
+        self.writes.len() + self.outcomes.len() >= MAX_BATCH_WRITES || self.bytes >= MAX_BATCH_BYTES
     }
 
-    fn put(
+    fn write_out(
         &mut self,
         store: &RecordStore,
         batches: &mut RequestBatches,

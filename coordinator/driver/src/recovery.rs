@@ -1,9 +1,9 @@
-//! How a member begins: from what is on its disk, or, in an empty directory, as what it is meant to be.
+//! Recovers a member from its data directory, or initializes an empty directory.
 //!
 //! ```text
 //!   <data>/cluster      the cluster's uid and this member's id, written once
-//!   <data>/log/         write-ahead log and snapshots: the truth
-//!   <data>/records/     the applied records: a cache that is made again when it is missing or damaged
+//!   <data>/log/         write-ahead log and snapshots: the source of truth
+//!   <data>/records/     the applied records: a cache that is rebuilt when it is missing or damaged
 //! ```
 
 use std::fs;
@@ -20,11 +20,11 @@ use tracing::info;
 use uuid::Uuid;
 
 use crate::convert::{from_entry, from_position, to_hard_state, to_position};
-use crate::disk::{Disk, DiskError, record};
-use crate::request_batches::{BATCHES, BatchReader, RequestBatches};
+use crate::disk::{Disk, DiskError, start_recorder};
+use crate::request_batches::{BATCH_TABLE, BatchReader, RequestBatches};
 use crate::snapshot;
 
-/// A disk that was opened, and what was on it.
+/// An opened disk and the state recovered from it.
 pub(crate) struct Recovery {
     pub(crate) disk: Disk,
     pub(crate) boot: raft::Boot,
@@ -34,23 +34,23 @@ pub(crate) struct Recovery {
     pub(crate) applied: raft::Position,
 }
 
-/// What a directory that holds no member yet begins as.
+/// How to initialize an empty data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     /// The first member of a new cluster.
     NewCluster,
-    /// A member that was taken into a cluster that exists.
+    /// A member that was added to an existing cluster.
     Joined {
         /// The cluster's uid.
         cluster: String,
-        /// The id that it was given.
+        /// The id assigned to the member.
         member: u64,
     },
 }
 
-/// Opens the files of a member, and makes those of a new one.
+/// Opens a member's files, creating them for a new member.
 pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
-    let Identity { uuid, member } = identity_of(dir, origin)?;
+    let Identity { uuid, member } = load_or_create_identity(dir, origin)?;
     let cluster = ClusterId(uuid.into_bytes());
     let (mut log, recovered) = LogStore::open(&dir.join("log"), &Options::new(cluster))?;
     let recovered = match recovered {
@@ -58,15 +58,16 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
         None => bootstrap(&mut log, member)?,
     };
     if let Some(cut) = &recovered.cut {
-        info!(?cut, "a torn write was cut off the end of the log; nobody was told that it is safe");
+        info!(?cut, "a torn write was cut off the end of the log; it was never acknowledged");
     }
     let reach = Reach { snapshot: recovered.snapshot.at.index, last: log.last().index };
     let (records, batches, state) = match RecordStore::open(&dir.join("records"), cluster, reach)? {
         Records::Ready(records, applied) => match load(&records, &applied) {
             Ok((state, batches)) => (records, batches, state),
-            Err(why) => rebuild(&log, &recovered, records.discard(), &why)?,
+            Err(reason) => rebuild(&log, &recovered, records.discard(), &reason)?,
         },
-        // Only what is durable in the log is ever applied. A lone member's log is the only copy.
+        // Only durable entries are applied, so the log has lost data. Do not rebuild from it: a
+        // single member's log is the only copy.
         Records::Vacant(_, Rebuild::Ahead { applied, last }) => {
             return Err(DiskError::LogLost {
                 dir: dir.join("log"),
@@ -74,14 +75,16 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
                 last: last.0,
             });
         }
-        Records::Vacant(vacancy, why) => rebuild(&log, &recovered, vacancy, &why.to_string())?,
+        Records::Vacant(vacancy, reason) => {
+            rebuild(&log, &recovered, vacancy, &reason.to_string())?
+        }
     };
     let boot = boot(recovered, &state)?;
     let applied = position_of(&boot, state.applied());
     let disk = Disk {
         dir: dir.to_path_buf(),
         log,
-        records: Some(record(dir, records, batches)?),
+        records: Some(start_recorder(dir, records, batches)?),
         cluster,
         applied,
         newest: boot.snapshot.clone(),
@@ -89,36 +92,37 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
         bytes_since_snapshot: 0,
         writing: None,
         snapshot_bytes: 0,
-        told_full: false,
+        logged_disk_full: false,
     };
     Ok(Recovery { disk, boot, state, cluster: uuid.to_string(), member, applied })
 }
 
-/// Which cluster a directory belongs to, and which member of it.
+/// The cluster and member that a data directory belongs to.
 struct Identity {
     uuid: Uuid,
     member: u64,
 }
 
-/// Reads who the directory belongs to; an empty one becomes what the origin says.
-fn identity_of(dir: &Path, origin: &Origin) -> Result<Identity, DiskError> {
+/// Reads the directory's identity, or creates it from `origin` if the directory is empty.
+fn load_or_create_identity(dir: &Path, origin: &Origin) -> Result<Identity, DiskError> {
     let path = dir.join("cluster");
-    let wrong = |what: String| DiskError::Cluster { path: path.clone(), what };
+    let invalid = |problem: String| DiskError::Cluster { path: path.clone(), problem };
     let uuid_of = |text: &str| -> Result<Uuid, DiskError> {
-        text.parse().map_err(|_| wrong("is no uid of a cluster".into()))
+        text.parse().map_err(|_| invalid("does not contain a valid cluster uid".into()))
     };
     match fs::read_to_string(&path) {
         Ok(text) => {
             let mut lines = text.lines().map(str::trim);
             let uuid = uuid_of(lines.next().unwrap_or_default())?;
-            // The first members of clusters were written without a number.
+            // Older versions wrote no id for a cluster's first member.
             let member = lines.next().map_or(Ok(1), str::parse);
-            let member = member.map_err(|_| wrong("names no member".into()))?;
+            let member =
+                member.map_err(|_| invalid("does not contain a valid member id".into()))?;
             Ok(Identity { uuid, member })
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             if dir.join("log").exists() {
-                return Err(wrong(
+                return Err(invalid(
                     "is missing beside a log; restore it, or the whole directory, from a copy"
                         .into(),
                 ));
@@ -128,36 +132,36 @@ fn identity_of(dir: &Path, origin: &Origin) -> Result<Identity, DiskError> {
                 Origin::Joined { cluster, member } => (uuid_of(cluster)?, *member),
             };
             let text = format!("{uuid}\n{member}\n");
-            write_durably(dir, &path, &text).map_err(|e| wrong(e.to_string()))?;
+            write_durably(dir, &path, &text).map_err(|e| invalid(e.to_string()))?;
             Ok(Identity { uuid, member })
         }
-        Err(error) => Err(wrong(error.to_string())),
+        Err(error) => Err(invalid(error.to_string())),
     }
 }
 
-/// Makes the directory of the first member of a cluster whose state exists already, as in a backup.
+/// Creates the data directory of a cluster's first member from an existing state, such as a backup.
 ///
 /// # Errors
-/// When the directory belongs to a member already, or cannot be written.
-pub fn make_from(
+/// The directory already belongs to a member, or cannot be written.
+pub fn create_from_state(
     dir: &Path,
     cluster: &str,
     at: raft::Position,
     state: &State,
 ) -> Result<(), DiskError> {
     let origin = Origin::Joined { cluster: cluster.to_owned(), member: 1 };
-    let Identity { uuid, .. } = identity_of(dir, &origin)?;
+    let Identity { uuid, .. } = load_or_create_identity(dir, &origin)?;
     let (mut log, found) =
         LogStore::open(&dir.join("log"), &Options::new(ClusterId(uuid.into_bytes())))?;
     if found.is_some() {
         return Err(DiskError::Cluster {
             path: dir.to_path_buf(),
-            what: "holds the log of a member already".into(),
+            problem: "holds the log of a member already".into(),
         });
     }
     let membership = raft::Membership::of_voters([raft::MemberId(1)]);
     let meta = SnapshotMeta { at: to_position(at), meta: membership.to_bytes().into() };
-    let bytes: Vec<u8> = snapshot::snapshot_pieces(state).flatten().collect();
+    let bytes: Vec<u8> = snapshot::snapshot_chunks(state).flatten().collect();
     let hard_state = raft::HardState { term: at.term, vote: None, commit: at.index };
     Ok(log.bootstrap(&meta, &bytes, to_hard_state(hard_state))?)
 }
@@ -173,7 +177,7 @@ fn write_durably(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
     muster_disk::write_atomic(path, text.as_bytes(), muster_disk::Durability::Synced)
 }
 
-/// Begins the log of a new member: alone in a new cluster, or without anything in one that exists.
+/// Creates the log of a new member: as the only voter of a new cluster, or empty when joining.
 fn bootstrap(log: &mut LogStore, member: u64) -> Result<Recovered, DiskError> {
     let first = match member {
         1 => raft::Boot::first_start(raft::Membership::of_voters([raft::MemberId(1)])),
@@ -185,21 +189,21 @@ fn bootstrap(log: &mut LogStore, member: u64) -> Result<Recovered, DiskError> {
     };
     let mut empty = State::new();
     empty.apply(Index(first.applied.0), &Changes::default());
-    let state: Vec<u8> = snapshot::snapshot_pieces(&empty).flatten().collect();
+    let state: Vec<u8> = snapshot::snapshot_chunks(&empty).flatten().collect();
     let hard_state = to_hard_state(first.hard_state);
     log.bootstrap(&meta, &state, hard_state)?;
     Ok(Recovered { hard_state, base: log.base(), entries: Vec::new(), snapshot: meta, cut: None })
 }
 
 fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatches), String> {
-    let (mut rows, mut reader, mut is_whole) = (Vec::new(), BatchReader::default(), true);
+    let (mut rows, mut reader, mut is_complete) = (Vec::new(), BatchReader::default(), true);
     let visit = |record: Record| match record.table {
-        BATCHES => is_whole &= reader.take(&record),
+        BATCH_TABLE => is_complete &= reader.read(&record),
         _ => rows.push(record),
     };
     records.load(visit).map_err(|error| error.to_string())?;
-    if !is_whole {
-        return Err("a batch of requests is missing or cut".into());
+    if !is_complete {
+        return Err("a batch of requests is missing or truncated".into());
     }
     let (outcomes, batches) = reader.finish();
     rows.extend(outcomes);
@@ -208,23 +212,23 @@ fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatch
     if state.digest().to_string().as_bytes() == &applied.digest[..] {
         Ok((state, batches))
     } else {
-        Err("their digest is not that of what was written".into())
+        Err("their digest does not match the stored digest".into())
     }
 }
 
-/// Makes the records anew from the newest snapshot. The log's entries after it are applied
-/// when consensus hands them out.
+/// Rebuilds the records from the newest snapshot. Later log entries are applied when consensus
+/// delivers them.
 fn rebuild(
     log: &LogStore,
     recovered: &Recovered,
     vacancy: Vacancy,
-    why: &str,
+    reason: &str,
 ) -> Result<(RecordStore, RequestBatches, State), DiskError> {
     let at = recovered.snapshot.at;
     let bytes = log.snapshots().read(at)?.read_all()?;
     let state = snapshot::from_snapshot(Index(at.index.0), &bytes)
-        .map_err(|what| DiskError::Snapshot { at: at.index.0, what })?;
-    info!(%why, snapshot = at.index.0, "making the applied records from snapshot and log");
+        .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
+    info!(%reason, snapshot = at.index.0, "making the applied records from snapshot and log");
     let records = state.export().map(|(version, write)| snapshot::record(version, &write));
     let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
     let store = vacancy.rebuild(records.collect::<Vec<Record>>(), &applied)?;
@@ -247,7 +251,7 @@ fn boot(recovered: Recovered, state: &State) -> Result<raft::Boot, DiskError> {
     })
 }
 
-/// The position of an applied entry: the snapshot's, or that of an entry of the log.
+/// Returns the position of the applied index, from the snapshot or from a log entry.
 fn position_of(boot: &raft::Boot, applied: Index) -> raft::Position {
     let entries = boot.entries.iter().map(raft::Entry::position);
     let mut known = [boot.base, boot.snapshot.at].into_iter().chain(entries);

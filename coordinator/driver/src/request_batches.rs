@@ -1,10 +1,10 @@
-//! Outcomes of requests as the record store holds them: many in one record.
+//! Stores request outcomes in the record store, many per record.
 //!
-//! They are written once, in the order in which they happen, and forgotten in about that order, and there is one for every
-//! change that a client makes. As records of their own they would be the dearest of all: sled spends more on one than
-//! consensus does. A batch is a record that lists which of them were written and removed together; a later batch wins. The
-//! oldest batch is deleted when nothing in it counts any more, and never before an older one, so that what a batch removes
-//! cannot come back.
+//! Every client change has one outcome. Outcomes are written once and expire in roughly the same
+//! order. Separate records would be too expensive: sled spends more on a record than consensus
+//! does. A batch is a record that lists the outcomes written and removed together, and a later
+//! batch overrides an earlier one. Batches are deleted once they hold no live outcome, strictly
+//! oldest first, so that a removed outcome cannot reappear.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -12,22 +12,22 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use muster_state::REQUESTS;
 use muster_store::{Record, RecordWrite, TableId};
 
-/// The table of batches, which the state does not know.
-pub(crate) const BATCHES: TableId = 255;
-/// A batch is ended when it has about so many bytes: sled copies its neighbours when one is added.
+/// The table that holds the batches. It is not a table of the state.
+pub(crate) const BATCH_TABLE: TableId = 255;
+/// Approximate size of a batch. It is small because sled copies neighbouring records on insert.
 const BATCH_BYTES: usize = 8 << 10;
-/// Instead of a length: removed.
-const REMOVED: u32 = u32::MAX;
+/// The length value that marks a removed outcome.
+const REMOVED_MARKER: u32 = u32::MAX;
 
 /// A request's id.
 type Key = [u8; 16];
 
-/// What is known of the batches that are there.
+/// An index of the stored batches.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestBatches {
-    /// By id, the number of the batch that counts.
-    home: HashMap<Key, u64>,
-    /// How many ids have their home in each batch, from the oldest one on.
+    /// The number of the batch that holds each live outcome.
+    batch_by_id: HashMap<Key, u64>,
+    /// The number of live outcomes in each batch, oldest first.
     counts: VecDeque<usize>,
     /// The number of the oldest batch.
     oldest: u64,
@@ -39,63 +39,77 @@ pub(crate) fn is_batched(table: TableId, key: &[u8]) -> bool {
 }
 
 impl RequestBatches {
-    /// Puts writes for which [`is_batched`] holds into batches, in their order. Answers what is to be written instead of them.
+    /// Packs writes that satisfy [`is_batched`] into batches, in order. Returns the writes to
+    /// perform instead.
     pub(crate) fn batch(&mut self, writes: Vec<(Bytes, Option<Bytes>)>) -> Vec<RecordWrite> {
-        let mut all = Vec::new();
+        let mut records = Vec::new();
         let mut batch = BytesMut::new();
         for (key, value) in writes {
             let Ok(id) = Key::try_from(&key[..]) else { continue };
             if batch.is_empty() {
                 self.counts.push_back(0);
             }
-            let is_known = self.note(id, value.is_some());
+            let is_known = self.track(id, value.is_some());
             if !is_known && value.is_none() {
-                // It has a record of its own, from when the records were made anew.
-                all.push(RecordWrite { table: REQUESTS, key, value: None });
+                // The outcome has its own record, because the records were rebuilt.
+                records.push(RecordWrite { table: REQUESTS, key, value: None });
             }
             put(&mut batch, id, value.as_deref());
             if batch.len() >= BATCH_BYTES {
-                all.push(self.end(&mut batch));
+                records.push(self.finish_batch(&mut batch));
             }
         }
         if !batch.is_empty() {
-            all.push(self.end(&mut batch));
+            records.push(self.finish_batch(&mut batch));
         }
         while self.counts.front() == Some(&0) {
             self.counts.pop_front();
-            all.push(RecordWrite { table: BATCHES, key: number(self.oldest), value: None });
+            records.push(RecordWrite {
+                table: BATCH_TABLE,
+                key: batch_key(self.oldest),
+                value: None,
+            });
             self.oldest += 1;
         }
-        all
+        records
     }
 
-    /// Notes that the newest batch writes or removes an id. Answers whether a batch had it.
-    fn note(&mut self, id: Key, is_there: bool) -> bool {
+    /// Records that the newest batch writes or removes `id`. Returns whether a batch held it
+    /// before.
+    fn track(&mut self, id: Key, is_live: bool) -> bool {
         let newest = self.oldest + self.counts.len() as u64 - 1;
-        let before = if is_there { self.home.insert(id, newest) } else { self.home.remove(&id) };
-        if is_there {
-            self.count(newest, |count| count + 1);
+        let before = if is_live {
+            self.batch_by_id.insert(id, newest)
+        } else {
+            self.batch_by_id.remove(&id)
+        };
+        if is_live {
+            self.adjust_count(newest, |count| count + 1);
         }
         if let Some(before) = before {
-            self.count(before, |count| count - 1);
+            self.adjust_count(before, |count| count - 1);
         }
         before.is_some()
     }
 
-    fn count(&mut self, batch: u64, change: impl FnOnce(usize) -> usize) {
+    fn adjust_count(&mut self, batch: u64, change: impl FnOnce(usize) -> usize) {
         let place = usize::try_from(batch - self.oldest).unwrap_or(usize::MAX);
         if let Some(count) = self.counts.get_mut(place) {
             *count = change(*count);
         }
     }
 
-    fn end(&self, batch: &mut BytesMut) -> RecordWrite {
+    fn finish_batch(&self, batch: &mut BytesMut) -> RecordWrite {
         let newest = self.oldest + self.counts.len() as u64 - 1;
-        RecordWrite { table: BATCHES, key: number(newest), value: Some(batch.split().freeze()) }
+        RecordWrite {
+            table: BATCH_TABLE,
+            key: batch_key(newest),
+            value: Some(batch.split().freeze()),
+        }
     }
 }
 
-fn number(batch: u64) -> Bytes {
+fn batch_key(batch: u64) -> Bytes {
     Bytes::copy_from_slice(&batch.to_be_bytes())
 }
 
@@ -106,11 +120,11 @@ fn put(batch: &mut BytesMut, id: Key, value: Option<&[u8]>) {
             batch.put_u32(u32::try_from(value.len()).expect("a record is smaller than an entry"));
             batch.put_slice(value);
         }
-        None => batch.put_u32(REMOVED),
+        None => batch.put_u32(REMOVED_MARKER),
     }
 }
 
-/// Reads batches as they are found, from the oldest one on.
+/// Reads stored batches, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct BatchReader {
     batches: RequestBatches,
@@ -118,8 +132,8 @@ pub(crate) struct BatchReader {
 }
 
 impl BatchReader {
-    /// Takes the next batch. Answers whether it is one, and the next.
-    pub(crate) fn take(&mut self, batch: &Record) -> bool {
+    /// Reads the next batch. Returns false if it is malformed or out of sequence.
+    pub(crate) fn read(&mut self, batch: &Record) -> bool {
         let Ok(number) = <[u8; 8]>::try_from(&batch.key[..]).map(u64::from_be_bytes) else {
             return false;
         };
@@ -138,8 +152,8 @@ impl BatchReader {
             let mut id = Key::default();
             rest.copy_to_slice(&mut id);
             let length = rest.get_u32();
-            self.batches.note(id, length != REMOVED);
-            if length == REMOVED {
+            self.batches.track(id, length != REMOVED_MARKER);
+            if length == REMOVED_MARKER {
                 self.found.remove(&id);
                 continue;
             }
@@ -152,7 +166,7 @@ impl BatchReader {
         true
     }
 
-    /// What the batches say, as records of their own, and what the next writes need to know of them.
+    /// Returns the live outcomes as separate records, and the index for later writes.
     pub(crate) fn finish(self) -> (Vec<Record>, RequestBatches) {
         let found = self.found.into_iter().map(|(id, value)| Record {
             table: REQUESTS,
@@ -181,17 +195,17 @@ mod tests {
         }
     }
 
-    /// Everything in the records, as a start finds it.
+    /// Reads all outcomes as recovery does.
     fn read(rows: &Rows) -> (BTreeMap<Bytes, Bytes>, RequestBatches) {
-        let (mut found, mut unpacking) = (BTreeMap::new(), BatchReader::default());
+        let (mut found, mut reader) = (BTreeMap::new(), BatchReader::default());
         for ((table, key), value) in rows {
             let record = Record { table: *table, key: key.clone(), value: value.clone() };
             match *table {
-                BATCHES => assert!(unpacking.take(&record)),
+                BATCH_TABLE => assert!(reader.read(&record)),
                 _ => drop(found.insert(key.clone(), value.clone())),
             }
         }
-        let (records, batches) = unpacking.finish();
+        let (records, batches) = reader.finish();
         found.extend(records.into_iter().map(|record| (record.key, record.value)));
         (found, batches)
     }
@@ -199,20 +213,20 @@ mod tests {
     #[test]
     fn what_is_batched_is_found_again_and_packs_go_when_they_are_of_no_use() {
         // Knuth's linear congruential generator (MMIX).
-        let mut dice = 7_u64;
+        let mut seed = 7_u64;
         let mut roll = |below: usize| {
-            dice = dice
+            seed = seed
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
-            usize::try_from(dice >> 33).expect("31 bits") % below
+            usize::try_from(seed >> 33).expect("31 bits") % below
         };
         let key = |number: u64| Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
-        // Some have records of their own.
+        // Some outcomes have their own records.
         let mut expected: BTreeMap<Bytes, Bytes> =
             (0..50).map(|number| (key(number), Bytes::from_static(b"own"))).collect();
         let mut rows: Rows =
             expected.iter().map(|(key, value)| ((REQUESTS, key.clone()), value.clone())).collect();
-        let (mut batches, mut next, mut most) = (RequestBatches::default(), 50, 0);
+        let (mut batches, mut next, mut max_rows) = (RequestBatches::default(), 50, 0);
         for round in 0..400 {
             let mut writes = Vec::new();
             for _ in 0..1 + roll(59) {
@@ -221,7 +235,7 @@ mod tests {
                 writes.push((key(next), Some(value)));
                 next += 1;
             }
-            // The oldest are forgotten, but for a few that take longer.
+            // Outcomes expire roughly, but not exactly, oldest first.
             while expected.len() > 500 {
                 let place = roll(20);
                 let gone = expected.keys().nth(place).expect("there are many").clone();
@@ -229,17 +243,17 @@ mod tests {
                 writes.push((gone, None));
             }
             write(&mut rows, batches.batch(writes));
-            most = most.max(rows.len());
+            max_rows = max_rows.max(rows.len());
             if round % 7 == 0 {
-                let (found, again) = read(&rows);
+                let (found, recovered) = read(&rows);
                 assert_eq!(found, expected, "after {round} rounds");
-                assert_eq!(again, batches, "after {round} rounds");
-                batches = again;
+                assert_eq!(recovered, batches, "after {round} rounds");
+                batches = recovered;
             }
         }
-        assert!(most < 150, "{most} records for 500 outcomes");
-        let all = expected.into_keys().map(|key| (key, None)).collect();
-        write(&mut rows, batches.batch(all));
+        assert!(max_rows < 150, "{max_rows} records for 500 outcomes");
+        let removals = expected.into_keys().map(|key| (key, None)).collect();
+        write(&mut rows, batches.batch(removals));
         assert_eq!(rows, Rows::new());
     }
 
@@ -251,17 +265,17 @@ mod tests {
             (0..3u128).map(|id| (Bytes::copy_from_slice(&id.to_be_bytes()), value.clone()));
         let batched = batches.batch(writes.collect());
         let record = |write: &RecordWrite| Record {
-            table: BATCHES,
+            table: BATCH_TABLE,
             key: write.key.clone(),
             value: write.value.clone().expect("it is written"),
         };
         assert_eq!(batched.len(), 3);
-        let mut unpacking = BatchReader::default();
-        assert!(unpacking.take(&record(&batched[0])));
-        assert!(!unpacking.take(&record(&batched[2])), "one is missing");
+        let mut reader = BatchReader::default();
+        assert!(reader.read(&record(&batched[0])));
+        assert!(!reader.read(&record(&batched[2])), "one is missing");
         let mut cut = record(&batched[0]);
         cut.value.truncate(100);
-        assert!(!BatchReader::default().take(&cut));
+        assert!(!BatchReader::default().read(&cut));
     }
 
     #[test]

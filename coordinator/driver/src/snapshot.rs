@@ -1,16 +1,16 @@
-//! How rows of the state lie in snapshots and in the record store.
+//! The encoding of state rows in snapshots and in the record store.
 //!
-//! A record's value begins with the index that wrote it (8 bytes, big-endian). A snapshot is a head (format
-//! version, digest) and then each row with its length in front.
+//! A record's value starts with the index that wrote it (8 bytes, big-endian). A snapshot is a
+//! header (format version, digest) followed by length-prefixed rows.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use muster_state::{Index, State, Write};
 use muster_store::{Record, RecordWrite};
 
 /// The version of the snapshot format.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
-/// A row as a record.
+/// Encodes a row as a record.
 pub(crate) fn record(version: Index, write: &Write) -> Record {
     Record {
         table: write.table,
@@ -19,7 +19,7 @@ pub(crate) fn record(version: Index, write: &Write) -> Record {
     }
 }
 
-/// A change as a change of a record.
+/// Encodes a change of a row as a record write.
 pub(crate) fn record_write(version: Index, write: &Write) -> RecordWrite {
     RecordWrite {
         table: write.table,
@@ -35,7 +35,7 @@ fn value(version: Index, bytes: &[u8]) -> Bytes {
     value.freeze()
 }
 
-/// A record as a row. A value that is too short for its version is no row.
+/// Decodes a record. Returns `None` if the value is too short to hold a version.
 pub(crate) fn row(record: &Record) -> Option<(Index, Write)> {
     let (version, value) = record.value.split_at_checked(8)?;
     let version = u64::from_be_bytes(version.try_into().ok()?);
@@ -44,13 +44,13 @@ pub(crate) fn row(record: &Record) -> Option<(Index, Write)> {
     Some((Index(version), write))
 }
 
-/// The bytes of a snapshot, in pieces.
-pub fn snapshot_pieces(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {
-    let mut head = BytesMut::new();
+/// Encodes a snapshot as a sequence of chunks.
+pub fn snapshot_chunks(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {
+    let mut header = BytesMut::new();
     let digest = state.digest().to_string();
-    head.put_u32(FORMAT);
-    head.put_u8(u8::try_from(digest.len()).expect("a digest is 32 characters"));
-    head.put_slice(digest.as_bytes());
+    header.put_u32(FORMAT_VERSION);
+    header.put_u8(u8::try_from(digest.len()).expect("a digest is 32 characters"));
+    header.put_slice(digest.as_bytes());
     let rows = state.export().map(|(version, write)| {
         let value = write.value.unwrap_or_default();
         let mut row = BytesMut::with_capacity(value.len() + write.key.len() + 32);
@@ -62,22 +62,24 @@ pub fn snapshot_pieces(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {
         row.put_slice(&value);
         row.to_vec()
     });
-    std::iter::once(head.to_vec()).chain(rows)
+    std::iter::once(header.to_vec()).chain(rows)
 }
 
 fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("a record is smaller than a Raft entry, which is capped")
 }
 
-/// Reads a snapshot.
+/// Decodes a snapshot.
 ///
 /// # Errors
-/// A sentence about what is wrong with it.
+/// A description of what is wrong with the snapshot.
 pub fn from_snapshot(applied: Index, bytes: &[u8]) -> Result<State, String> {
     let mut reader = Reader(bytes);
     let format = reader.u32()?;
-    if format != FORMAT {
-        return Err(format!("has format {format}, and this version of Muster reads {FORMAT}"));
+    if format != FORMAT_VERSION {
+        return Err(format!(
+            "has format {format}, and this version of Muster reads {FORMAT_VERSION}"
+        ));
     }
     let digest_length = usize::from(reader.take(1)?[0]);
     let digest = reader.take(digest_length)?.to_vec();
@@ -155,13 +157,13 @@ mod tests {
     #[test]
     fn a_snapshot_brings_the_same_state_back() {
         let state = state();
-        let bytes: Vec<u8> = snapshot_pieces(&state).flatten().collect();
+        let bytes: Vec<u8> = snapshot_chunks(&state).flatten().collect();
         assert_eq!(from_snapshot(Index(7), &bytes), Ok(state));
     }
 
     #[test]
     fn a_snapshot_that_was_cut_or_changed_is_refused() {
-        let bytes: Vec<u8> = snapshot_pieces(&state()).flatten().collect();
+        let bytes: Vec<u8> = snapshot_chunks(&state()).flatten().collect();
         for cut in 0..bytes.len() {
             assert!(from_snapshot(Index(7), &bytes[..cut]).is_err(), "cut at {cut}");
         }
@@ -176,7 +178,7 @@ mod tests {
     fn records_bring_the_same_state_back() {
         let state = state();
         let records: Vec<Record> = state.export().map(|(v, write)| record(v, &write)).collect();
-        let again = State::import(state.applied(), records.iter().filter_map(row)).unwrap();
-        assert_eq!(again, state);
+        let imported = State::import(state.applied(), records.iter().filter_map(row)).unwrap();
+        assert_eq!(imported, state);
     }
 }

@@ -1,4 +1,4 @@
-//! The Raft thread: waits for inputs, ticks and timers, and lets the member work.
+//! The Raft thread: waits for inputs, ticks and timers, and runs the member's work loop.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,31 +19,32 @@ use crate::clock::Clock;
 use crate::disk::DiskError;
 use crate::disk_latency::DiskLatency;
 use crate::handle::{
-    AddressBook, Driver, Input, PEER_QUEUE, PeerInbox, PeerInput, QUEUE, Reader, Reply,
+    AddressBook, Driver, INPUT_QUEUE_CAPACITY, Input, PEER_QUEUE_CAPACITY, PeerInbox, PeerInput,
+    Reader, Reply,
 };
 use crate::machine::{Machine, Subscriber};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::recovery::{self, Origin, Recovery};
 
-/// The length of a tick of consensus.
-const TICK: Duration = Duration::from_millis(40);
+/// The duration of a consensus tick.
+const TICK_INTERVAL: Duration = Duration::from_millis(40);
 /// Ticks without a leader before an election, and between heartbeats.
-const TICKS: (u32, u32) = (10, 2);
-/// So many ticks without a leader are worth a word: 10 s.
-const LONG_SILENCE: u32 = 250;
-/// Inputs are taken this many at a time.
-const TAKE: usize = 1024;
-/// How long a member that stops waits for another to take its leadership over.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+const ELECTION_AND_HEARTBEAT_TICKS: (u32, u32) = (10, 2);
+/// Ticks without a leader before a warning is logged (10 s).
+const LEADERLESS_WARNING_TICKS: u32 = 250;
+/// Maximum number of inputs received at a time.
+const MAX_INPUT_BATCH: usize = 1024;
+/// How long a stopping leader waits for another member to take over.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the Raft thread must end. What is in memory may not be what is on disk.
+/// An error that ends the Raft thread. Memory and disk may disagree afterwards.
 #[derive(Debug, Error)]
 pub enum Fatal {
-    /// The member.
+    /// The member failed.
     #[error(transparent)]
     Member(#[from] muster_coordinator_core::Fatal<DiskError>),
-    /// The leader says that this member's disk has lost what it had acknowledged.
+    /// The leader reports that this member's disk has lost acknowledged entries.
     #[error("{0}")]
     LogLost(StepError),
     /// The thread panicked.
@@ -53,26 +54,26 @@ pub enum Fatal {
 
 type Core = Member<Reply, Reader>;
 
-/// Where a member lives and what it begins as.
+/// A member's data directory and initial identity.
 #[derive(Debug, Clone)]
 pub struct DriverConfig {
-    /// Where log, snapshots and records lie.
+    /// The directory of the log, snapshots and records.
     pub data: PathBuf,
-    /// What a directory without a member begins as.
+    /// How to initialize an empty directory.
     pub origin: Origin,
-    /// Members that are known before the state tells of them.
+    /// Member addresses to use until the state provides them.
     pub known: AddressBook,
 }
 
-/// What the Raft thread works with besides.
+/// The Raft thread's connections to the rest of the coordinator.
 pub struct Parts {
-    /// Who hears of commits.
+    /// Is notified of commits.
     pub subscriber: Box<dyn Subscriber>,
-    /// Where measurements go.
+    /// The metrics to update.
     pub metrics: Metrics,
-    /// Where messages for peers go.
+    /// The queues for messages to peers.
     pub outbox: Outbox,
-    /// Ends the thread, in order.
+    /// Stops the thread gracefully.
     pub stop: CancellationToken,
     /// Released once this member leads or follows.
     pub ready: Latch,
@@ -81,31 +82,31 @@ pub struct Parts {
 /// Why a member cannot start.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// The disk.
+    /// The disk cannot be recovered.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Consensus.
+    /// Consensus rejected the configuration or the recovered state.
     #[error(transparent)]
     Node(#[from] muster_consensus::NodeError),
-    /// The thread cannot be made.
+    /// The thread cannot be spawned.
     #[error("the Raft thread cannot be started: {0}")]
     Thread(std::io::Error),
 }
 
-/// A member that was recovered and runs.
+/// A recovered, running member.
 #[derive(Debug)]
 pub struct Opened {
     /// Reads and changes the state.
     pub driver: Driver,
-    /// Takes what peers send.
+    /// Receives events from peers.
     pub peers: PeerInbox,
     /// The cluster's uid.
     pub cluster: String,
-    /// This member.
+    /// The id of this member.
     pub member: u64,
     /// The snapshots of this member.
     pub snapshots: Snapshots,
-    /// Ends when the thread has; an error is fatal for the process.
+    /// Resolves when the thread ends. An error is fatal for the process.
     pub ended: oneshot::Receiver<Result<(), Fatal>>,
 }
 
@@ -121,15 +122,15 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     consensus.seed = seed(&cluster);
     consensus.max_entry_bytes = MAX_ENTRY_BYTES;
     consensus.max_receive_bytes = muster_proto::MAX_MESSAGE_BYTES;
-    (consensus.election_ticks, consensus.heartbeat_ticks) = TICKS;
+    (consensus.election_ticks, consensus.heartbeat_ticks) = ELECTION_AND_HEARTBEAT_TICKS;
     let node = Node::new(consensus, boot)?;
     info!(member, applied = %state.applied(), jobs = state.tables().jobs.len(), "state recovered");
     let snapshots = disk.snapshots();
-    let (inputs, queue) = mpsc::channel(QUEUE);
-    let (peer_inputs, peer_queue) = mpsc::channel(PEER_QUEUE);
+    let (inputs, queue) = mpsc::channel(INPUT_QUEUE_CAPACITY);
+    let (peer_inputs, peer_queue) = mpsc::channel(PEER_QUEUE_CAPACITY);
     let (role, roles) = watch::channel(RoleView { member, ..RoleView::default() });
-    let (members, books) = watch::channel(config.known.clone());
-    let (shows, states) = watch::channel(Arc::new(state.clone()));
+    let (members, members_rx) = watch::channel(config.known.clone());
+    let (state_tx, states) = watch::channel(Arc::new(state.clone()));
     let machine = Machine {
         disk,
         subscriber,
@@ -137,25 +138,25 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
         outbox,
         role,
         members,
-        state: shows,
+        state: state_tx,
         proposed: None,
         latency: DiskLatency::default(),
     };
-    machine.show_members(&state);
+    machine.publish_members(&state);
     let core: Core = Member::new(MemberParts { node, state, applied, policy: Policy::default() });
-    let pump = Pump { core, machine, ready: Some(ready), leaderless: 0 };
+    let event_loop = EventLoop { core, machine, ready: Some(ready), leaderless: 0 };
     let (done, ended) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .map_err(OpenError::Thread)?;
     let work = move || {
-        let result = runtime.block_on(pump.run(queue, peer_queue, stop));
+        let result = runtime.block_on(event_loop.run(queue, peer_queue, stop));
         let _ = done.send(result);
     };
     std::thread::Builder::new().name("raft".into()).spawn(work).map_err(OpenError::Thread)?;
     Ok(Opened {
-        driver: Driver { inputs, role: roles, members: books, state: states },
+        driver: Driver { inputs, role: roles, members: members_rx, state: states },
         peers: PeerInbox { inputs: peer_inputs },
         cluster,
         member,
@@ -164,39 +165,41 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     })
 }
 
-/// Elections of different clusters fall at different times.
+/// Hashes the cluster uid, so that different clusters use different election timeouts.
 fn seed(cluster: &str) -> u64 {
     cluster.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-struct Pump {
+struct EventLoop {
     core: Core,
     machine: Machine,
     ready: Option<Latch>,
-    /// For how many ticks no leader was known.
+    /// The number of consecutive ticks without a known leader.
     leaderless: u32,
 }
 
-impl Pump {
+impl EventLoop {
     async fn run(
         mut self,
         mut queue: mpsc::Receiver<Input>,
         mut peers: mpsc::Receiver<PeerInput>,
         stop: CancellationToken,
     ) -> Result<(), Fatal> {
-        let mut inputs = Vec::with_capacity(TAKE);
-        let mut from_peers = Vec::with_capacity(TAKE);
-        let mut tick = tokio::time::interval(TICK);
+        let mut inputs = Vec::with_capacity(MAX_INPUT_BATCH);
+        let mut from_peers = Vec::with_capacity(MAX_INPUT_BATCH);
+        let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut leaves_by: Option<Instant> = None;
+        let mut stop_deadline: Option<Instant> = None;
         loop {
             if let Err(fatal) = self.work() {
                 self.core.stop(&mut self.machine);
                 return Err(fatal);
             }
-            if leaves_by.is_some_and(|by| by <= Instant::now() || !self.core.retire()) {
+            if stop_deadline
+                .is_some_and(|deadline| deadline <= Instant::now() || !self.core.retire())
+            {
                 break;
             }
             let due = self.core.next_due().map(|at| {
@@ -205,36 +208,36 @@ impl Pump {
             });
             tokio::select! {
                 biased;
-                () = stop.cancelled(), if leaves_by.is_none() => {
-                    leaves_by = Some(Instant::now() + HAND_OVER_WITHIN);
+                () = stop.cancelled(), if stop_deadline.is_none() => {
+                    stop_deadline = Some(Instant::now() + LEADER_TRANSFER_TIMEOUT);
                 }
                 // Messages of peers come first: heartbeats must not wait behind requests.
-                taken = peers.recv_many(&mut from_peers, TAKE) => {
-                    if taken == 0 {
+                count = peers.recv_many(&mut from_peers, MAX_INPUT_BATCH) => {
+                    if count == 0 {
                         break;
                     }
                     for input in from_peers.drain(..) {
-                        self.take_from_peer(input)?;
+                        self.handle_peer_input(input)?;
                     }
                 }
-                taken = queue.recv_many(&mut inputs, TAKE) => {
-                    if taken == 0 {
+                count = queue.recv_many(&mut inputs, MAX_INPUT_BATCH) => {
+                    if count == 0 {
                         break;
                     }
                     for input in inputs.drain(..) {
-                        self.take(input);
+                        self.handle_input(input);
                     }
                 }
                 () = sleep_until(due), if due.is_some() => {}
                 _ = tick.tick() => {
                     self.core.tick();
-                    self.watch_for_leader();
+                    self.warn_if_leaderless();
                 }
             }
         }
         queue.close();
         while let Ok(input) = queue.try_recv() {
-            self.take(input);
+            self.handle_input(input);
         }
         self.core.stop(&mut self.machine);
         self.machine.disk.close();
@@ -243,16 +246,18 @@ impl Pump {
 
     fn work(&mut self) -> Result<(), Fatal> {
         self.core.work(Clock.now(), &mut self.machine)?;
-        // Tried again when the peer answers the next heartbeat.
+        // The snapshot is retried when the peer answers the next heartbeat.
         for member in self.machine.outbox.lost_snapshots() {
             self.core.snapshot_sent(MemberId(member), SnapshotOutcome::Failed);
         }
         let role = *self.machine.role.borrow();
         if role.leads
-            && let Some(mean) = self.machine.latency.verdict(std::time::Instant::now())
+            && let Some(mean) = self.machine.latency.report_if_slow(std::time::Instant::now())
         {
             match self.core.transfer(None) {
-                Ok(()) => warn!(?mean, "the disk is slow; another member shall lead"),
+                Ok(()) => {
+                    warn!(?mean, "the disk is slow; transferring leadership to another member")
+                }
                 Err(_) => warn!(?mean, "the disk is slow, and every change waits for it"),
             }
         }
@@ -262,11 +267,11 @@ impl Pump {
         Ok(())
     }
 
-    /// Says so when nobody leads for long.
-    fn watch_for_leader(&mut self) {
+    /// Logs a warning when there has been no leader for a long time.
+    fn warn_if_leaderless(&mut self) {
         let role = *self.machine.role.borrow();
         self.leaderless = if role.leads || role.leader.is_some() { 0 } else { self.leaderless + 1 };
-        if self.leaderless == LONG_SILENCE {
+        if self.leaderless == LEADERLESS_WARNING_TICKS {
             warn!(
                 member = role.member,
                 "no leader is known for 10 s: more than half of the members must run, reach each other and agree on the time. \
@@ -275,7 +280,7 @@ impl Pump {
         }
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
             Input::Command { request, body, reply } => self.core.command(request, *body, reply),
             Input::Read(reader) => self.core.read(reader),
@@ -288,16 +293,16 @@ impl Pump {
         }
     }
 
-    fn take_from_peer(&mut self, input: PeerInput) -> Result<(), Fatal> {
+    fn handle_peer_input(&mut self, input: PeerInput) -> Result<(), Fatal> {
         match input {
             PeerInput::Messages(messages) => {
                 for message in messages {
-                    let mut taken = self.core.step(&message);
-                    if matches!(taken, Err(StepError::Unsettled)) {
+                    let mut result = self.core.step(&message);
+                    if matches!(result, Err(StepError::Unsettled)) {
                         self.work()?;
-                        taken = self.core.step(&message);
+                        result = self.core.step(&message);
                     }
-                    match taken {
+                    match result {
                         Ok(()) => {}
                         Err(error @ StepError::LogLost { .. }) => {
                             warn!(%error, "this member must be replaced");
@@ -307,8 +312,8 @@ impl Pump {
                     }
                 }
             }
-            PeerInput::Unreachable(member) => self.core.unreachable(member),
-            PeerInput::Died(member) => self.core.died(member),
+            PeerInput::Unreachable(member) => self.core.report_unreachable(member),
+            PeerInput::Died(member) => self.core.report_dead(member),
             PeerInput::SnapshotSent(member, outcome) => self.core.snapshot_sent(member, outcome),
         }
         Ok(())

@@ -1,52 +1,54 @@
-//! Which agents the leader is in contact with, and from when on a silent one must have stopped what it ran.
+//! Tracks the leader's contact with agents, and computes when a silent agent must have stopped its
+//! replicas.
 //!
-//! An agent is heard through its session. When that is gone, its lease runs; when the lease is over its node counts as
-//! unreachable, and later, by the promise of `docs/adr/0014-cut-off-agents.md`, nothing of it runs any more. All of this is
-//! known to the leader only, by its own monotonic clock, and a leader that begins knows nothing: it gives every agent the
-//! whole time from then on.
+//! When an agent's session ends, its lease starts to run out. When the lease expires, the node is
+//! unreachable. Some time later the agent has stopped its replicas, as
+//! `docs/adr/0014-cut-off-agents.md` guarantees. Only the leader tracks this, on its own monotonic
+//! clock, so a new leader restarts the full timeout for every agent.
 //!
-//! When a silent agent must have stopped follows from what it could have heard:
+//! The time by which a silent agent must have stopped follows from what it could have heard:
 //!
-//! * From a leader: nothing since its session was gone.
-//! * From members that see no leader: only answers from before this leader led.
-//! * From its witnesses, the agents of other nodes of the gang: that they hear no leader. One witness that has heard this
-//!   leader all the while rules it out. Heartbeats prove that: they count how often the agent has ever lost its
-//!   lease, and name the newest answer that it has got.
+//! * From a leader: nothing since its session ended.
+//! * From members that see no leader: only replies from before this leader was elected.
+//! * From its witnesses, the agents on the gang's other nodes: that they hear no leader. A single
+//!   witness that has heard this leader throughout rules this out. Heartbeats provide the proof:
+//!   they count how often the agent has lost its lease, and name the newest acknowledgement that it
+//!   received.
 
 use std::collections::BTreeMap;
 
 use muster_model::{Millis, NodeId};
 
-/// What a clock of an agent may differ from the leader's, as a part of what is measured.
-const DRIFT: u64 = 100;
-/// The time that processes which were killed may take to be gone, and messages to be handled.
-const SLACK: Millis = Millis(2000);
+/// An agent's clock may drift from the leader's by one part in this many.
+const CLOCK_DRIFT_DIVISOR: u64 = 100;
+/// Extra time for killed processes to exit and for messages to be handled.
+const STOP_MARGIN: Millis = Millis(2000);
 
-/// What a heartbeat says.
+/// The contents of an agent's heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Beat {
-    /// The agent's number of it, which the answer names.
+pub struct Heartbeat {
+    /// The agent's sequence number, which the acknowledgement repeats.
     pub number: u64,
-    /// Whether the agent's lease holds, by its own reckoning.
+    /// Whether the agent considers its lease valid.
     pub hearing: bool,
-    /// How often it has been lost since the agent started.
+    /// How often the agent has lost its lease since it started.
     pub lapses: u64,
-    /// The newest answer that the agent has got.
+    /// The number of the newest acknowledgement that the agent has received.
     pub heard: Option<u64>,
 }
 
-/// The contact with an agent that has a session.
+/// An agent that has a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Present {
-    /// For how long its lease is known to hold without a break: by a heartbeat that has come, and by an answer of that time
-    /// which it has got.
-    steady: Option<Steady>,
-    /// The newest answer to it, and when it was given.
-    answered: Option<(u64, Millis)>,
+    /// The interval in which the agent's lease provably held: from the arrival of a heartbeat to
+    /// the sending of an acknowledgement that the agent has received.
+    lease_held: Option<LeaseInterval>,
+    /// The number of the newest acknowledgement, and when it was sent.
+    last_ack: Option<(u64, Millis)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Steady {
+struct LeaseInterval {
     lapses: u64,
     from: Millis,
     to: Millis,
@@ -60,38 +62,43 @@ struct Absent {
     declared: bool,
 }
 
-/// See the module. Moments are milliseconds of a monotonic clock, from wherever it begins.
+/// The sessions and leases of all agents. Times are milliseconds of a monotonic clock with an
+/// arbitrary origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Contacts {
     lease: Millis,
     present: BTreeMap<NodeId, Present>,
     absent: BTreeMap<NodeId, Absent>,
-    /// When the leases were last looked at.
-    looked: Option<Millis>,
+    /// When leases were last checked.
+    last_check: Option<Millis>,
 }
 
-// === impl Contacts: what happens ===
+// === impl Contacts: events ===
 
 impl Contacts {
-    /// Of agents with leases of this length.
+    /// Creates a tracker for leases of the given duration.
     #[must_use]
     pub(super) fn new(lease: Millis) -> Self {
-        Self { lease, present: BTreeMap::new(), absent: BTreeMap::new(), looked: None }
+        Self { lease, present: BTreeMap::new(), absent: BTreeMap::new(), last_check: None }
     }
 
-    /// The length of a lease.
+    /// Returns the lease duration.
     #[must_use]
     pub(super) fn lease(&self) -> Millis {
         self.lease
     }
 
-    /// This member begins to lead, and these are all nodes.
-    pub(super) fn began(&mut self, nodes: impl IntoIterator<Item = (NodeId, bool)>, now: Millis) {
-        // Agents that were there since, and are gone again, may be newer than the list.
+    /// Restarts all leases for a new leader. `nodes` lists all nodes with their readiness.
+    pub(super) fn start_leading(
+        &mut self,
+        nodes: impl IntoIterator<Item = (NodeId, bool)>,
+        now: Millis,
+    ) {
+        // Keep agents that connected and disconnected recently: they may be newer than `nodes`.
         self.absent.retain(|_, absent| !absent.declared);
         self.absent.values_mut().for_each(|absent| absent.since = now);
-        self.looked = None;
-        // What sessions said before belongs to another leader's time.
+        self.last_check = None;
+        // Earlier heartbeats belong to the previous leader's term.
         self.present.values_mut().for_each(|present| *present = Present::default());
         for (node, is_ready) in nodes {
             if !self.present.contains_key(&node) {
@@ -100,65 +107,68 @@ impl Contacts {
         }
     }
 
-    /// A node has a session.
+    /// Records that a node's agent has opened a session.
     pub(super) fn attached(&mut self, node: NodeId) {
         self.absent.remove(&node);
         self.present.insert(node, Present::default());
     }
 
-    /// A node's session is gone.
+    /// Records that a node's session has ended.
     pub(super) fn detached(&mut self, node: NodeId, now: Millis) {
         self.present.remove(&node);
         self.absent.insert(node, Absent { since: now, declared: false });
     }
 
-    /// A node was registered for a session that had ended by then, so that it counts as ready and may have none.
+    /// Records a registration that was committed after its session had ended. The node counts as
+    /// ready, so it needs a lease if it has no other session.
     pub(super) fn registered(&mut self, node: NodeId, now: Millis) {
         if !self.is_present(node) {
             self.detached(node, now);
         }
     }
 
-    /// A node's record is gone.
+    /// Forgets a node whose record was deleted.
     pub(super) fn removed(&mut self, node: NodeId) {
         self.absent.remove(&node);
     }
 
-    /// A heartbeat has come.
-    pub(super) fn heard(&mut self, node: NodeId, beat: Beat, now: Millis) {
+    /// Records a heartbeat.
+    pub(super) fn heartbeat_received(&mut self, node: NodeId, beat: Heartbeat, now: Millis) {
         let Some(present) = self.present.get_mut(&node) else { return };
         if !beat.hearing {
-            present.steady = None;
+            present.lease_held = None;
             return;
         }
-        let steady = match &mut present.steady {
-            Some(steady) if steady.lapses == beat.lapses => steady,
-            other => other.insert(Steady { lapses: beat.lapses, from: now, to: now }),
+        let lease_held = match &mut present.lease_held {
+            Some(lease_held) if lease_held.lapses == beat.lapses => lease_held,
+            other => other.insert(LeaseInterval { lapses: beat.lapses, from: now, to: now }),
         };
-        // It was sent after that answer had come, and so after the answer was given.
-        if let Some((number, at)) = present.answered
+        // The agent sent this heartbeat after it received that acknowledgement, so its lease still
+        // held when the acknowledgement was sent.
+        if let Some((number, at)) = present.last_ack
             && beat.heard == Some(number)
         {
-            steady.to = steady.to.max(at);
+            lease_held.to = lease_held.to.max(at);
         }
     }
 
-    /// A heartbeat is answered. Only a leader that a majority has confirmed since the heartbeat came may do so.
-    pub(super) fn answers(&mut self, node: NodeId, number: u64, now: Millis) {
+    /// Records an acknowledgement. A leader may send one only if a majority has confirmed its
+    /// leadership since the heartbeat arrived.
+    pub(super) fn heartbeat_acknowledged(&mut self, node: NodeId, number: u64, now: Millis) {
         if let Some(present) = self.present.get_mut(&node) {
-            present.answered = Some((number, now));
+            present.last_ack = Some((number, now));
         }
     }
 
-    /// The command that was to declare a node has failed: it is to be declared again.
-    pub(super) fn not_declared(&mut self, node: NodeId) {
+    /// Records that declaring a node unreachable failed, so that it is retried.
+    pub(super) fn declaration_failed(&mut self, node: NodeId) {
         if let Some(absent) = self.absent.get_mut(&node) {
             absent.declared = false;
         }
     }
 }
 
-// === impl Contacts: what follows ===
+// === impl Contacts: queries ===
 
 impl Contacts {
     /// Whether a node has a session.
@@ -167,44 +177,46 @@ impl Contacts {
         self.present.contains_key(&node)
     }
 
-    /// The nodes that have one.
+    /// Returns the nodes that have a session.
     pub(super) fn present(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.present.keys().copied()
     }
 
-    /// Whether any node has none, so that time matters.
+    /// Whether any node has no session, so that leases must be checked.
     #[must_use]
     pub(super) fn any_absent(&self) -> bool {
         !self.absent.is_empty()
     }
 
-    /// Nodes whose leases have ended and that are to be declared unreachable, each once. To be called at least twice in
-    /// the length of a lease while [`Contacts::any_absent`].
-    pub(super) fn ended(&mut self, now: Millis) -> Vec<NodeId> {
-        let slept = self.looked.is_some_and(|looked| now.0 > looked.0 + self.lease.0);
-        self.looked = self.any_absent().then_some(now);
-        if slept {
-            // This process stood still, and what agents said meanwhile still waits to be read.
+    /// Returns the nodes whose leases have newly expired, to be declared unreachable. Call this at
+    /// least twice per lease duration while [`Contacts::any_absent`] is true.
+    pub(super) fn take_expired(&mut self, now: Millis) -> Vec<NodeId> {
+        let was_stalled =
+            self.last_check.is_some_and(|last_check| now.0 > last_check.0 + self.lease.0);
+        self.last_check = self.any_absent().then_some(now);
+        if was_stalled {
+            // This process was stalled, so messages from agents may still be unread.
             self.absent.values_mut().for_each(|absent| absent.since = now);
-            self.present.values_mut().for_each(|present| present.steady = None);
+            self.present.values_mut().for_each(|present| present.lease_held = None);
         }
-        let mut ended = Vec::new();
+        let mut expired = Vec::new();
         for (node, absent) in &mut self.absent {
             if !absent.declared && absent.since.0 + self.lease.0 <= now.0 {
                 absent.declared = true;
-                ended.push(*node);
+                expired.push(*node);
             }
         }
-        ended
+        expired
     }
 
-    /// Nodes that were declared unreachable.
+    /// Returns the nodes that were declared unreachable.
     pub(super) fn declared(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.absent.iter().filter(|(_, absent)| absent.declared).map(|(node, _)| *node)
     }
 
-    /// When an absent agent must have stopped what it ran of a gang with these witnesses, if that is known. `cut_off` is
-    /// how long after the last word of a leader it promised to have stopped.
+    /// Returns when an absent agent must have stopped its replicas of a gang with these witnesses,
+    /// if that is known. `cut_off` is the agent's self-fencing timeout, counted from the leader's
+    /// last reply.
     #[must_use]
     pub(super) fn stopped_at(
         &self,
@@ -217,16 +229,16 @@ impl Contacts {
         let stopped = if witnesses.is_empty() {
             Some(since.0 + span)
         } else {
-            let steady = witnesses.iter().filter_map(|node| self.present.get(node)?.steady);
-            let begins = steady.filter_map(|steady| {
-                let begin = since.0.max(steady.from.0);
-                (steady.to.0 >= begin + span).then_some(begin + span)
+            let lease_held = witnesses.iter().filter_map(|node| self.present.get(node)?.lease_held);
+            let deadlines = lease_held.filter_map(|lease_held| {
+                let begin = since.0.max(lease_held.from.0);
+                (lease_held.to.0 >= begin + span).then_some(begin + span)
             });
-            begins.min()
+            deadlines.min()
         };
         let is_early = muster_model::seeded_bug("give_up_early");
         let stopped = if is_early { Some(since.0) } else { stopped };
-        let margin = if is_early { 0 } else { span / DRIFT + SLACK.0 };
+        let margin = if is_early { 0 } else { span / CLOCK_DRIFT_DIVISOR + STOP_MARGIN.0 };
         stopped.map(|at| Millis(at + margin))
     }
 }

@@ -1,56 +1,56 @@
-//! When to plan. A lone job is placed at once. While many clients submit at the same time, planning waits until they pause:
-//! jobs that arrive together are placed together, so that the first of them is not started by what the others need to be
-//! accepted. Slurm's `batch_sched_delay` does the same, with up to 3 s.
+//! Decides when to run the planner. A single job is placed at once. During a burst of submissions,
+//! planning waits for a pause, so that starting the first jobs does not compete with accepting the
+//! rest. Slurm's `batch_sched_delay` does the same, with up to 3 s.
 
 use muster_model::Millis;
 
-/// So many submissions within [`QUIET`] are a burst.
-const BURST: u64 = 4;
-/// A burst is over when there were fewer in so long.
-const QUIET: Millis = Millis(25);
-/// However long it lasts, planning waits no longer.
-const LONGEST: Millis = Millis(500);
+/// This many submissions within [`BURST_WINDOW`] are a burst.
+const BURST_SUBMISSIONS: u64 = 4;
+/// A burst ends with the first window of this length that has fewer submissions.
+const BURST_WINDOW: Millis = Millis(25);
+/// Maximum time that a burst delays planning.
+const MAX_PLANNING_DELAY: Millis = Millis(500);
 
-/// Submissions as they were last counted from the start.
+/// The start of the current window, and the total number of submissions at that time.
 #[derive(Debug, Clone, Copy, Default)]
 struct Window {
     since: Millis,
     submissions: u64,
 }
 
-/// Decides when to plan, from how many submissions there were at which moments.
+/// Delays planning during bursts of submissions.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Pace {
+pub(super) struct PlanPacer {
     window: Window,
-    /// When the burst was noticed that lasts now.
+    /// When the current burst was detected.
     burst: Option<Millis>,
 }
 
-impl Pace {
-    /// Whether to plan now; otherwise after how long to ask again.
+impl PlanPacer {
+    /// Returns `Ok` if planning should run now, or else the delay before the next check.
     pub(super) fn plan_now(&mut self, now: Millis, submissions: u64) -> Result<(), Millis> {
         let since = |moment: Millis| Millis(now.0.saturating_sub(moment.0));
         let arrived = submissions.saturating_sub(self.window.submissions);
-        let window_is_over = since(self.window.since) >= QUIET;
+        let window_is_over = since(self.window.since) >= BURST_WINDOW;
         if window_is_over {
             self.window = Window { since: now, submissions };
         }
         match self.burst {
-            Some(began) if since(began) < LONGEST => {
-                if window_is_over && arrived < BURST {
+            Some(began) if since(began) < MAX_PLANNING_DELAY => {
+                if window_is_over && arrived < BURST_SUBMISSIONS {
                     self.burst = None;
                     return Ok(());
                 }
-                Err(QUIET)
+                Err(BURST_WINDOW)
             }
-            // It goes on, and what has come so far is placed.
+            // The burst continues, but the jobs that have arrived so far are placed.
             Some(_) => {
                 self.burst = Some(now);
                 Ok(())
             }
-            None if !window_is_over && arrived >= BURST => {
+            None if !window_is_over && arrived >= BURST_SUBMISSIONS => {
                 self.burst = Some(now);
-                Err(QUIET)
+                Err(BURST_WINDOW)
             }
             None => Ok(()),
         }
@@ -61,11 +61,11 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// What is decided at these moments, in milliseconds, with so many submissions until then.
-    fn decisions(asked: &[(u64, u64)]) -> Vec<bool> {
-        let mut pace = Pace::default();
-        let ask = |&(at, submissions)| pace.plan_now(Millis(at), submissions).is_ok();
-        asked.iter().map(ask).collect()
+    /// Returns whether planning runs for each pair of time (ms) and total submissions.
+    fn decisions(samples: &[(u64, u64)]) -> Vec<bool> {
+        let mut pace = PlanPacer::default();
+        let plans = |&(at, submissions)| pace.plan_now(Millis(at), submissions).is_ok();
+        samples.iter().map(plans).collect()
     }
 
     #[test]
@@ -82,16 +82,16 @@ mod tests {
 
     #[test]
     fn a_burst_is_placed_when_it_pauses() {
-        let asked = [(1000, 1), (1003, 3), (1008, 6), (1033, 20), (1058, 40), (1083, 41)];
-        assert_eq!(decisions(&asked), [true, true, false, false, false, true]);
+        let samples = [(1000, 1), (1003, 3), (1008, 6), (1033, 20), (1058, 40), (1083, 41)];
+        assert_eq!(decisions(&samples), [true, true, false, false, false, true]);
     }
 
     #[test]
     fn a_burst_without_an_end_is_placed_every_half_second() {
-        let asked: Vec<_> = (0..200).map(|n| (1000 + n * 25, n * 10)).collect();
-        let decided = decisions(&[&[(999, 0), (999, 9)], asked.as_slice()].concat());
+        let samples: Vec<_> = (0..200).map(|n| (1000 + n * 25, n * 10)).collect();
+        let decided = decisions(&[&[(999, 0), (999, 9)], samples.as_slice()].concat());
         let rounds = decided.iter().filter(|planned| **planned).count();
-        // Five seconds, of which the first round is the lone one.
+        // The test covers five seconds; the first round precedes the burst.
         assert!((9..=12).contains(&rounds), "{rounds}: {decided:?}");
         let longest = decided.split(|planned| *planned).map(<[bool]>::len).max();
         assert!(longest.is_some_and(|rounds| rounds <= 21), "{decided:?}");

@@ -3,41 +3,41 @@ use super::*;
 const LEASE: Millis = Millis(8000);
 const NODE: NodeId = NodeId(1);
 
-/// A leader since 0 with one node, which has a session.
+/// Returns a leader elected at time 0, with one connected node.
 fn leader() -> LeaderServices<&'static str> {
     let mut leader = LeaderServices::new(LEASE);
-    leader.began([(NODE, true)], [NODE], Millis(0));
+    leader.start_leading([(NODE, true)], [NODE], Millis(0));
     assert!(matches!(&leader.due(Millis(0), 0)[..], [Task::Plan(nodes)] if nodes.contains(&NODE)));
     leader.planned(true, Millis(0));
     leader
 }
 
-fn beat(number: u64) -> Beat {
-    Beat { number, hearing: true, lapses: 0, heard: None }
+fn beat(number: u64) -> Heartbeat {
+    Heartbeat { number, hearing: true, lapses: 0, heard: None }
 }
 
-/// Lets time pass until something is due.
+/// Advances time to the next due task.
 fn next(leader: &mut LeaderServices<&'static str>) -> (Millis, Vec<Task<&'static str>>) {
-    let at = leader.wakes_at().expect("something is to come");
+    let at = leader.next_deadline().expect("something is to come");
     (at, leader.due(at, 0))
 }
 
 #[test]
 fn heartbeats_are_answered_together_and_only_by_a_confirmed_leader() {
     let mut leader = leader();
-    leader.heard(NODE, beat(1), "first", Millis(10));
-    leader.heard(NODE, beat(2), "second", Millis(20));
+    leader.heartbeat_received(NODE, beat(1), "first", Millis(10));
+    leader.heartbeat_received(NODE, beat(2), "second", Millis(20));
     let (at, due) = next(&mut leader);
-    assert!(matches!(due[..], [Task::Confirm]), "{due:?}");
-    leader.heard(NODE, beat(3), "third", at);
-    assert_eq!(leader.wakes_at(), None, "one question at a time");
+    assert!(matches!(due[..], [Task::ConfirmLeadership]), "{due:?}");
+    leader.heartbeat_received(NODE, beat(3), "third", at);
+    assert_eq!(leader.next_deadline(), None, "one question at a time");
     let answers = leader.confirmed(true, at);
-    assert!(matches!(answers[..], [Task::Answer("second", 2)]), "{answers:?}");
+    assert!(matches!(answers[..], [Task::Acknowledge("second", 2)]), "{answers:?}");
 
     let (at, due) = next(&mut leader);
-    assert!(matches!(due[..], [Task::Confirm]), "{due:?}");
+    assert!(matches!(due[..], [Task::ConfirmLeadership]), "{due:?}");
     assert!(leader.confirmed(false, at).is_empty());
-    assert_eq!(leader.wakes_at(), None);
+    assert_eq!(leader.next_deadline(), None);
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_silent_node_is_declared_until_it_is_committed_and_renewed_if_it_came_back()
     leader.detached(NODE, Millis(100));
     let declared = |leader: &mut LeaderServices<_>| loop {
         let (at, due) = next(leader);
-        if matches!(due.first(), Some(Task::Declare(NODE))) {
+        if matches!(due.first(), Some(Task::DeclareUnreachable(NODE))) {
             return at;
         }
         assert!(due.is_empty(), "{due:?}");
@@ -55,21 +55,21 @@ fn a_silent_node_is_declared_until_it_is_committed_and_renewed_if_it_came_back()
     assert!(leader.declared(NODE, false).is_none());
     let at = declared(&mut leader);
     leader.attached(NODE, at);
-    assert!(matches!(leader.declared(NODE, true), Some(Task::Renew(NODE))));
+    assert!(matches!(leader.declared(NODE, true), Some(Task::RenewSession(NODE))));
 }
 
 #[test]
 fn planning_that_failed_is_done_again_and_a_second_one_waits_for_the_first() {
     let mut leader = leader();
-    leader.ask_for_plan(Millis(1000));
+    leader.request_plan(Millis(1000));
     assert!(matches!(leader.due(Millis(1000), 1)[..], [Task::Plan(_)]));
-    leader.ask_for_plan(Millis(1001));
+    leader.request_plan(Millis(1001));
     assert!(leader.due(Millis(1001), 2).is_empty());
     leader.planned(true, Millis(1100));
     assert!(matches!(leader.due(Millis(1100), 2)[..], [Task::Plan(_)]));
     leader.planned(false, Millis(1200));
-    assert_eq!(leader.wakes_at(), Some(Millis(1200 + TRY_AGAIN.0)));
-    leader.ended();
-    assert_eq!(leader.wakes_at(), None);
+    assert_eq!(leader.next_deadline(), Some(Millis(1200 + PLAN_RETRY_INTERVAL.0)));
+    leader.stop_leading();
+    assert_eq!(leader.next_deadline(), None);
     assert!(leader.due(Millis(5000), 2).is_empty());
 }
