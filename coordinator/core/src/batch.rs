@@ -14,8 +14,8 @@ use crate::refused::{Outcome, Refused};
 const MAX_COMMANDS: usize = 1024;
 /// A batch takes no further command once its changes reach this size.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// A command with larger changes is rejected, because an entry and its envelope must fit in one
-/// message.
+/// A command with larger changes is rejected, because an entry and its envelope must fit in
+/// one message.
 const MAX_COMMAND_BYTES: usize = 14 << 20;
 /// Maximum size of an entry, in bytes.
 pub const MAX_ENTRY_BYTES: usize = MAX_COMMAND_BYTES + MAX_BATCH_BYTES;
@@ -63,8 +63,8 @@ impl<R> Batch<R> {
         batch
     }
 
-    /// Decides one command and adds it to the batch. Returns its outcome and the size of its
-    /// changes.
+    /// Decides one command and adds it to the batch. Returns its outcome and the size of
+    /// its changes.
     fn add(
         &mut self,
         state: &mut State,

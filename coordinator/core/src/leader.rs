@@ -98,8 +98,8 @@ pub struct LeaderServices<A> {
 // === impl LeaderServices: leadership and sessions ===
 
 impl<A> LeaderServices<A> {
-    /// Creates the services of a member that is not the leader yet. `lease` is the agents' lease
-    /// duration.
+    /// Creates the services of a member that is not the leader yet. `lease` is the agents'
+    /// lease duration.
     #[must_use]
     pub fn new(lease: Millis) -> Self {
         Self {
@@ -182,8 +182,8 @@ impl<A> LeaderServices<A> {
 // === impl LeaderServices: tasks ===
 
 impl<A> LeaderServices<A> {
-    /// Returns the tasks that are due. `submissions` is the total number of client submissions so
-    /// far.
+    /// Returns the tasks that are due. `submissions` is the total number of client submissions
+    /// so far.
     pub fn due(&mut self, now: Millis, submissions: u64) -> Vec<Task<A>> {
         let mut tasks = Vec::new();
         if !self.leads {

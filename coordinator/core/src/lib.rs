@@ -6,7 +6,7 @@
 //!      v       v      v      v                 |  persist, send, answer, publish, ...
 //!   +------------------------------------------+--+
 //!   | Member: decide a batch -> propose -> commit |
-//!   |         one entry in flight                 |
+//!   |         a single entry in flight            |
 //!   +---------------------------------------------+
 //! ```
 //!

@@ -501,8 +501,8 @@ impl<R, W> Member<R, W> {
         }
     }
 
-    /// Starts a snapshot when one is due or a follower needs one, and offers finished snapshots to
-    /// followers.
+    /// Starts a snapshot when one is due or a follower needs one, and offers finished snapshots
+    /// to followers.
     fn maintain_snapshots<H: Host<Reply = R, Read = W>>(
         &mut self,
         host: &mut H,

@@ -237,8 +237,8 @@ impl Disk {
     }
 
     /// Starts writing a snapshot on a separate thread: a large snapshot takes seconds, and a leader
-    /// that is silent for that long loses leadership. Does nothing while another snapshot is being
-    /// written.
+    /// that is silent for that long loses leadership. Does nothing while another snapshot is
+    /// being written.
     pub(crate) fn begin_snapshot(&mut self, raft_meta: &raft::SnapshotMeta, state: &State) {
         if self.writing.is_some() {
             return;

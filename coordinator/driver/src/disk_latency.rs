@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 /// Mean write latency at which a disk counts as slow. Every change waits for the leader's disk, and
 /// followers campaign after less than half a second of silence.
 const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(200);
-/// Minimum time between two reports. All disks may be slow, and leadership should not keep
-/// rotating.
+/// Minimum time between two reports. All disks may be slow, and leadership should not
+/// keep rotating.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A moving average of the latency of durable writes.

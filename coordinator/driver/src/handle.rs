@@ -16,8 +16,8 @@ use tracing::{Instrument as _, debug_span};
 /// Capacity of the input queue. Callers wait when it is full, which applies backpressure to the
 /// streams of clients and agents.
 pub(crate) const INPUT_QUEUE_CAPACITY: usize = 4096;
-/// Capacity of the peer queue. When it is full, a peer's stream waits and the sender drops
-/// messages.
+/// Capacity of the peer queue. When it is full, a peer's stream waits and the sender
+/// drops messages.
 pub(crate) const PEER_QUEUE_CAPACITY: usize = 256;
 
 /// The reply channel of a read.
@@ -84,8 +84,8 @@ pub enum DriverError {
 
 fn not_leader_message(leader: Option<u64>, undecided: bool) -> String {
     match leader {
-        _ if undecided => "the leader changed before this was committed, and it may be done all the same; look before you ask \
-                           for it once more"
+        _ if undecided => "the leader changed before this was committed, but it may still take effect; check before you \
+                           retry"
             .into(),
         Some(member) => format!("this member does not lead (member {member} does); try again"),
         None => "no member leads now; a majority of them must run and reach each other. Try again".into(),
@@ -127,8 +127,8 @@ impl Driver {
         committed.instrument(debug_span!("commit")).await
     }
 
-    /// Submits independent commands together. Returns their outcomes in order, once all are
-    /// committed.
+    /// Submits independent commands together. Returns their outcomes in order, once all
+    /// are committed.
     pub async fn submit_all(
         &self,
         bodies: impl IntoIterator<Item = Body>,

@@ -74,8 +74,8 @@ impl RequestBatches {
         records
     }
 
-    /// Records that the newest batch writes or removes `id`. Returns whether a batch held it
-    /// before.
+    /// Records that the newest batch writes or removes `id`. Returns whether a batch held
+    /// it before.
     fn track(&mut self, id: Key, is_live: bool) -> bool {
         let newest = self.oldest + self.counts.len() as u64 - 1;
         let before = if is_live {
