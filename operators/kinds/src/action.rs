@@ -5,7 +5,7 @@ use serde_json::Value;
 /// A named change of an object. Fields are given as JSON pointers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Action {
-    /// Its name, such as `suspend`.
+    /// The action's name, such as `suspend`.
     pub name: &'static str,
     flags: Vec<(&'static str, bool)>,
     count_field: Option<&'static str>,

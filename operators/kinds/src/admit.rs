@@ -1,5 +1,4 @@
-//! Admission: a manifest is accepted with everything it means, or rejected with everything that is
-//! wrong with it.
+//! Admission: validates a manifest and either expands it or reports all of its errors at once.
 
 #[cfg(test)]
 mod tests;
@@ -22,30 +21,30 @@ use crate::trainjob::Runtimes;
 use crate::unknown_kind::UnknownKind;
 use crate::update;
 
-/// What admission needs to know besides the manifest.
+/// The inputs of admission besides the manifest.
 #[derive(Debug, Clone)]
 pub struct AdmitContext {
-    /// The namespace of a job whose manifest names none.
+    /// The default namespace for manifests that name none.
     pub namespace: Namespace,
-    /// What is appended to `generateName`: five random lower-case letters or digits.
+    /// The suffix for `generateName`: five random lower-case letters or digits.
     pub name_suffix: String,
-    /// What a TrainJob may refer to.
+    /// The runtimes that a TrainJob may refer to.
     pub runtimes: Runtimes,
-    /// What services answer for, each after its field of an experiment: `algorithm/NAME`, `earlyStopping/NAME`.
+    /// The algorithms that external services provide, as `algorithm/NAME` or `earlyStopping/NAME`.
     pub services: BTreeSet<String>,
 }
 
-/// An accepted manifest of a job.
+/// An accepted job manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Admitted {
     /// The job's kind, namespace and name.
     pub key: JobKey,
-    /// The manifest as it is stored: with name and namespace, without status and without what only
-    /// a server writes. Defaults are not filled in.
+    /// The manifest as stored: with name and namespace, without status and server-managed fields.
+    /// Defaults are not filled in.
     pub manifest: Value,
-    /// What it means.
+    /// The gang that the job expands to.
     pub gang: GangSpec,
-    /// What its author should know.
+    /// Warnings for the manifest's author.
     pub warnings: Vec<Warning>,
     /// The job's labels.
     pub labels: BTreeMap<String, String>,
@@ -60,48 +59,48 @@ pub struct Admitted {
 /// An accepted manifest of any resource.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Admission {
-    /// Of a job, with what it means.
+    /// A job, with its gang.
     Job(Box<Admitted>),
-    /// Of something that runs nothing by itself, or of a job that means the same as before.
+    /// An object that is not a job, or an update of a job that leaves its gang unchanged.
     Object(AdmittedObject),
 }
 
 /// Why a manifest was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Rejection {
-    /// It is of no known kind.
+    /// The kind is unknown.
     #[error(transparent)]
     Kind(#[from] UnknownKind),
-    /// Its fields are wrong.
-    #[error("{object} is invalid:{}", list(errors))]
+    /// Some fields are invalid.
+    #[error("{object} is invalid:{}", format_errors(errors))]
     Invalid {
-        /// What it is about, as `Kind name`.
+        /// The object, as `Kind name`.
         object: String,
-        /// All problems.
+        /// Every invalid field.
         errors: Vec<FieldError>,
     },
-    /// It would change what cannot change.
+    /// The update changes immutable fields.
     #[error(
         "{object} cannot be changed in these fields after its creation; delete it and create it again:{}",
-        list(errors)
+        format_errors(errors)
     )]
     Immutable {
-        /// What it is about, as `Kind namespace/name`.
+        /// The object, as `Kind namespace/name`.
         object: String,
-        /// The fields.
+        /// The immutable fields that differ.
         errors: Vec<FieldError>,
     },
 }
 
-fn list(errors: &[FieldError]) -> String {
+fn format_errors(errors: &[FieldError]) -> String {
     errors.iter().map(|error| format!("\n  {error}")).collect()
 }
 
 impl Resource {
-    /// Checks a manifest of this resource.
+    /// Validates a manifest of this resource.
     ///
     /// # Errors
-    /// Every problem of its fields at once.
+    /// All field errors at once.
     pub fn admit(self, manifest: &Value, context: &AdmitContext) -> Result<Admission, Rejection> {
         check_is_object(manifest)?;
         Ok(match self.job() {
@@ -110,10 +109,11 @@ impl Resource {
         })
     }
 
-    /// Checks a manifest that is to take the place of a stored one, which has this status. `None`: it is the same.
+    /// Validates an update of the `stored` manifest, whose status is `status`. Returns `None` if
+    /// nothing changes.
     ///
     /// # Errors
-    /// As [`Self::admit`]; and every field that would change and cannot.
+    /// As for [`Self::admit`], plus every change of an immutable field.
     pub fn admit_change(
         self,
         stored: &Value,
@@ -121,11 +121,12 @@ impl Resource {
         new: &Value,
         context: &AdmitContext,
     ) -> Result<Option<Admission>, Rejection> {
-        // What a job refers to may be gone by now; its labels and finalizers can change all the same.
-        let keeps = |part: &str| new.pointer(part) == stored.pointer(part);
+        // Skip expansion if the spec is unchanged: the job's labels and finalizers must stay
+        // editable even if objects that it refers to were deleted.
+        let is_unchanged = |part: &str| new.pointer(part) == stored.pointer(part);
         let admission = if self.job().is_some()
-            && keeps("/spec")
-            && keeps("/metadata/annotations/muster.dev~1folder")
+            && is_unchanged("/spec")
+            && is_unchanged("/metadata/annotations/muster.dev~1folder")
         {
             Admission::Object(object::admit(self, new, context)?)
         } else {
@@ -144,10 +145,10 @@ impl Resource {
         let errors = match self.job() {
             Some(kind) => update::immutable(stored, new, kind),
             None => {
-                let (mut to, mut old) = (Findings::default(), stored.clone());
+                let (mut findings, mut old) = (Findings::default(), stored.clone());
                 old["status"] = status.clone();
-                self.definition().check_change(&Node::root(&old), &Node::root(new), &mut to);
-                to.finish().err().unwrap_or_default()
+                self.definition().check_change(&Node::root(&old), &Node::root(new), &mut findings);
+                findings.finish().err().unwrap_or_default()
             }
         };
         if errors.is_empty() {
@@ -156,7 +157,7 @@ impl Resource {
         Err(Rejection::Immutable { object: metadata::describe(stored), errors })
     }
 
-    /// Whether a job keeps its gang when an accepted manifest takes the place of the stored one.
+    /// Whether a job keeps its gang when the accepted manifest `new` replaces `stored`.
     #[must_use]
     pub fn keeps_gang(self, stored: &Value, new: &Value) -> bool {
         self.job().is_none_or(|kind| update::keeps_gang(stored, new, kind))
@@ -164,7 +165,8 @@ impl Resource {
 }
 
 impl Admission {
-    /// As it is stored: with name and namespace, without status and without what only a server writes.
+    /// Returns the manifest as stored: with name and namespace, without status and
+    /// server-managed fields.
     #[must_use]
     pub fn manifest(&self) -> &Value {
         match self {
@@ -173,7 +175,7 @@ impl Admission {
         }
     }
 
-    /// What its author should know.
+    /// Returns the warnings for the manifest's author.
     #[must_use]
     pub fn warnings(&self) -> &[Warning] {
         match self {
@@ -183,40 +185,41 @@ impl Admission {
     }
 }
 
-/// Refuses what has no fields at all.
+/// Rejects a manifest that is not a JSON object.
 fn check_is_object(manifest: &Value) -> Result<(), Rejection> {
     if manifest.is_object() {
         return Ok(());
     }
-    let mut to = Findings::default();
-    to.wrong_type(&FieldPath::root(), "an object", manifest);
-    let errors = to.finish().err().unwrap_or_default();
+    let mut findings = Findings::default();
+    findings.wrong_type(&FieldPath::root(), "an object", manifest);
+    let errors = findings.finish().err().unwrap_or_default();
     Err(Rejection::Invalid { object: "the manifest".to_owned(), errors })
 }
 
-/// Reads and checks a job of a kind.
+/// Validates a job and expands it into a gang.
 fn admit_job(
     resource: Resource,
     kind: &dyn Kind,
     manifest: &Value,
     context: &AdmitContext,
 ) -> Result<Admitted, Rejection> {
-    let mut to = Findings::default();
-    let facts = kind.facts();
+    let mut findings = Findings::default();
+    let kind_info = kind.kind_info();
     let root = Node::root(manifest);
-    let metadata = metadata::read(&root.field("metadata"), resource.definition(), context, &mut to);
+    let metadata =
+        metadata::read(&root.field("metadata"), resource.definition(), context, &mut findings);
     schema::check_manifest(
         manifest,
-        facts.kind,
+        kind_info.kind,
         &[used("spec", Type::Object(kind.spec()))],
-        &mut to,
+        &mut findings,
     );
     let spec = root.field("spec");
     if !spec.is_set() {
-        to.required(spec.path(), "describe the job");
+        findings.required(spec.path(), "describe the job");
     }
     let name = JobName::new(&*metadata.name).ok();
-    let policies = kind.policies(&spec, &mut to);
+    let policies = kind.policies(&spec, &mut findings);
     let job = Job {
         name: name.as_ref().map_or("", |name| name.as_str()),
         namespace: metadata.namespace.as_ref().map_or("", |namespace| namespace.as_str()),
@@ -225,19 +228,19 @@ fn admit_job(
         policies: &policies,
         runtimes: &context.runtimes,
     };
-    let mut gang = kind.expand(&job, &mut to);
+    let mut gang = kind.expand(&job, &mut findings);
     let options = JobOptions::of(manifest);
     if let Some(folder) = options.folder {
-        sent(folder, gang.as_mut(), &mut to);
+        annotate_folder(folder, gang.as_mut(), &mut findings);
     }
     if let Some(gang) = &gang {
-        check_launcher(kind, gang, &mut to);
+        check_launcher(kind, gang, &mut findings);
     }
     if let (Some(gang), Some(name)) = (&gang, &name) {
-        check_replica_names(gang, name, &mut to);
+        check_replica_names(gang, name, &mut findings);
     }
-    let accepted = to.finish().and_then(|warnings| {
-        // Without errors there are a name, a namespace and a gang.
+    let accepted = findings.finish().and_then(|warnings| {
+        // If there are no errors, the name, namespace and gang are all present.
         let complete = (name, metadata.namespace.clone(), gang);
         match complete {
             (Some(name), Some(namespace), Some(gang)) => Ok((warnings, name, namespace, gang)),
@@ -245,11 +248,11 @@ fn admit_job(
         }
     });
     let (warnings, name, namespace, gang) = accepted.map_err(|errors| Rejection::Invalid {
-        object: format!("{} {}", facts.kind, metadata.name).trim_end().to_owned(),
+        object: format!("{} {}", kind_info.kind, metadata.name).trim_end().to_owned(),
         errors,
     })?;
     Ok(Admitted {
-        key: JobKey { namespace, kind: facts.job_kind(), name },
+        key: JobKey { namespace, kind: kind_info.job_kind(), name },
         gang,
         warnings,
         submit_dir: options.submit_dir.map(str::to_owned),
@@ -260,11 +263,11 @@ fn admit_job(
     })
 }
 
-/// Notes the folder that was sent for a job in all of its pods.
-fn sent(folder: Folder<'_>, gang: Option<&mut GangSpec>, to: &mut Findings) {
+/// Annotates all pods with the digest of the job's uploaded folder, or warns if none was uploaded.
+fn annotate_folder(folder: Folder<'_>, gang: Option<&mut GangSpec>, findings: &mut Findings) {
     let Folder::Sent(digest) = folder else {
         let path = FieldPath::root().field("metadata").field("annotations").field(FOLDER);
-        return to.note(
+        return findings.note(
             &path,
             "no folder was sent: `muster apply` and `muster run` do that, kubectl cannot",
         );
@@ -274,35 +277,36 @@ fn sent(folder: Folder<'_>, gang: Option<&mut GangSpec>, to: &mut Findings) {
     }
 }
 
-/// Pod templates are read without regard to their kind, and only one kind has a choice of launchers.
-fn check_launcher(kind: &dyn Kind, gang: &GangSpec, to: &mut Findings) {
+/// Warns about the launcher annotation on kinds that ignore it. Pod templates are read without
+/// knowing their kind, so this cannot be checked there.
+fn check_launcher(kind: &dyn Kind, gang: &GangSpec, findings: &mut Findings) {
     if !kind.scopes().contains(&Scope::PyTorchJob)
         && gang.roles.iter().any(|role| role.pod.annotations.contains_key(LAUNCHER))
     {
         let warning = format!("the annotation {LAUNCHER} has an effect only in a PyTorchJob");
-        to.note(&FieldPath::root().field("spec"), warning);
+        findings.note(&FieldPath::root().field("spec"), warning);
     }
 }
 
 /// Replica names are host names, so the longest must be a DNS label, too. Upstream accepts the job
 /// and fails later, when it creates the Service of that name.
-fn check_replica_names(gang: &GangSpec, name: &JobName, to: &mut Findings) {
-    const LONGEST: usize = 63;
+fn check_replica_names(gang: &GangSpec, name: &JobName, findings: &mut Findings) {
+    const MAX_LABEL_LEN: usize = 63;
     let longest = gang
         .roles
         .iter()
         .map(|role| role.replica_name(name, role.replicas.saturating_sub(1)))
         .max_by_key(String::len);
-    let Some(longest) = longest.filter(|longest| longest.len() > LONGEST) else {
+    let Some(longest) = longest.filter(|longest| longest.len() > MAX_LABEL_LEN) else {
         return;
     };
-    to.invalid(
+    findings.invalid(
         &FieldPath::root().field("metadata").field("name"),
         name.as_str(),
         format!(
-            "its replica {longest} has {} characters and may have {LONGEST}; shorten the name by {}",
+            "its replica {longest} has {} characters and may have {MAX_LABEL_LEN}; shorten the name by {}",
             longest.len(),
-            longest.len() - LONGEST
+            longest.len() - MAX_LABEL_LEN
         ),
     );
 }

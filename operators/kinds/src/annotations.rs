@@ -20,7 +20,7 @@ pub(crate) const POD_TEMPLATE: &[Scope] = &[Scope::PodTemplate, Scope::Replica];
 const MAX_SHOWN_CHARS: usize = 80;
 
 /// Checks the `muster.dev/` keys in the `metadata` of an object or a template that has these scopes.
-pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], to: &mut Findings) {
+pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], findings: &mut Findings) {
     for (name, value) in metadata.field("annotations").entries() {
         let warning = match Key::find(name) {
             Some(key) if !key.scopes.iter().any(|scope| scopes.contains(scope)) => {
@@ -30,22 +30,22 @@ pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], to: &mut Findings) {
             None => unknown(name),
         };
         if let Some(warning) = warning {
-            to.note(value.path(), warning);
+            findings.note(value.path(), warning);
         }
     }
     for (name, value) in metadata.field("labels").entries() {
         if let Some(key) = Key::find(name).filter(|key| !key.scopes.contains(&Scope::TrialLabel)) {
-            to.note(value.path(), misplaced(key));
+            findings.note(value.path(), misplaced(key));
         }
     }
 }
 
 /// Checks what `kfp-kubernetes` adds to the pods of a pipeline's steps, anywhere below a platform spec.
-pub(crate) fn check_pipeline_steps(platform: &Node<'_>, to: &mut Findings) {
+pub(crate) fn check_pipeline_steps(platform: &Node<'_>, findings: &mut Findings) {
     for (name, value) in platform.entries() {
         match name {
-            "podMetadata" | "pod_metadata" => check(&value, POD_TEMPLATE, to),
-            _ => check_pipeline_steps(&value, to),
+            "podMetadata" | "pod_metadata" => check(&value, POD_TEMPLATE, findings),
+            _ => check_pipeline_steps(&value, findings),
         }
     }
 }

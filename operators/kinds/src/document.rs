@@ -4,10 +4,10 @@
 //! the way `kubectl` reads them (`sigs.k8s.io/yaml`, which follows YAML 1.1), because the same
 //! file must mean the same here. Rules and edges:
 //! - at most [`MAX_BYTES`], the request limit of etcd and so of every Kubernetes API server;
-//! - anchors, aliases and merge keys work, as long as what they stand for keeps that limit, too;
+//! - anchors, aliases and merge keys work, as long as their expansion stays within that limit, too;
 //! - all values that the text repeats, in all its documents, take at most 32 MiB of memory;
 //! - values nest at most [`MAX_DEPTH`] deep;
-//! - a key that stands twice in one mapping is an error, because one of the two would be lost;
+//! - a duplicate key in a mapping is an error, because one of the two would be lost;
 //! - empty documents are left out, and a `List` is replaced by its items.
 
 mod budget;
@@ -32,10 +32,10 @@ pub const MAX_BYTES: usize = 1_572_864;
 /// How deep mappings and lists may nest.
 pub const MAX_DEPTH: usize = 100;
 
-/// A place in the text of a manifest. All numbers count from 1.
+/// A position in the text of a manifest. All numbers are 1-based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    /// Which of the documents of the text; empty ones count.
+pub struct Location {
+    /// The number of the document, counting empty documents.
     pub document: usize,
     /// The line in the whole text.
     pub line: usize,
@@ -43,26 +43,26 @@ pub struct Place {
     pub column: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { document, line, column } = self;
         write!(f, "document {document}, line {line}, column {column}")
     }
 }
 
-/// One document.
+/// A parsed document of a manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Document {
-    /// What it says, always an object; keys in the order of the text.
+    /// The contents: always an object, with keys in source order.
     pub value: Value,
-    /// Where it starts.
-    pub place: Place,
-    /// Which item of a `List` it was, counted from 1; `None` outside of lists.
+    /// Where the document starts.
+    pub place: Location,
+    /// The 1-based index of the item, if the document came from a `List`.
     pub item: Option<usize>,
 }
 
 impl Document {
-    /// The document in the words of a message: `document 2 (line 14), PyTorchJob ddp`.
+    /// Describes the document for messages: `document 2 (line 14), PyTorchJob ddp`.
     #[must_use]
     pub fn describe(&self) -> String {
         let mut text = format!("document {} (line {})", self.place.document, self.place.line);
@@ -82,7 +82,7 @@ impl Document {
     }
 }
 
-/// Why a text is no manifest.
+/// Why a manifest cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
     /// The whole text is too large.
@@ -90,7 +90,7 @@ pub enum Error {
         "the manifest has {size} bytes; at most {MAX_BYTES} (1.5 MiB) are accepted: keep data in a file that the job reads, and name that file here"
     )]
     TooLarge {
-        /// Its size in bytes.
+        /// The size of the text in bytes.
         size: usize,
     },
     /// The text is not UTF-8.
@@ -98,43 +98,45 @@ pub enum Error {
     NotUtf8 {
         /// The line of the first bad byte.
         line: usize,
-        /// Its column.
+        /// The column of the first bad byte.
         column: usize,
     },
-    /// The text begins like UTF-16 and is not.
-    #[error("the text begins with the mark of UTF-16 and is damaged; save the file as UTF-8")]
+    /// The text has a UTF-16 byte order mark but is not valid UTF-16.
+    #[error(
+        "the text has a UTF-16 byte order mark but is not valid UTF-16; save the file as UTF-8"
+    )]
     NotUtf16,
-    /// The text follows neither the rules of YAML nor those of JSON.
+    /// The text is neither valid YAML nor valid JSON.
     #[error("{place}: {message}")]
     Syntax {
-        /// Where.
-        place: Place,
-        /// Which rule was broken.
+        /// The location of the error.
+        place: Location,
+        /// The parser's message.
         message: String,
     },
-    /// A key stands twice in one mapping.
-    #[error("{place}: the key {key:?} stands here for the second time{}; remove one of the two", first.map(|line| format!(" (first in line {line})")).unwrap_or_default())]
+    /// A mapping has a duplicate key.
+    #[error("{place}: the key {key:?} appears twice{}; remove one of the two", first.map(|line| format!(" (first in line {line})")).unwrap_or_default())]
     DuplicateKey {
-        /// The second place.
-        place: Place,
-        /// The key.
+        /// The location of the second occurrence.
+        place: Location,
+        /// The duplicate key.
         key: String,
-        /// The line of the first, where it is known.
+        /// The line of the first occurrence, if known.
         first: Option<usize>,
     },
     /// Values nest too deep.
     #[error("{place}: nested more than {MAX_DEPTH} levels deep; no manifest needs that")]
     TooDeep {
-        /// Where the limit was passed.
-        place: Place,
+        /// Where the limit was exceeded.
+        place: Location,
     },
-    /// The aliases of a document stand for too much.
+    /// The aliases of a document expand to more than [`MAX_BYTES`].
     #[error(
-        "{place}: the aliases of this document stand for more than {MAX_BYTES} bytes; write fewer aliases of aliases"
+        "{place}: the aliases of this document expand to more than {MAX_BYTES} bytes; write fewer aliases of aliases"
     )]
-    Expands {
-        /// Where the limit was passed.
-        place: Place,
+    AliasExpansion {
+        /// Where the limit was exceeded.
+        place: Location,
     },
     /// The values that the text repeats take too much memory.
     #[error(
@@ -143,42 +145,42 @@ pub enum Error {
     )]
     TooManyCopies {
         /// Where the limit was exceeded.
-        place: Place,
+        place: Location,
     },
     /// A value or key has no counterpart in JSON.
-    #[error("{place}: {what}")]
+    #[error("{place}: {message}")]
     NoJson {
-        /// Where.
-        place: Place,
-        /// What it is and what to write instead.
-        what: String,
+        /// The location of the value.
+        place: Location,
+        /// The problem, and what to write instead.
+        message: String,
     },
     /// A document is a list or a plain value.
     #[error(
         "{place}: a manifest must be an object with apiVersion, kind, metadata and spec; found {found}"
     )]
     NotAnObject {
-        /// Where it starts.
-        place: Place,
-        /// What it is.
+        /// Where the document starts.
+        place: Location,
+        /// The type of the document.
         found: &'static str,
     },
 }
 
-/// Reads every document of a manifest.
+/// Parses every document of a manifest.
 ///
 /// # Errors
-/// The first thing that cannot be read, with its place.
+/// The first error, with its location.
 pub fn parse_documents(bytes: &[u8]) -> Result<Vec<Document>, Error> {
     read(bytes, Dialect::Kubernetes)
 }
 
-/// Whose rules a text follows.
+/// The YAML dialect of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
     /// `y` and `n` are true and false.
     Kubernetes,
-    /// They are text, and Python writes them without quotes: a parameter may have such a name.
+    /// `y` and `n` are strings. Python writes them unquoted, and they may be parameter names.
     Python,
 }
 
@@ -196,7 +198,7 @@ pub(crate) fn read(bytes: &[u8], dialect: Dialect) -> Result<Vec<Document>, Erro
         match json::parse(text) {
             Err(json_error @ Error::Syntax { .. }) => yaml::parse(text, dialect, &mut budget)
                 .map_err(|error| match error {
-                    Error::Expands { .. } | Error::TooManyCopies { .. } => error,
+                    Error::AliasExpansion { .. } | Error::TooManyCopies { .. } => error,
                     _ => json_error,
                 })?,
             parsed => parsed?,
@@ -213,10 +215,10 @@ pub(crate) fn read(bytes: &[u8], dialect: Dialect) -> Result<Vec<Document>, Erro
     Ok(documents)
 }
 
-/// A document as its parser found it.
-type Raw = (Value, Place);
+/// A parsed document, before lists are flattened.
+type RawDocument = (Value, Location);
 
-/// The text, which is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
+/// Decodes UTF-8, or UTF-16 with a byte order mark as PowerShell writes it.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -237,11 +239,11 @@ fn not_utf8(bytes: &[u8], valid: usize) -> Error {
     Error::NotUtf8 { line: before.matches('\n').count() + 1, column: last_line.chars().count() + 1 }
 }
 
-/// Adds a document, or in place of a list its items. The items of a typed list such as
-/// `PyTorchJobList` may leave out their kind, as API servers do.
+/// Adds a document, or its items if it is a list. Items of a typed list such as `PyTorchJobList`
+/// may omit their kind, as they do in API server responses.
 fn flatten(
     value: Value,
-    place: Place,
+    place: Location,
     budget: &mut CopyBudget,
     documents: &mut Vec<Document>,
 ) -> Result<(), Error> {
@@ -280,7 +282,7 @@ fn flatten(
     Ok(())
 }
 
-/// What a value is, as the end of the sentence `found ..`.
+/// Returns the type of a value for messages, such as `a list`.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "nothing",
@@ -292,7 +294,7 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// A text from a manifest cut to a length that fits into a message.
+/// Truncates a text to `limit` characters for use in a message.
 pub(crate) fn shorten(text: &str, limit: usize) -> String {
     if text.chars().count() <= limit {
         return text.to_owned();

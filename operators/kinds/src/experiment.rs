@@ -1,5 +1,5 @@
-//! Experiments (`kubeflow.org/v1beta1`, as Katib has them): what their specifications mean, for whoever checks them and for the
-//! controllers that act on them.
+//! The specs of Katib experiments (`kubeflow.org/v1beta1`), shared by admission and the
+//! controllers.
 
 mod condition;
 mod filter;
@@ -11,16 +11,16 @@ mod tests;
 
 pub use condition::{Match, find_match};
 pub use filter::filter;
-pub use search::{counted, description, settings};
+pub use search::{description, metric_value, settings};
 pub use spec::{
     Algorithm, Assignment, Comparison, ConfigMapSource, ExperimentSpec, Objective, ObjectiveType,
     ResumePolicy, Setting, StoppingRule, Strategy, StrategyKind, TrialParameter, TrialSpec,
-    TrialTemplate, further_objectives,
+    TrialTemplate, additional_objectives,
 };
-pub(crate) use template::{META, is_meta};
+pub(crate) use template::{METADATA_REFERENCES, is_metadata_reference};
 pub use template::{TemplateError, TemplateText, TrialName};
 
-/// How trials are stored.
+/// The qualified resource name of trials.
 pub const TRIALS: &str = "trials.kubeflow.org";
-/// The same of experiments.
+/// The qualified resource name of experiments.
 pub const EXPERIMENTS: &str = "experiments.kubeflow.org";

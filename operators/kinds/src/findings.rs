@@ -1,4 +1,4 @@
-//! What admission has to say about a manifest: every error at once, and warnings.
+//! Collects the errors and warnings of a manifest, so that admission reports them all at once.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,38 +9,38 @@ use serde_json::Value;
 use crate::document::{shorten, type_name};
 use crate::suggest::nearest;
 
-/// So many errors, and as many warnings, are listed one by one.
-const LISTED: usize = 100;
+/// Maximum number of errors, and of warnings, that are listed individually.
+const MAX_LISTED: usize = 100;
 
-/// Something about an accepted manifest that its author should know.
+/// A warning about an accepted manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
-    /// Where; the first place when there are several.
+    /// The affected field; the first one if there are several.
     pub path: FieldPath,
-    /// What.
+    /// The problem.
     pub kind: WarningKind,
 }
 
 /// What a [`Warning`] is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WarningKind {
-    /// The field is not known. It is kept in the stored manifest and means nothing. With
-    /// `fieldValidation=Strict` this is an error (Kubernetes API).
+    /// The field is unknown. It is stored but has no effect. With `fieldValidation=Strict`
+    /// (Kubernetes API) this is an error.
     UnknownField {
         /// The known field that was probably meant.
         suggestion: Option<String>,
     },
-    /// The field is known and Muster does nothing about it.
+    /// The field is known but has no effect in Muster.
     NotActedOn {
         /// How many more places set it.
         others: usize,
         /// What to do instead; may be empty.
         advice: String,
     },
-    /// The manifest sets an environment variable that the job kind sets, too. The kind's value is
-    /// used.
+    /// The manifest sets an environment variable that the job kind sets, too. The kind's value
+    /// is used.
     Overridden {
-        /// The variable.
+        /// The name of the variable.
         name: String,
         /// How many more places set it.
         others: usize,
@@ -85,9 +85,9 @@ pub(crate) struct Findings {
     errors: Vec<FieldError>,
     unlisted: u64,
     warnings: Vec<Warning>,
-    /// Where the warning about a kind of field stands.
+    /// The index in `warnings` of the warning for each type and field name.
     not_acted_on: BTreeMap<(&'static str, &'static str), usize>,
-    /// Where the warning about a variable stands.
+    /// The index in `warnings` of the warning for each variable.
     overridden: BTreeMap<String, usize>,
 }
 
@@ -97,7 +97,7 @@ impl Findings {
         if self.errors.is_empty() {
             return Ok(self.warnings);
         }
-        // What is missing may have been mistyped.
+        // Report unknown fields as errors too: a missing field may just be mistyped.
         for warning in std::mem::take(&mut self.warnings) {
             if let WarningKind::UnknownField { suggestion } = warning.kind {
                 let advice = suggestion.map(|known| format!("did you mean {known:?}?"));
@@ -106,34 +106,35 @@ impl Findings {
         }
         if self.unlisted > 0 {
             let advice = format!("{} more problems are not listed", self.unlisted);
-            let limit = LISTED as u64;
+            let limit = MAX_LISTED as u64;
             let problem = Problem::TooLong { limit };
             self.errors.push(FieldError::new(FieldPath::root(), problem, advice));
         }
         Err(self.errors)
     }
 
-    /// What was found elsewhere.
+    /// Wraps the errors and warnings of another admission.
     pub(crate) fn of(errors: Vec<FieldError>, warnings: Vec<Warning>) -> Self {
         Self { errors, warnings, ..Self::default() }
     }
 
-    /// Takes over what was found elsewhere and is not known yet. `place` says where it stands for the author.
-    pub(crate) fn absorb(&mut self, other: Self, place: impl Fn(FieldPath) -> FieldPath) {
+    /// Merges `other`, skipping duplicate errors. `map_path` maps its paths to those in the
+    /// author's manifest.
+    pub(crate) fn absorb(&mut self, other: Self, map_path: impl Fn(FieldPath) -> FieldPath) {
         for error in other.errors {
-            let error = FieldError { path: place(error.path), ..error };
+            let error = FieldError { path: map_path(error.path), ..error };
             if !self.errors.contains(&error) {
                 self.error(&error.path, error.problem, error.advice);
             }
         }
         self.unlisted += other.unlisted;
         for warning in other.warnings {
-            self.warn(&place(warning.path), warning.kind);
+            self.warn(&map_path(warning.path), warning.kind);
         }
     }
 
     pub(crate) fn error(&mut self, path: &FieldPath, problem: Problem, advice: impl Into<String>) {
-        if self.errors.len() < LISTED {
+        if self.errors.len() < MAX_LISTED {
             self.errors.push(FieldError::new(path.clone(), problem, advice));
         } else {
             self.unlisted += 1;
@@ -148,7 +149,7 @@ impl Findings {
         self.error(path, Problem::Forbidden, advice);
     }
 
-    /// `value` is shown as it stands in JSON.
+    /// Reports an invalid value, which is shown as JSON.
     pub(crate) fn invalid(
         &mut self,
         path: &FieldPath,
@@ -171,7 +172,7 @@ impl Findings {
 
     /// Whether further errors are counted and no longer listed; then their advice is not needed.
     pub(crate) fn lists_no_more_errors(&self) -> bool {
-        self.errors.len() >= LISTED
+        self.errors.len() >= MAX_LISTED
     }
 
     pub(crate) fn not_supported(&mut self, path: &FieldPath, value: &str, supported: &[&str]) {
@@ -224,28 +225,29 @@ impl Findings {
         self.warn(path, WarningKind::Note(sentence.into()));
     }
 
-    /// `name` is the last part of the path, `known` are the names that could stand there.
+    /// Warns about an unknown field. `name` is the last part of the path, and `known` lists the
+    /// valid names.
     pub(crate) fn unknown_field<'k>(
         &mut self,
         path: &FieldPath,
         name: &str,
         known: impl IntoIterator<Item = &'k str>,
     ) {
-        if self.warnings.len() < LISTED {
+        if self.warnings.len() < MAX_LISTED {
             let suggestion = nearest(name, known).map(str::to_owned);
             self.warn(path, WarningKind::UnknownField { suggestion });
         }
     }
 
-    /// Once for each kind of field: `subject` is the type and the name of the field.
+    /// Warns about a field without effect, once per `subject`: a type and field name.
     pub(crate) fn not_acted_on(
         &mut self,
         path: &FieldPath,
         subject: (&'static str, &'static str),
         advice: &str,
     ) {
-        if let Some(&place) = self.not_acted_on.get(&subject) {
-            if let Some(WarningKind::NotActedOn { others, .. }) = self.kind_at(place) {
+        if let Some(&index) = self.not_acted_on.get(&subject) {
+            if let Some(WarningKind::NotActedOn { others, .. }) = self.kind_at(index) {
                 *others += 1;
             }
             return;
@@ -255,10 +257,10 @@ impl Findings {
         self.warn(path, WarningKind::NotActedOn { others: 0, advice });
     }
 
-    /// Once for each variable.
+    /// Warns about an overridden variable, once per name.
     pub(crate) fn overridden(&mut self, path: &FieldPath, name: &str) {
-        if let Some(&place) = self.overridden.get(name) {
-            if let Some(WarningKind::Overridden { others, .. }) = self.kind_at(place) {
+        if let Some(&index) = self.overridden.get(name) {
+            if let Some(WarningKind::Overridden { others, .. }) = self.kind_at(index) {
                 *others += 1;
             }
             return;
@@ -268,12 +270,12 @@ impl Findings {
         self.warn(path, WarningKind::Overridden { name, others: 0 });
     }
 
-    fn kind_at(&mut self, place: usize) -> Option<&mut WarningKind> {
-        self.warnings.get_mut(place).map(|warning| &mut warning.kind)
+    fn kind_at(&mut self, index: usize) -> Option<&mut WarningKind> {
+        self.warnings.get_mut(index).map(|warning| &mut warning.kind)
     }
 
     fn warn(&mut self, path: &FieldPath, kind: WarningKind) {
-        if self.warnings.len() < LISTED {
+        if self.warnings.len() < MAX_LISTED {
             let path = path.clone();
             self.warnings.push(Warning { path, kind });
         }
@@ -307,9 +309,9 @@ mod tests {
             findings.note(&path(index), "x");
         }
         let errors = findings.finish().unwrap_err();
-        assert_eq!(errors.len(), LISTED + 1);
+        assert_eq!(errors.len(), MAX_LISTED + 1);
         assert_eq!(
-            errors[LISTED].to_string(),
+            errors[MAX_LISTED].to_string(),
             "(document): too long, at most 100 are allowed: 900 more problems are not listed"
         );
     }

@@ -1,4 +1,4 @@
-//! What a kind gives to the replicas of a role beside what the manifest says: variables, files, names.
+//! The variables, files and naming that a kind adds to the replicas of a role.
 
 use muster_model::{
     EnvTemplate, FileTemplate, Naming, Part, PeerPart, PeerSet, Peers, RoleIndex, Template,
@@ -8,7 +8,7 @@ use muster_model::{
 use crate::findings::Findings;
 use crate::node::Node;
 
-/// What the replicas of one role are given.
+/// Everything that a kind injects into the replicas of one role.
 #[derive(Debug, Clone)]
 pub(crate) struct Injection {
     /// Variables of every container.
@@ -17,14 +17,14 @@ pub(crate) struct Injection {
     pub(crate) main_env: Vec<EnvTemplate>,
     pub(crate) files: Vec<FileTemplate>,
     pub(crate) naming: Naming,
-    /// How often an agent starts the main command in each replica.
+    /// How many times an agent starts the main command in each replica.
     pub(crate) processes: u32,
-    /// Whether the replicas only serve others, until the job has succeeded.
+    /// Whether the replicas only serve other roles and run until the job has succeeded.
     pub(crate) serves: bool,
 }
 
 impl Injection {
-    /// Nothing, under the usual names.
+    /// Creates an empty injection with the default naming.
     pub(crate) fn new() -> Self {
         Self {
             env: Vec::new(),
@@ -36,48 +36,56 @@ impl Injection {
         }
     }
 
-    /// A variable of every container, which wins over the manifest's.
+    /// Sets a variable in every container, overriding the manifest.
     pub(crate) fn set(&mut self, name: &str, value: Template) -> &mut Self {
         self.env.push(variable(name, value, false));
         self
     }
 
-    /// A variable of the main container, which wins over the manifest's.
+    /// Sets a variable in the main container, overriding the manifest.
     pub(crate) fn set_in_main(&mut self, name: &str, value: Template) -> &mut Self {
         self.main_env.push(variable(name, value, false));
         self
     }
 
-    /// A variable of the main container, unless the manifest sets it.
-    pub(crate) fn offer_in_main(&mut self, name: &str, value: Template) -> &mut Self {
+    /// Sets a variable in the main container, unless the manifest sets it.
+    pub(crate) fn set_default_in_main(&mut self, name: &str, value: Template) -> &mut Self {
         self.main_env.push(variable(name, value, true));
         self
     }
 
-    /// A file of every container.
+    /// Adds a file to every container.
     pub(crate) fn file(&mut self, path: &str, mode: u32, content: Template) -> &mut Self {
         self.files.push(FileTemplate { path: path.to_owned(), mode, content });
         self
     }
 
-    /// Warns of variables that the manifest sets to something else. `pod` is the pod spec, `main` the
-    /// index of the main container.
-    pub(crate) fn warn_of_overridden(&self, pod: &Node<'_>, main: usize, to: &mut Findings) {
+    /// Warns about manifest variables that this injection overrides with another value. `pod` is
+    /// the pod spec, and `main` the index of the main container.
+    pub(crate) fn warn_about_overridden(
+        &self,
+        pod: &Node<'_>,
+        main: usize,
+        findings: &mut Findings,
+    ) {
         for (index, container) in pod.field("containers").items().enumerate() {
-            let of_main = if index == main { self.main_env.as_slice() } else { &[] };
+            let main_env = if index == main { self.main_env.as_slice() } else { &[] };
             for variable in container.field("env").items() {
                 let name = variable.field("name");
-                let mut ours = self.env.iter().chain(of_main).filter(|ours| !ours.user_wins);
-                let Some(ours) = ours.find(|ours| Some(ours.name.as_str()) == name.text()) else {
+                let mut injected =
+                    self.env.iter().chain(main_env).filter(|injected| !injected.user_wins);
+                let Some(injected) =
+                    injected.find(|injected| Some(injected.name.as_str()) == name.text())
+                else {
                     continue;
                 };
                 let value = variable.field("value");
-                let same = match ours.value.0.as_slice() {
+                let same = match injected.value.0.as_slice() {
                     [Part::Text(text)] => value.text() == Some(text),
                     _ => false,
                 };
                 if !same {
-                    to.overridden(variable.path(), &ours.name);
+                    findings.overridden(variable.path(), &injected.name);
                 }
             }
         }
@@ -88,17 +96,17 @@ fn variable(name: &str, value: Template, user_wins: bool) -> EnvTemplate {
     EnvTemplate { name: name.to_owned(), value, user_wins }
 }
 
-/// A value without holes.
+/// Returns a template with constant text.
 pub(crate) fn text(value: impl ToString) -> Template {
     Template::text(value.to_string())
 }
 
-/// Where the replica finds a file of its role.
+/// Returns a template for the path of an injected file, as the replica sees it.
 pub(crate) fn path_of(file: &str) -> Template {
     Template(vec![Part::Hole(Variable::FilesRoot), Part::Text(file.to_owned())])
 }
 
-/// `host:port` of a port that rank 0 can bind.
+/// Returns a template for `host:port` of a port that rank 0 can bind.
 pub(crate) fn leader_endpoint() -> Template {
     Template(vec![
         Part::Hole(Variable::LeaderHost),
@@ -107,16 +115,16 @@ pub(crate) fn leader_endpoint() -> Template {
     ])
 }
 
-/// Every replica of a role, one `each` after the other.
+/// Renders `each` for every replica of a role, joined by `separator`.
 pub(crate) fn peers(role: RoleIndex, each: &[PeerPart], separator: &str) -> Part {
-    listed(PeerSet::Role(role), each, separator)
+    peer_list(PeerSet::Role(role), each, separator)
 }
 
-/// The replica itself.
-pub(crate) fn itself(each: &[PeerPart]) -> Part {
-    listed(PeerSet::Own, each, "")
+/// Renders `each` for the current replica.
+pub(crate) fn own_peer(each: &[PeerPart]) -> Part {
+    peer_list(PeerSet::Own, each, "")
 }
 
-fn listed(of: PeerSet, each: &[PeerPart], separator: &str) -> Part {
+fn peer_list(of: PeerSet, each: &[PeerPart], separator: &str) -> Part {
     Part::Peers(Peers { of, each: each.to_vec(), separator: separator.to_owned() })
 }

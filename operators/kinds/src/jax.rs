@@ -12,7 +12,7 @@ use muster_model::{
 
 use crate::findings::Findings;
 use crate::injection::{Injection, text};
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::pod::{DefaultPort, PodRules};
 use crate::roles::{self, Plan, RoleRules};
 use crate::schema::{
@@ -24,10 +24,9 @@ use crate::schema::{
 const WORKER: &str = "Worker";
 const SPECS: &str = "jaxReplicaSpecs";
 
-/// The kind.
 pub(crate) struct JaxJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "JAXJob",
     plural: "jaxjobs",
@@ -57,33 +56,33 @@ static RULES: RoleRules = RoleRules {
 };
 
 impl Kind for JaxJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         let specs = job.spec.field(SPECS);
-        let all = roles::read(&specs, &RULES, to);
-        roles::check_described(&specs, "describe the Workers", to);
-        roles::check_counts(&specs, &all, to);
+        let replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_not_empty(&specs, "describe the Workers", findings);
+        roles::check_counts(&specs, &replica_specs, findings);
         let mut injection = Injection::new();
         injection
             .set("PYTHONUNBUFFERED", text(1))
-            // Programs join the two with a colon, so that IPv6 needs its brackets.
+            // Programs append `:port`, so an IPv6 address needs brackets.
             .set("COORDINATOR_ADDRESS", Template::hole(Variable::LeaderHost))
             .set("COORDINATOR_PORT", Template::hole(Variable::FreePort))
-            .set("NUM_PROCESSES", text(roles::total(&all)))
+            .set("NUM_PROCESSES", text(roles::total(&replica_specs)))
             .set("PROCESS_ID", Template::hole(Variable::Rank));
         let plan = Plan {
             rendezvous: Rendezvous::None,
-            success: roles::index_of(&all, WORKER).map(SuccessRule::All),
+            success: roles::index_of(&replica_specs, WORKER).map(SuccessRule::All),
             injection: |_: &_| injection.clone(),
         };
-        roles::assemble(job, all, plan, to)
+        roles::assemble(job, replica_specs, plan, findings)
     }
 
     fn is_master(&self, _: &GangSpec, _: RoleIndex, index: u32) -> bool {

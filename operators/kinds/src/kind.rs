@@ -1,7 +1,7 @@
-//! What a kind of job has to provide.
+//! The trait that every job kind implements.
 //!
-//! A kind is a file or folder of its own and one line in the register ([`Resource`]). Everything that kinds share (metadata,
-//! run policy, replica specs, pod templates, status, names) is read by the modules beside this one.
+//! A kind is one module plus one line in the registry ([`Resource`]). Sibling modules handle what
+//! all kinds share: metadata, run policy, replica specs, pod templates, status and names.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,24 @@ use crate::node::Node;
 use crate::register::Resource;
 use crate::replica::{self, Replica};
 use crate::resource::Source;
-use crate::run_policy::{self, Places, Policies};
+use crate::run_policy::{self, Policies, PolicyFields};
 use crate::schema::Object;
 use crate::status::{self, JobView};
 use crate::trainjob::Runtimes;
 use crate::update;
 
-/// What a kind is called.
+/// The names and static properties of a job kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct KindInfo {
     /// Group and version: `kubeflow.org/v1`.
     pub(crate) api_version: &'static str,
     /// The kind: `PyTorchJob`.
     pub(crate) kind: &'static str,
     /// The name of the resource in paths: `pytorchjobs`.
     pub(crate) plural: &'static str,
-    /// Its name for one of them: `pytorchjob`.
+    /// The singular resource name: `pytorchjob`.
     pub(crate) singular: &'static str,
-    /// Abbreviations of it.
+    /// Abbreviations of the resource name.
     pub(crate) short_names: &'static [&'static str],
     /// The value of the `operator-name` label of its replicas.
     pub(crate) operator_name: &'static str,
@@ -40,58 +40,58 @@ pub(crate) struct Facts {
     pub(crate) selector_in_status: bool,
 }
 
-impl Facts {
-    /// The kind as the model names it.
+impl KindInfo {
+    /// Returns the kind as a model type.
     pub(crate) fn job_kind(&self) -> JobKind {
         JobKind(self.kind.to_owned())
     }
 }
 
-/// A job as a kind sees it.
+/// The input from which a kind expands a job.
 pub(crate) struct Job<'m> {
-    /// Its name, empty when that is an error of its own.
+    /// The job's name; empty if it is invalid, which is reported separately.
     pub(crate) name: &'m str,
-    /// Likewise.
+    /// The job's namespace; empty if it is invalid.
     pub(crate) namespace: &'m str,
     pub(crate) metadata: Node<'m>,
     /// `spec`, checked against [`Kind::spec`].
     pub(crate) spec: Node<'m>,
     pub(crate) policies: &'m Policies,
-    /// What a TrainJob may refer to.
+    /// The runtimes that a TrainJob may refer to.
     pub(crate) runtimes: &'m Runtimes,
 }
 
 /// One kind of job.
 pub(crate) trait Kind: Sync {
-    fn facts(&self) -> &'static Facts;
+    fn kind_info(&self) -> &'static KindInfo;
 
     /// The fields of `spec`.
     fn spec(&self) -> &'static Object;
 
-    /// Validates a job and says what it means. The gang counts only when there are no errors;
-    /// `None` when there is nothing to build one from.
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec>;
+    /// Validates a job and expands it into a gang. The gang is used only if no errors were
+    /// reported. Returns `None` if no gang can be built.
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec>;
 
     /// Whether a replica carries the label `training.kubeflow.org/job-role: master`.
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool;
 
     /// Reads the policies of a job from its `spec`.
-    fn policies(&self, spec: &Node<'_>, to: &mut Findings) -> Policies {
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
         let policy = &spec.field("runPolicy");
         let managers = &run_policy::TRAINING_MANAGERS;
-        run_policy::read(&Places { policy, older: None, managers }, to)
+        run_policy::read(&PolicyFields { policy, older: None, managers }, findings)
     }
 
-    /// Adds the labels that a replica carries beside those of its template, and wins over these. Asked of the newest
+    /// Adds the kind's labels to a replica, overriding those of its template. Called on the newest
     /// version of a kind.
     fn label(&self, job: &JobKey, replica: Replica<'_>, labels: &mut BTreeMap<String, String>) {
-        replica::training_labels(self.facts(), job, replica, labels);
+        replica::training_labels(self.kind_info(), job, replica, labels);
         if self.is_master(replica.gang, replica.role, replica.index) {
             replica::set_label(labels, "job-role", "master");
         }
     }
 
-    /// What the objects of its resource are made from.
+    /// Where the objects of this resource come from.
     fn source(&self) -> Source {
         Source::Jobs
     }
@@ -111,7 +111,7 @@ pub(crate) trait Kind: Sync {
         &update::TRAINING
     }
 
-    /// What else may change while a job is suspended. It is made a new gang of.
+    /// Further fields that may change while a job is suspended. Changing them creates a new gang.
     fn mutable_suspended(&self) -> &'static [&'static str] {
         &update::TRAINING_SUSPENDED
     }
@@ -121,24 +121,24 @@ pub(crate) trait Kind: Sync {
         const { &[Column::NAME, status::STATE, Column::AGE] }
     }
 
-    /// Parts of a job with paths of their own.
+    /// The subresources of a job.
     fn subresources(&self) -> &'static [Subresource] {
         &[Subresource::STATUS]
     }
 
-    /// The status of a job, and what its `spec` is shown with.
+    /// Returns the status of a job, and adds displayed defaults to `spec`.
     fn show(&self, job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value> {
-        status::training(job, self.facts(), spec)
+        status::training(job, self.kind_info(), spec)
     }
 }
 
 /// The `apiVersion` of the newest version of a kind; empty when it is not registered.
 #[must_use]
 pub fn api_version_of(kind: &JobKind) -> &'static str {
-    newest(kind).map_or("", |kind| kind.facts().api_version)
+    newest(kind).map_or("", |kind| kind.kind_info().api_version)
 }
 
 /// The newest version of a kind.
 pub(crate) fn newest(kind: &JobKind) -> Option<&'static dyn Kind> {
-    Resource::all().filter_map(Resource::job).find(|known| known.facts().kind == kind.0)
+    Resource::all().filter_map(Resource::job).find(|known| known.kind_info().kind == kind.0)
 }

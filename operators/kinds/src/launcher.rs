@@ -1,10 +1,10 @@
-//! Does a container's command start a launcher, that is a program that starts the ranks itself and
-//! hosts their rendezvous on `MASTER_PORT`?
+//! Detects whether a container's command starts a launcher: a program that starts the ranks itself
+//! and hosts their rendezvous on `MASTER_PORT`.
 //!
-//! The answer decides which port the gang is given: a launcher needs one that is free, everything else
-//! finds the gang's own store there. Commands are looked through as far as that is possible
-//! without running them: wrappers such as `env` and `numactl`, `python -m`, and the text behind `sh
-//! -c`. What a script file does stays unknown, and counts as no launcher.
+//! This decides which port the gang gets: a launcher needs a free port, while any other program
+//! finds the gang's store there. Commands are inspected as far as possible without running them:
+//! through wrappers such as `env` and `numactl`, `python -m`, and the script of `sh -c`. Script
+//! files are not read and count as no launcher.
 
 mod shell;
 #[cfg(test)]
@@ -32,20 +32,20 @@ impl Launcher {
     }
 }
 
-/// What a command tells about itself.
+/// The result of inspecting a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Inspection {
     /// The first launcher that it starts.
     pub(crate) launcher: Option<Launcher>,
-    /// Whether it tells torchrun where or how to rendezvous. `--rdzv-backend=c10d` and a rendezvous
-    /// id alone do not: they go together with any c10d store.
+    /// Whether the command configures torchrun's rendezvous. `--rdzv-backend=c10d` and a rendezvous
+    /// id alone do not count, because they work with any c10d store.
     pub(crate) own_rendezvous: bool,
-    /// Whether it tells the launcher at which port.
+    /// Whether the command passes a master port to the launcher.
     pub(crate) own_port: bool,
 }
 
-/// Wrappers and shells in each other are followed so many levels deep.
-const LEVELS: usize = 16;
+/// Maximum nesting of wrappers and shells that is followed.
+const MAX_NESTING_DEPTH: usize = 16;
 
 /// Programs that run the program that is named among their arguments.
 const WRAPPERS: [&str; 34] = [
@@ -85,11 +85,11 @@ const WRAPPERS: [&str; 34] = [
     "xargs",
 ];
 
-/// Looks through a command and its arguments.
+/// Inspects a command and its arguments.
 pub(crate) fn inspect(argv: &[String]) -> Inspection {
     let mut found = Inspection::default();
     let words: Vec<&str> = argv.iter().map(String::as_str).collect();
-    found.command(&words, LEVELS);
+    found.command(&words, MAX_NESTING_DEPTH);
     found
 }
 
@@ -99,8 +99,8 @@ pub fn is_launcher(command: &[String]) -> bool {
     inspect(command).launcher.is_some()
 }
 
-/// Whether a variable of a container's environment tells torchrun where or how to rendezvous.
-/// `value` is `None` for one that is known only on the node.
+/// Whether an environment variable configures torchrun's rendezvous. `value` is `None` if it is
+/// known only on the node.
 pub(crate) fn chooses_rendezvous(name: &str, value: Option<&str>) -> bool {
     match name {
         "PET_RDZV_ENDPOINT" | "PET_RDZV_CONF" => value != Some(""),
@@ -141,8 +141,7 @@ impl Inspection {
         }
     }
 
-    /// Follows a wrapper to the first argument that is a program of interest. Its own options and
-    /// their values are passed over.
+    /// Skips a wrapper's options and continues at the first argument that is a known program.
     fn wrapped(&mut self, rest: &[&str], levels: usize) {
         let program = rest.iter().position(|word| {
             let name = base_name(word);
@@ -153,7 +152,7 @@ impl Inspection {
         self.command(command, levels);
     }
 
-    /// The arguments of a Python interpreter.
+    /// Inspects the arguments of a Python interpreter.
     fn python(&mut self, rest: &[&str], levels: usize) {
         let mut words = rest.iter().enumerate();
         while let Some((index, word)) = words.next() {
@@ -173,7 +172,7 @@ impl Inspection {
                         module => (module, index + 1),
                     };
                     let rest = rest.get(after..).unwrap_or_default();
-                    if let Some(launcher) = of_module(module) {
+                    if let Some(launcher) = launcher_of_module(module) {
                         self.launch(launcher, rest);
                     }
                     return;
@@ -202,15 +201,15 @@ impl Inspection {
 
     fn launch(&mut self, launcher: Launcher, arguments: &[&str]) {
         self.launcher.get_or_insert(launcher);
-        // Behind the training script come its own arguments.
+        // Arguments after the training script belong to the script.
         let end = arguments.iter().position(|word| word.ends_with(".py"));
-        let own = &arguments[..end.unwrap_or(arguments.len())];
+        let launcher_args = &arguments[..end.unwrap_or(arguments.len())];
         let is_port = |word: &&&str| word.replace('_', "-").starts_with("--master-port");
-        self.own_port |= own.iter().any(|word| is_port(&word));
-        self.own_rendezvous |= own.iter().enumerate().any(|(index, word)| {
+        self.own_port |= launcher_args.iter().any(|word| is_port(&word));
+        self.own_rendezvous |= launcher_args.iter().enumerate().any(|(index, word)| {
             let (option, value) = match word.split_once('=') {
                 Some((option, value)) => (option, Some(value)),
-                None => (*word, own.get(index + 1).copied()),
+                None => (*word, launcher_args.get(index + 1).copied()),
             };
             match option.replace('_', "-").as_str() {
                 "--standalone" | "--rdzv-endpoint" | "--rdzv-conf" => true,
@@ -227,7 +226,7 @@ impl Inspection {
     }
 }
 
-/// `NAME=value`, as it may stand in front of a command.
+/// Parses a `NAME=value` prefix of a command.
 fn assignment(word: &str) -> Option<(&str, &str)> {
     let (name, value) = word.split_once('=')?;
     let fits = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
@@ -253,7 +252,7 @@ fn is_python(name: &str) -> bool {
         .is_some_and(|version| version.bytes().all(|b| b.is_ascii_digit() || b == b'.'))
 }
 
-fn of_module(module: &str) -> Option<Launcher> {
+fn launcher_of_module(module: &str) -> Option<Launcher> {
     Some(match module {
         "torch.distributed.run" | "torch.distributed.launch" => Launcher::Torchrun,
         "accelerate.commands.launch" => Launcher::Accelerate,

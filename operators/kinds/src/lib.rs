@@ -1,8 +1,8 @@
-//! L1: every resource of the API: what it is called, how it is checked, what it means, how it is shown.
+//! L1: the resources of the API: their names, validation, expansion and display.
 //!
-//! [`parse_documents`] turns the text of manifests into JSON values, [`Resource::admit`] checks one of them and says what it
-//! means, and [`show`] and [`ObjectView`] write the object that clients see. Nothing here knows where manifests come from or
-//! where gangs run.
+//! [`parse_documents`] parses manifests into JSON values, [`Resource::admit`] validates one and
+//! expands a job into a gang, and [`show`] and [`ObjectView`] render the object that clients see.
+//! This crate does not know where manifests come from or where gangs run.
 
 mod action;
 mod admit;
@@ -24,7 +24,7 @@ pub mod pipeline;
 mod plain;
 mod pod;
 mod pytorch;
-mod register;
+mod registry;
 mod replica;
 mod resource;
 mod resources;
@@ -46,15 +46,15 @@ mod xgboost;
 pub use action::Action;
 pub use admit::{Admission, AdmitContext, Admitted, Rejection};
 pub use document::{
-    Document, Error as ManifestError, MAX_BYTES, MAX_DEPTH, Place, parse_documents,
+    Document, Error as ManifestError, Location, MAX_BYTES, MAX_DEPTH, parse_documents,
 };
 pub use findings::{Warning, WarningKind};
 pub use kind::api_version_of;
 pub use launcher::is_launcher;
 pub use object::{AdmittedObject, ObjectView, OwnedObject};
-pub use register::Resource;
+pub use registry::Resource;
 pub use replica::{replica_labels, selector};
-pub use resource::{Access, Limited, Source};
+pub use resource::{Access, QuotaResource, Source};
 pub use rfc3339::{rfc3339, timestamp};
 pub use status::{JobView, RoleCounts, show};
 pub use trainjob::Runtimes;

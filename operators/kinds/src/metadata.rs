@@ -1,4 +1,4 @@
-//! `metadata`: name, namespace, labels, owners; and the form in which an object is stored.
+//! Validates `metadata` (name, namespace, labels, owners) and builds the stored form of an object.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +17,12 @@ use crate::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 
 /// How much of a `generateName` is kept, so that the whole name is a DNS label (63) with the
 /// suffix (5), as in `k8s.io/apiserver/pkg/storage/names`.
-const GENERATED_PREFIX: usize = 58;
+const MAX_GENERATED_PREFIX_LEN: usize = 58;
 
-/// All annotations of an object together may have this many bytes (`k8s.io/apimachinery`).
-const ANNOTATIONS_BYTES: usize = 256 << 10;
+/// Maximum total size of an object's annotations (`k8s.io/apimachinery`).
+const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 
-/// What only a server writes. It is not stored with the manifest.
+/// Server-managed fields, which are not stored with the manifest.
 pub(crate) const SERVER_FIELDS: [&str; 9] = [
     "creationTimestamp",
     "deletionGracePeriodSeconds",
@@ -38,13 +38,13 @@ pub(crate) const SERVER_FIELDS: [&str; 9] = [
 /// The metadata of an object.
 #[derive(Debug)]
 pub(crate) struct Metadata {
-    /// The name; when it is missing or cannot be used, the findings say so.
+    /// The name. If it is missing or invalid, an error was reported.
     pub(crate) name: String,
-    /// `None` for what belongs to the whole cluster, and when it cannot be used.
+    /// `None` for cluster-scoped objects, and if the namespace is invalid.
     pub(crate) namespace: Option<Namespace>,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
-    /// As it is stored: with name and namespace, without what only a server writes.
+    /// The stored form: with name and namespace, without server-managed fields.
     stored: Map<String, Value>,
 }
 
@@ -53,27 +53,27 @@ pub(crate) fn read(
     node: &Node<'_>,
     definition: &dyn Definition,
     context: &AdmitContext,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) -> Metadata {
     if let Some(value) = node.value() {
-        schema::check(value, &METADATA, node.path(), to);
+        schema::check(value, &METADATA, node.path(), findings);
     }
-    let name = name_of(node, context, to).unwrap_or_default();
+    let name = name_of(node, context, findings).unwrap_or_default();
     if !name.is_empty()
         && let Err(error) = definition.check_name(&name)
     {
-        to.invalid(node.field("name").path(), name.as_str(), error.to_string());
+        findings.invalid(node.field("name").path(), name.as_str(), error.to_string());
     }
     let namespace = match node.field("namespace").nonempty() {
         _ if !definition.info().namespaced => None,
         None => Some(context.namespace.clone()),
         Some(given) => Namespace::new(given)
-            .map_err(|error| to.invalid(node.field("namespace").path(), given, error.rule()))
+            .map_err(|error| findings.invalid(node.field("namespace").path(), given, error.rule()))
             .ok(),
     };
-    check_labels(&node.field("labels"), to);
-    check_annotations(node, definition.annotation_scopes(), to);
-    check_owners(&node.field("ownerReferences"), to);
+    check_labels(&node.field("labels"), findings);
+    check_annotations(node, definition.annotation_scopes(), findings);
+    check_owners(&node.field("ownerReferences"), findings);
     Metadata {
         stored: stored(node, &name, namespace.as_ref()),
         name,
@@ -83,7 +83,7 @@ pub(crate) fn read(
     }
 }
 
-/// A stored object in messages: `Kind namespace/name`.
+/// Describes a stored object for messages: `Kind namespace/name`.
 pub(crate) fn describe(stored: &Value) -> String {
     let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
     let (kind, metadata) = (text(&stored["kind"]), &stored["metadata"]);
@@ -93,17 +93,17 @@ pub(crate) fn describe(stored: &Value) -> String {
     }
 }
 
-fn name_of(node: &Node<'_>, context: &AdmitContext, to: &mut Findings) -> Option<String> {
+fn name_of(node: &Node<'_>, context: &AdmitContext, findings: &mut Findings) -> Option<String> {
     if let Some(name) = node.field("name").nonempty() {
         return Some(name.to_owned());
     }
     if let Some(prefix) = node.field("generateName").nonempty() {
-        let kept: String = prefix.chars().take(GENERATED_PREFIX).collect();
+        let kept: String = prefix.chars().take(MAX_GENERATED_PREFIX_LEN).collect();
         return Some(kept + &context.name_suffix);
     }
-    // A name of a wrong type has its error already.
+    // The schema check has already reported a name of the wrong type.
     if node.field("name").text().is_some() || !node.field("name").is_set() {
-        to.required(
+        findings.required(
             node.field("name").path(),
             "give it a name, or a prefix in metadata.generateName",
         );
@@ -119,14 +119,14 @@ fn stored(node: &Node<'_>, name: &str, namespace: Option<&Namespace>) -> Map<Str
         stored.insert("namespace".into(), namespace.as_str().into());
     }
     for (key, entry) in node.entries() {
-        let is_written = !SERVER_FIELDS.contains(&key) && key != "namespace";
-        // `annotations: {}` says nothing, and `kubectl diff` would show it.
-        let says = |value: &&Value| match value {
+        let is_user_field = !SERVER_FIELDS.contains(&key) && key != "namespace";
+        // Drop empty values such as `annotations: {}`, which `kubectl diff` would show.
+        let is_nonempty = |value: &&Value| match value {
             Value::Object(fields) => !fields.is_empty(),
             Value::Array(items) => !items.is_empty(),
             _ => true,
         };
-        if let (true, Some(value)) = (is_written, entry.value().filter(says)) {
+        if let (true, Some(value)) = (is_user_field, entry.value().filter(is_nonempty)) {
             stored.entry(key).or_insert_with(|| value.clone());
         }
     }
@@ -134,7 +134,8 @@ fn stored(node: &Node<'_>, name: &str, namespace: Option<&Namespace>) -> Map<Str
 }
 
 impl Metadata {
-    /// A manifest as it is stored: in the order of its author, with clean metadata and no status.
+    /// Returns the stored form of a manifest: in its author's field order, with clean metadata and
+    /// no status.
     pub(crate) fn manifest(self, info: &ResourceInfo, manifest: &Value) -> Value {
         let mut stored = Map::new();
         stored.insert("apiVersion".into(), info.api_version().into());
@@ -149,48 +150,48 @@ impl Metadata {
     }
 }
 
-/// An owner that is not named whole could never be found.
-fn check_owners(owners: &Node<'_>, to: &mut Findings) {
+/// Requires complete owner references; otherwise the owner could never be found.
+fn check_owners(owners: &Node<'_>, findings: &mut Findings) {
     for owner in owners.items() {
         for field in ["apiVersion", "kind", "name", "uid"] {
             let field = owner.field(field);
             if field.nonempty().is_none() && field.value().is_none_or(Value::is_string) {
-                to.required(field.path(), "it says which object is the owner");
+                findings.required(field.path(), "needed to identify the owner");
             }
         }
     }
 }
 
 /// Checks keys and values of labels, or of a node selector.
-pub(crate) fn check_labels(labels: &Node<'_>, to: &mut Findings) {
+pub(crate) fn check_labels(labels: &Node<'_>, findings: &mut Findings) {
     for (key, value) in labels.entries() {
         if !is_label_key(key) {
-            to.invalid(value.path(), key, LABEL_KEY);
+            findings.invalid(value.path(), key, LABEL_KEY);
         }
         if let Some(text) = value.text().filter(|text| !is_label_value(text)) {
-            to.invalid(value.path(), text, LABEL_VALUE);
+            findings.invalid(value.path(), text, LABEL_VALUE);
         }
     }
 }
 
 /// Checks the annotations in `metadata`: their keys, their size, and those that Muster defines.
-pub(crate) fn check_annotations(metadata: &Node<'_>, scopes: &[Scope], to: &mut Findings) {
-    annotations::check(metadata, scopes, to);
+pub(crate) fn check_annotations(metadata: &Node<'_>, scopes: &[Scope], findings: &mut Findings) {
+    annotations::check(metadata, scopes, findings);
     let annotations = metadata.field("annotations");
     let mut size = 0;
     for (key, value) in annotations.entries() {
         size += key.len() + value.text().map_or(0, str::len);
         if !is_label_key(&key.to_ascii_lowercase()) {
-            to.invalid(value.path(), key, LABEL_KEY);
+            findings.invalid(value.path(), key, LABEL_KEY);
         }
     }
     let lighthouse = PodOptions::new(&canonical(annotations.text_map())).lighthouse();
     if let Err(InvalidAnnotation { key, value, problem }) = lighthouse {
-        to.invalid(annotations.field(&key).path(), value, problem.to_string());
+        findings.invalid(annotations.field(&key).path(), value, problem.to_string());
     }
-    if size > ANNOTATIONS_BYTES {
-        let limit = ANNOTATIONS_BYTES as u64;
+    if size > MAX_ANNOTATIONS_BYTES {
+        let limit = MAX_ANNOTATIONS_BYTES as u64;
         let advice = "bytes in all annotations together";
-        to.error(annotations.path(), Problem::TooLong { limit }, advice);
+        findings.error(annotations.path(), Problem::TooLong { limit }, advice);
     }
 }

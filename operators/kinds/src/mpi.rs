@@ -25,15 +25,15 @@ use crate::injection::{Injection, path_of, text};
 use crate::kind::Job;
 use crate::node::Node;
 use crate::pod::PodRules;
-use crate::roles::{self, Plan, Replicas, RoleRules};
+use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
 
 const LAUNCHER: &str = "Launcher";
 const WORKER: &str = "Worker";
 const SPECS: &str = "mpiReplicaSpecs";
-/// What upstream lets ssh do, and `muster rsh` does anyway.
+/// The ssh arguments that upstream sets. `muster rsh` retries anyway.
 pub(crate) const SSH_ARGS: &str = "-o ConnectionAttempts=10";
-/// What a Worker runs while it waits for ranks.
-pub(crate) const IDLE: [&str; 2] = ["sleep", "365d"];
+/// The command that a Worker runs while it waits for ranks.
+pub(crate) const IDLE_COMMAND: [&str; 2] = ["sleep", "365d"];
 
 static RULES: RoleRules = RoleRules {
     types: &[LAUNCHER, WORKER],
@@ -41,105 +41,113 @@ static RULES: RoleRules = RoleRules {
     pod: |role| PodRules {
         main_container: None,
         port: None,
-        command: if role == WORKER { &IDLE } else { &[] },
+        command: if role == WORKER { &IDLE_COMMAND } else { &[] },
     },
     restart: RestartPolicy::Never,
 };
 
-/// Reads the replica specs. A Worker without a number has none.
-fn read<'m>(job: &Job<'m>, to: &mut Findings) -> Vec<Replicas<'m>> {
+/// Reads the replica specs. Workers default to zero replicas.
+fn read<'m>(job: &Job<'m>, findings: &mut Findings) -> Vec<ReplicaSpec<'m>> {
     let specs = job.spec.field(SPECS);
-    let mut all = roles::read(&specs, &RULES, to);
+    let mut replica_specs = roles::read(&specs, &RULES, findings);
     let launcher = specs.field(LAUNCHER);
-    match all.iter().find(|one| one.role == LAUNCHER) {
-        Some(one) => {
-            if let Some(count) = one.given.filter(|count| *count != 1) {
-                to.invalid(one.node.field("replicas").path(), count, "must be 1");
+    match replica_specs.iter().find(|replica_spec| replica_spec.role == LAUNCHER) {
+        Some(replica_spec) => {
+            if let Some(count) = replica_spec.declared_count.filter(|count| *count != 1) {
+                findings.invalid(replica_spec.node.field("replicas").path(), count, "must be 1");
             }
         }
-        // A null has its error already.
+        // A null Launcher was already reported.
         None if specs.value().is_some_and(|map| map.get(LAUNCHER).is_some()) => {}
-        None => to.required(launcher.path(), "must be present"),
+        None => findings.required(launcher.path(), "must be present"),
     }
-    for one in all.iter_mut().filter(|one| one.role == WORKER) {
-        one.given = one.given.or(Some(0));
+    for replica_spec in replica_specs.iter_mut().filter(|replica_spec| replica_spec.role == WORKER)
+    {
+        replica_spec.declared_count = replica_spec.declared_count.or(Some(0));
     }
-    all
+    replica_specs
 }
 
 /// Reads `slotsPerWorker`, by default 1.
-fn slots(job: &Job<'_>, to: &mut Findings) -> i64 {
+fn slots(job: &Job<'_>, findings: &mut Findings) -> i64 {
     let field = job.spec.field("slotsPerWorker");
     let slots = field.int().unwrap_or(1);
     if slots < 0 {
-        to.invalid(field.path(), slots, "must not be negative");
+        findings.invalid(field.path(), slots, "must not be negative");
     }
     slots
 }
 
-/// A field with one of these values, by default the first.
-fn one_of(field: &Node<'_>, values: &[&'static str], to: &mut Findings) -> &'static str {
-    let Some(given) = field.nonempty() else { return values[0] };
-    values.iter().find(|known| **known == given).copied().unwrap_or_else(|| {
-        to.not_supported(field.path(), given, values);
+/// Reads a field that must be one of `values`. The first is the default.
+fn one_of(field: &Node<'_>, values: &[&'static str], findings: &mut Findings) -> &'static str {
+    let Some(value) = field.nonempty() else { return values[0] };
+    values.iter().find(|known| **known == value).copied().unwrap_or_else(|| {
+        findings.not_supported(field.path(), value, values);
         values[0]
     })
 }
 
-/// What the Launcher is given so that `mpirun` and `mpiexec` start their daemons through Muster, beside what
-/// upstream sets. The job may say otherwise.
-pub(crate) fn offer_remote_shell(launcher: &mut Injection) {
+/// Adds variables beyond upstream's that make `mpirun` and `mpiexec` start their daemons through
+/// Muster. The manifest may override them.
+pub(crate) fn add_remote_shell_defaults(launcher: &mut Injection) {
     launcher
-        .offer_in_main("OMPI_MCA_plm_rsh_agent", path_of(files::RSH))
-        // Without these two, daemons start each other or leave the shell that started them, and nobody would
-        // know how they ended.
-        .offer_in_main("OMPI_MCA_plm_rsh_no_tree_spawn", text(1))
-        .offer_in_main("OMPI_MCA_orte_leave_session_attached", text(1))
-        // The names of Workers on the Launcher's node have its address. They are hosts of their own all the same.
-        .offer_in_main("OMPI_MCA_if_base_do_not_resolve", text(1))
+        .set_default_in_main("OMPI_MCA_plm_rsh_agent", path_of(files::RSH))
+        // Without these two, daemons start each other or detach from their shell, and their exit
+        // status is lost.
+        .set_default_in_main("OMPI_MCA_plm_rsh_no_tree_spawn", text(1))
+        .set_default_in_main("OMPI_MCA_orte_leave_session_attached", text(1))
+        // Workers on the Launcher's node resolve to its address, but must still count as separate
+        // hosts.
+        .set_default_in_main("OMPI_MCA_if_base_do_not_resolve", text(1))
         // An agent may run all ranks as root, whatever the image says.
-        .offer_in_main("OMPI_ALLOW_RUN_AS_ROOT", text(1))
-        .offer_in_main("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", text(1))
+        .set_default_in_main("OMPI_ALLOW_RUN_AS_ROOT", text(1))
+        .set_default_in_main("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", text(1))
         // Open MPI 5, whose runtime is PRRTE.
-        .offer_in_main("PRTE_MCA_plm_ssh_agent", path_of(files::RSH))
-        .offer_in_main("PRTE_MCA_prte_default_hostfile", path_of(files::HOSTFILE))
-        .offer_in_main("PRTE_MCA_prte_do_not_resolve", text(1));
+        .set_default_in_main("PRTE_MCA_plm_ssh_agent", path_of(files::RSH))
+        .set_default_in_main("PRTE_MCA_prte_default_hostfile", path_of(files::HOSTFILE))
+        .set_default_in_main("PRTE_MCA_prte_do_not_resolve", text(1));
 }
 
-/// A replica in which ranks start needs no sshd: it waits instead.
-pub(crate) fn wait_for_ranks(one: &mut Replicas<'_>, to: &mut Findings) {
-    let Some(main) = one.pod.containers.get_mut(one.pod.main) else { return };
+/// Replaces an `sshd` command with an idle one, because ranks are started through Muster.
+pub(crate) fn replace_sshd_with_idle(replica_spec: &mut ReplicaSpec<'_>, findings: &mut Findings) {
+    let Some(main) = replica_spec.pod.containers.get_mut(replica_spec.pod.main) else { return };
     let first = main.command.iter().chain(&main.args).next();
     let program = first.and_then(|program| program.rsplit('/').next());
     if program != Some("sshd") {
         return;
     }
-    let containers = one.node.field("template").field("spec").field("containers");
-    if let Some(container) = containers.items().nth(one.pod.main) {
-        to.note(container.path(), "sshd is not started: ranks come through Muster");
+    let containers = replica_spec.node.field("template").field("spec").field("containers");
+    if let Some(container) = containers.items().nth(replica_spec.pod.main) {
+        findings.note(container.path(), "sshd is not started: ranks come through Muster");
     }
-    main.command = IDLE.map(str::to_owned).to_vec();
+    main.command = IDLE_COMMAND.map(str::to_owned).to_vec();
     main.args.clear();
 }
 
-/// Programs in a Launcher that is no rank itself see no GPUs.
+/// Hides the GPUs from a Launcher that runs no rank.
 fn hide_gpus(launcher: &mut Injection) {
     launcher
         .set_in_main("NVIDIA_VISIBLE_DEVICES", text(""))
         .set_in_main("NVIDIA_DRIVER_CAPABILITIES", text(""));
 }
 
-/// The gang: the Launcher's end is the job's.
+/// Builds the gang. The job ends when the Launcher ends.
 fn assemble<'m>(
     job: &Job<'_>,
-    all: Vec<Replicas<'m>>,
-    mut injection: impl FnMut(&Replicas<'m>) -> Injection,
-    to: &mut Findings,
+    replica_specs: Vec<ReplicaSpec<'m>>,
+    mut injection: impl FnMut(&ReplicaSpec<'m>) -> Injection,
+    findings: &mut Findings,
 ) -> Option<GangSpec> {
-    let success = roles::index_of(&all, LAUNCHER).map(SuccessRule::All);
-    let injection = |one: &Replicas<'m>| {
-        let naming = if one.role == LAUNCHER { Naming::Role } else { Naming::RoleAndIndex };
-        Injection { naming, serves: one.role == WORKER, ..injection(one) }
+    let success = roles::index_of(&replica_specs, LAUNCHER).map(SuccessRule::All);
+    let injection = |replica_spec: &ReplicaSpec<'m>| {
+        let naming =
+            if replica_spec.role == LAUNCHER { Naming::Role } else { Naming::RoleAndIndex };
+        Injection { naming, serves: replica_spec.role == WORKER, ..injection(replica_spec) }
     };
-    roles::assemble(job, all, Plan { rendezvous: Rendezvous::None, success, injection }, to)
+    roles::assemble(
+        job,
+        replica_specs,
+        Plan { rendezvous: Rendezvous::None, success, injection },
+        findings,
+    )
 }

@@ -14,9 +14,9 @@ use muster_model::{
 
 use crate::findings::Findings;
 use crate::injection::{Injection, text};
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::pod::{DefaultPort, PodRules};
-use crate::roles::{self, Plan, Replicas, RoleRules};
+use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::schema::{
     Object, Type,
     training::{REPLICA_SPEC, RUN_POLICY},
@@ -31,10 +31,9 @@ const TRAIN: &str = "MXTrain";
 const TUNE: &str = "MXTune";
 const SPECS: &str = "mxReplicaSpecs";
 
-/// The kind.
 pub(crate) struct MxJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "MXJob",
     plural: "mxjobs",
@@ -65,34 +64,34 @@ static RULES: RoleRules = RoleRules {
 };
 
 impl Kind for MxJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
-        to.note(
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
+        findings.note(
             &FieldPath::root().field("kind"),
             "the training operator has no MXJob since v1.9, and MXNet is no longer developed",
         );
         let specs = job.spec.field(SPECS);
-        let all = roles::read(&specs, &RULES, to);
-        roles::check_described(&specs, "describe a Scheduler, Servers and Workers", to);
-        roles::check_counts(&specs, &all, to);
+        let replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_not_empty(&specs, "describe a Scheduler, Servers and Workers", findings);
+        roles::check_counts(&specs, &replica_specs, findings);
         let mode = job.spec.field("jobMode");
         match mode.nonempty() {
             Some(TRAIN | TUNE) => {}
-            Some(other) => to.not_supported(mode.path(), other, &[TRAIN, TUNE]),
-            None => to.required(mode.path(), format!("write {TRAIN} or {TUNE}")),
+            Some(other) => findings.not_supported(mode.path(), other, &[TRAIN, TUNE]),
+            None => findings.required(mode.path(), format!("write {TRAIN} or {TUNE}")),
         }
-        let cluster = config::Cluster::of(&all);
-        let root = root_of(&all);
-        let counts = [SERVER, WORKER].map(|role| count_of(&all, role));
-        let injection = |one: &Replicas<'_>| {
-            let role = one.role.to_ascii_lowercase();
+        let cluster = config::Cluster::of(&replica_specs);
+        let root = root_of(&replica_specs);
+        let counts = [SERVER, WORKER].map(|role| count_of(&replica_specs, role));
+        let injection = |replica_spec: &ReplicaSpec<'_>| {
+            let role = replica_spec.role.to_ascii_lowercase();
             let mut injection = Injection::new();
             let (uri, port) = root.clone();
             injection
@@ -103,13 +102,18 @@ impl Kind for MxJob {
                 .set("DMLC_NUM_WORKER", text(counts[1]))
                 .set("DMLC_ROLE", text(role))
                 .set("DMLC_USE_KUBERNETES", text(1));
-            if one.role == WORKER {
+            if replica_spec.role == WORKER {
                 injection.set("DMLC_WORKER_ID", Template::hole(Variable::RoleIndex));
             }
             injection
         };
-        let success = success(&all, mode.text() == Some(TUNE));
-        roles::assemble(job, all, Plan { rendezvous: Rendezvous::None, success, injection }, to)
+        let success = success(&replica_specs, mode.text() == Some(TUNE));
+        roles::assemble(
+            job,
+            replica_specs,
+            Plan { rendezvous: Rendezvous::None, success, injection },
+            findings,
+        )
     }
 
     /// Upstream labels the Servers, oddly.
@@ -118,25 +122,32 @@ impl Kind for MxJob {
     }
 }
 
-fn count_of(all: &[Replicas<'_>], role: &str) -> u32 {
-    all.iter().find(|one| one.role == role).map_or(0, Replicas::count)
+fn count_of(replica_specs: &[ReplicaSpec<'_>], role: &str) -> u32 {
+    replica_specs
+        .iter()
+        .find(|replica_spec| replica_spec.role == role)
+        .map_or(0, ReplicaSpec::count)
 }
 
 /// Host and port of the first Scheduler, which is rank 0 where there is one.
-fn root_of(all: &[Replicas<'_>]) -> (Template, Template) {
-    match roles::index_of(all, SCHEDULER) {
+fn root_of(replica_specs: &[ReplicaSpec<'_>]) -> (Template, Template) {
+    match roles::index_of(replica_specs, SCHEDULER) {
         Some(_) => (Template::hole(Variable::LeaderAddress), Template::hole(Variable::FreePort)),
         None => (text(""), text(0)),
     }
 }
 
-/// The Scheduler's end is the job's, or that of the Workers where there is no Scheduler; in a job that tunes that of the
-/// Tuner. In other jobs, which upstream never ends, all replicas of the first type must end well.
-fn success(all: &[Replicas<'_>], tunes: bool) -> Option<SuccessRule> {
-    let tuner = || roles::index_of(all, TUNER).filter(|_| tunes);
-    let decides = tuner()
-        .or_else(|| roles::index_of(all, SCHEDULER))
-        .or_else(|| roles::index_of(all, WORKER))
-        .or_else(|| all.iter().find_map(|one| roles::index_of(all, one.role)));
-    decides.map(SuccessRule::All)
+/// The job ends with the Tuner in a tuning job, else with the Scheduler, else with the Workers.
+/// Upstream never ends other jobs; here all replicas of their first type must succeed.
+fn success(replica_specs: &[ReplicaSpec<'_>], tunes: bool) -> Option<SuccessRule> {
+    let tuner = || roles::index_of(replica_specs, TUNER).filter(|_| tunes);
+    let deciding_role = tuner()
+        .or_else(|| roles::index_of(replica_specs, SCHEDULER))
+        .or_else(|| roles::index_of(replica_specs, WORKER))
+        .or_else(|| {
+            replica_specs
+                .iter()
+                .find_map(|replica_spec| roles::index_of(replica_specs, replica_spec.role))
+        });
+    deciding_role.map(SuccessRule::All)
 }

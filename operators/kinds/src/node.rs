@@ -1,7 +1,7 @@
-//! A place in a manifest and the value there.
+//! A cursor into a manifest: a field path and the value at that path.
 //!
-//! Types have been checked against the [`crate::schema`] before anything is read, so a value of a
-//! wrong type reads like an absent one: its error stands in the findings already.
+//! Types are checked against the [`crate::schema`] before anything is read, so a value of the wrong
+//! type reads as absent: its error has already been reported.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ impl<'m> Node<'m> {
         Self { value, path }
     }
 
-    /// The manifest itself.
+    /// Returns the root of a manifest.
     pub(crate) fn root(value: &'m Value) -> Self {
         Self::new(Some(value), FieldPath::root())
     }
@@ -38,7 +38,7 @@ impl<'m> Node<'m> {
         self.value.is_some()
     }
 
-    /// A field of this object; absent when this is none.
+    /// Returns a field of this object. The field is absent if this is not an object.
     pub(crate) fn field(&self, name: &str) -> Self {
         let value = self.value.and_then(|value| value.get(name));
         Self::new(value, self.path.field(name))
@@ -83,12 +83,12 @@ impl<'m> Node<'m> {
             .filter(|(_, node)| node.is_set())
     }
 
-    /// The texts of this list.
+    /// Returns the strings in this list.
     pub(crate) fn texts(&self) -> Vec<String> {
         self.items().filter_map(|item| item.text().map(str::to_owned)).collect()
     }
 
-    /// The texts of this object.
+    /// Returns the entries of this object whose values are strings.
     pub(crate) fn text_map(&self) -> BTreeMap<String, String> {
         self.entries()
             .filter_map(|(key, node)| Some((key.to_owned(), node.text()?.to_owned())))

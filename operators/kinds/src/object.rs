@@ -1,6 +1,6 @@
-//! Objects that run nothing by themselves: ConfigMaps, roles, quotas, and those that a controller acts on.
+//! Objects that are not jobs: ConfigMaps, roles, quotas, and objects that a controller acts on.
 //!
-//! Each is stored in JSON as its author wrote it, without what only a server writes.
+//! Each is stored in JSON as its author wrote it, without server-managed fields.
 
 #[cfg(test)]
 mod tests;
@@ -13,36 +13,36 @@ use crate::findings::{Findings, Warning};
 use crate::metadata;
 use crate::node::Node;
 use crate::register::Resource;
-use crate::resource::Limited;
+use crate::resource::QuotaResource;
 use crate::rfc3339::rfc3339;
 use crate::schema::{self, Field, Type, used};
 
-/// An accepted manifest that runs nothing.
+/// An accepted manifest that needs no gang.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdmittedObject {
-    /// As it is stored.
+    /// The manifest as stored.
     pub manifest: Value,
-    /// What its author should know.
+    /// Warnings for the manifest's author.
     pub warnings: Vec<Warning>,
 }
 
-/// Everything that a stored object is shown with.
+/// The inputs for rendering a stored object.
 pub struct ObjectView<'o> {
-    /// As it is stored.
+    /// The manifest as stored.
     pub manifest: &'o Value,
-    /// Its uid.
+    /// The object's `metadata.uid`.
     pub uid: &'o Uid,
     /// When it was created.
     pub created: Timestamp,
-    /// When its deletion was asked for.
+    /// When its deletion was requested.
     pub deleting: Option<Timestamp>,
-    /// Counts the changes of what it says.
+    /// The object's `metadata.generation`.
     pub generation: u64,
-    /// What a controller has written into its status.
+    /// The status that a controller has written.
     pub status: Option<Value>,
-    /// How much is used in its namespace of what a quota can limit.
-    pub used: &'o dyn Fn(&Limited) -> u64,
-    /// The objects that somebody owns.
+    /// Returns the namespace's current usage of a quota resource.
+    pub used: &'o dyn Fn(&QuotaResource) -> u64,
+    /// Returns the objects that the owner with this uid owns.
     pub owned_by: &'o dyn Fn(&Uid) -> Vec<OwnedObject<'o>>,
 }
 
@@ -51,39 +51,39 @@ pub struct ObjectView<'o> {
 pub struct OwnedObject<'o> {
     /// Its resource, such as `trials.kubeflow.org`.
     pub resource: &'o str,
-    /// Its name.
+    /// The object's name.
     pub name: &'o str,
-    /// Where it stands, in a word of its controller.
+    /// The phase that its controller has set.
     pub phase: &'o str,
-    /// As it is stored.
+    /// The manifest as stored.
     pub json: &'o str,
 }
 
-/// Checks an object and gives it the form in which it is stored. Of a job only the metadata is looked at.
+/// Validates an object and returns its stored form. For a job, only the metadata is validated.
 pub(crate) fn admit(
     resource: Resource,
     manifest: &Value,
     context: &AdmitContext,
 ) -> Result<AdmittedObject, Rejection> {
     let (info, definition) = (resource.info(), resource.definition());
-    let mut to = Findings::default();
+    let mut findings = Findings::default();
     let root = Node::root(manifest);
-    let metadata = metadata::read(&root.field("metadata"), definition, context, &mut to);
+    let metadata = metadata::read(&root.field("metadata"), definition, context, &mut findings);
     if resource.job().is_none() {
         let spec = definition.spec().map(|spec| used("spec", Type::Object(spec)));
         let fields = spec.into_iter().chain(definition.fields().iter().copied());
-        schema::check_manifest(manifest, info.kind, &fields.collect::<Vec<Field>>(), &mut to);
-        definition.check_in(&root, context, &mut to);
+        schema::check_manifest(manifest, info.kind, &fields.collect::<Vec<Field>>(), &mut findings);
+        definition.check_in(&root, context, &mut findings);
     }
     let object = format!("{} {}", info.kind, metadata.name).trim_end().to_owned();
-    let warnings = to.finish().map_err(|errors| Rejection::Invalid { object, errors })?;
+    let warnings = findings.finish().map_err(|errors| Rejection::Invalid { object, errors })?;
     let mut manifest = metadata.manifest(info, manifest);
     definition.normalize(&mut manifest);
     Ok(AdmittedObject { manifest, warnings })
 }
 
 impl ObjectView<'_> {
-    /// The object as it is shown.
+    /// Renders the object for clients.
     #[must_use]
     pub fn show(&self, resource: Resource) -> Value {
         let mut object = self.manifest.clone();

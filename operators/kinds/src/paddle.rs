@@ -3,7 +3,7 @@
 //! The contract is that of the v1 training operator (`pkg/webhooks/paddlepaddle`,
 //! `pkg/controller.v1/paddlepaddle`); where Muster differs, `docs/divergences.md` says why. With a Master, which
 //! is a parameter server, the Workers are its trainers; without one they train collectively. Paddle's launcher
-//! numbers the replicas itself, so that nobody is told a rank.
+//! numbers the replicas itself, so no rank variable is set.
 
 #[cfg(test)]
 mod tests;
@@ -14,11 +14,11 @@ use muster_model::{
 
 use crate::findings::Findings;
 use crate::injection::{Injection, leader_endpoint, text};
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::pod::{DefaultPort, PodRules};
-use crate::roles::{self, Plan, Replicas, RoleRules};
+use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::schema::{
-    Object, Type, instead,
+    Object, Type, ignored_with_advice,
     training::{REPLICA_SPEC, RUN_POLICY},
     used,
 };
@@ -27,10 +27,9 @@ const MASTER: &str = "Master";
 const WORKER: &str = "Worker";
 const SPECS: &str = "paddleReplicaSpecs";
 
-/// The kind.
 pub(crate) struct PaddleJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "PaddleJob",
     plural: "paddlejobs",
@@ -49,16 +48,16 @@ static SPEC: Object = Object {
     ],
 };
 
-const FIXED: &str = "the number of replicas does not change while the job runs";
+const FIXED_SIZE_ADVICE: &str = "the number of replicas does not change while the job runs";
 
-/// Upstream reads none of it.
+/// Upstream ignores all of these fields.
 static ELASTIC_POLICY: Object = Object {
     name: "PaddleElasticPolicy",
     fields: &[
-        instead("minReplicas", Type::Int32, FIXED),
-        instead("maxReplicas", Type::Int32, FIXED),
-        instead("maxRestarts", Type::Int32, "use runPolicy.backoffLimit"),
-        instead("metrics", Type::List(&Type::Any), FIXED),
+        ignored_with_advice("minReplicas", Type::Int32, FIXED_SIZE_ADVICE),
+        ignored_with_advice("maxReplicas", Type::Int32, FIXED_SIZE_ADVICE),
+        ignored_with_advice("maxRestarts", Type::Int32, "use runPolicy.backoffLimit"),
+        ignored_with_advice("metrics", Type::List(&Type::Any), FIXED_SIZE_ADVICE),
     ],
 };
 
@@ -74,22 +73,23 @@ static RULES: RoleRules = RoleRules {
 };
 
 impl Kind for PaddleJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         let specs = job.spec.field(SPECS);
-        let all = roles::read(&specs, &RULES, to);
-        roles::check_described(&specs, "describe Workers, with or without a Master", to);
-        roles::check_counts(&specs, &all, to);
-        let (master, worker) = (roles::index_of(&all, MASTER), roles::index_of(&all, WORKER));
-        let total = roles::total(&all);
-        let injection = |one: &Replicas<'_>| {
+        let replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_not_empty(&specs, "describe Workers, with or without a Master", findings);
+        roles::check_counts(&specs, &replica_specs, findings);
+        let (master, worker) =
+            (roles::index_of(&replica_specs, MASTER), roles::index_of(&replica_specs, WORKER));
+        let total = roles::total(&replica_specs);
+        let injection = |replica_spec: &ReplicaSpec<'_>| {
             let mut injection = Injection::new();
             injection
                 .set("PYTHONUNBUFFERED", text(1))
@@ -99,7 +99,7 @@ impl Kind for PaddleJob {
                 // Without it Paddle's launcher takes the address of the host name, which is 127.0.1.1 on many machines.
                 .set("POD_IP", Template::hole(Variable::NodeAddress))
                 .set("PADDLE_MASTER", leader_endpoint());
-            match (master, one.role) {
+            match (master, replica_spec.role) {
                 (Some(_), MASTER) => injection.set("PADDLE_SERVER_NUM", text(1)),
                 (Some(_), _) => injection.set("PADDLE_TRAINER_NUM", text(1)),
                 (None, _) => &mut injection,
@@ -107,7 +107,12 @@ impl Kind for PaddleJob {
             injection
         };
         let success = master.or(worker).map(SuccessRule::All);
-        roles::assemble(job, all, Plan { rendezvous: Rendezvous::None, success, injection }, to)
+        roles::assemble(
+            job,
+            replica_specs,
+            Plan { rendezvous: Rendezvous::None, success, injection },
+            findings,
+        )
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, _: u32) -> bool {

@@ -1,4 +1,4 @@
-//! Pipelines and their runs: what their specifications mean, for whoever checks them and for those that act on them.
+//! The specs and statuses of pipelines and their runs, shared by admission and the controllers.
 
 mod package;
 
@@ -10,55 +10,55 @@ use serde_json::{Map, Value};
 
 pub use package::{Package, PackageError};
 
-/// How runs are stored.
+/// The qualified resource name of pipeline runs.
 pub const RUNS: &str = "pipelineruns.muster.dev";
-/// How the results of steps are stored.
+/// The qualified resource name of step results.
 pub const RESULTS: &str = "stepresults.muster.dev";
-/// How runs that come again and again are stored.
+/// The qualified resource name of recurring runs.
 pub const RECURRING: &str = "recurringruns.muster.dev";
-/// How versions of uploaded pipelines are stored.
+/// The qualified resource name of pipeline versions.
 pub const VERSIONS: &str = "pipelineversions.pipelines.kubeflow.org";
 
 /// `spec` of a PipelineRun.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RunSpec {
-    /// What people call it.
+    /// The human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// What it is for.
+    /// A free-form description.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
     /// The uid of the PipelineExperiment that it belongs to.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub experiment: String,
-    /// Where the pipeline is from, if it was uploaded.
+    /// The uploaded version that the pipeline came from, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pipeline_version: Option<VersionReference>,
     /// The compiled pipeline.
     pub pipeline_spec: Value,
-    /// What it says of the platform.
+    /// The pipeline's platform-specific settings.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub platform_spec: Value,
-    /// Its parameters.
+    /// The values of the pipeline's parameters.
     #[serde(skip_serializing_if = "Map::is_empty")]
     pub parameters: Map<String, Value>,
-    /// Where its artifacts go, if not where those of others go.
+    /// The artifact location, if it is not the default.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pipeline_root: String,
-    /// The uid of the RecurringRun that has started it.
+    /// The uid of the RecurringRun that created this run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub recurring_run: String,
-    /// When it was to begin, if it was started by one.
+    /// The time for which the RecurringRun scheduled this run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub scheduled_time: String,
-    /// It is to stop.
+    /// Whether termination was requested.
     #[serde(skip_serializing_if = "is_false")]
     pub terminate: bool,
-    /// It is out of the way.
+    /// Whether the run is archived.
     #[serde(skip_serializing_if = "is_false")]
     pub archived: bool,
-    /// How often what had failed is to run again.
+    /// How many retries of the failed steps were requested.
     #[serde(skip_serializing_if = "is_zero")]
     pub retries: u32,
 }
@@ -67,9 +67,9 @@ pub struct RunSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct VersionReference {
-    /// The pipeline.
+    /// The uid of the pipeline.
     pub pipeline_id: String,
-    /// The version; empty: the newest.
+    /// The uid of the version; empty for the newest.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pipeline_version_id: String,
 }
@@ -82,7 +82,7 @@ pub struct VersionSpec {
     pub pipeline_name: String,
     /// The compiled pipeline.
     pub pipeline_spec: Value,
-    /// What it says of the platform.
+    /// The pipeline's platform-specific settings.
     pub platform_spec: Value,
 }
 
@@ -92,28 +92,28 @@ pub struct VersionSpec {
 pub struct RecurringSpec {
     /// When it runs, as a cron expression.
     pub cron: String,
-    /// Or after so many seconds.
+    /// The time between runs, if there is no cron expression.
     pub interval_seconds: i64,
-    /// It does not run before; in RFC 3339.
+    /// The earliest time of a run, in RFC 3339.
     pub start_time: String,
-    /// It does not run after that.
+    /// The latest time of a run, in RFC 3339.
     pub end_time: String,
-    /// So many of its runs may be on their way.
+    /// The maximum number of unfinished runs.
     pub max_concurrency: i64,
-    /// Of the times that were missed, only the last one counts.
+    /// Whether to run only the last of several missed times.
     pub no_catchup: bool,
-    /// It rests.
+    /// Whether scheduling is paused.
     pub disabled: bool,
-    /// What its runs have in common.
+    /// The template of the runs.
     #[serde(flatten)]
     pub run: RunSpec,
 }
 
 impl RecurringSpec {
-    /// When it runs.
+    /// Returns the schedule.
     ///
     /// # Errors
-    /// What is wrong with the cron expression.
+    /// The cron expression is invalid.
     pub fn schedule(&self) -> Result<Schedule, ScheduleError> {
         match &*self.cron {
             "" => Ok(Schedule::Interval(self.interval_seconds.max(1))),
@@ -128,23 +128,23 @@ impl RecurringSpec {
 pub struct RecurringStatus {
     /// How many runs it has started.
     pub runs: u64,
-    /// For when the last one was.
+    /// The scheduled time of the last run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub last_scheduled: String,
-    /// Why the last one could not start.
+    /// Why the last run could not start.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
 }
 
 impl RecurringStatus {
-    /// Reads what a controller has written.
+    /// Parses the status that the controller has written.
     #[must_use]
     pub fn read(text: Option<&str>) -> Self {
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 }
 
-// serde asks for references.
+// serde passes references.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_false(value: &bool) -> bool {
     !*value
@@ -155,22 +155,22 @@ fn is_zero(value: &u32) -> bool {
     *value == 0
 }
 
-/// Where a run stands, as `status.state` and the phase of its object say.
+/// The states of a run, as used in `status.state` and as the object's phase.
 pub mod state {
-    /// Nobody has looked at it.
+    /// The controller has not started the run yet.
     pub const PENDING: &str = "PENDING";
-    /// It is on its way.
+    /// The run is in progress.
     pub const RUNNING: &str = "RUNNING";
-    /// It has ended well.
+    /// The run has succeeded.
     pub const SUCCEEDED: &str = "SUCCEEDED";
-    /// It has failed.
+    /// The run has failed.
     pub const FAILED: &str = "FAILED";
-    /// It is being stopped.
+    /// The run is being stopped.
     pub const CANCELING: &str = "CANCELING";
-    /// It was stopped.
+    /// The run was stopped.
     pub const CANCELED: &str = "CANCELED";
 
-    /// Whether it stays so.
+    /// Whether a state is terminal.
     #[must_use]
     pub fn is_final(state: &str) -> bool {
         [SUCCEEDED, FAILED, CANCELED].contains(&state)
@@ -192,31 +192,32 @@ pub struct RunStatus {
     /// When it ended.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub completion_time: String,
-    /// Where its artifacts go.
+    /// The artifact location in use.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pipeline_root: String,
-    /// How often what had failed was run again.
+    /// How many retries have been started.
     #[serde(skip_serializing_if = "is_zero")]
     pub retries: u32,
-    /// Where it stood before, the oldest first.
+    /// The state transitions, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<Moment>,
+    pub history: Vec<StateTransition>,
     /// The steps whose results are from earlier runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub cached: BTreeMap<String, Taken>,
-    /// The steps that cannot be jobs, and why.
+    pub cached: BTreeMap<String, CachedResult>,
+    /// The steps that could not be turned into jobs, with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub impossible: BTreeMap<String, String>,
 }
 
 impl RunStatus {
-    /// Reads what a controller has written.
+    /// Parses the status that the controller has written.
     #[must_use]
     pub fn read(text: Option<&str>) -> Self {
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
-    /// Where a run stands that is to have been tried again so often. Its controller may not know yet.
+    /// Returns the state of a run whose spec requests `retries` retries. A retry that the
+    /// controller has not seen yet counts as pending.
     #[must_use]
     pub fn state_after(&self, retries: u32) -> &str {
         match &*self.state {
@@ -226,13 +227,13 @@ impl RunStatus {
         }
     }
 
-    /// Notes where the run stands since now.
+    /// Records a transition to `state` at time `now`.
     pub fn enter(&mut self, state: &str, now: &str) {
         if self.state == state {
             return;
         }
         state.clone_into(&mut self.state);
-        self.history.push(Moment { state: state.into(), since: now.into() });
+        self.history.push(StateTransition { state: state.into(), since: now.into() });
         if self.start_time.is_empty() {
             now.clone_into(&mut self.start_time);
         }
@@ -241,22 +242,22 @@ impl RunStatus {
     }
 }
 
-/// Since when a run stood somewhere.
+/// An entry of a run's state history.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Moment {
+pub struct StateTransition {
     /// See [`state`].
     pub state: String,
-    /// Since when.
+    /// When the run entered the state.
     pub since: String,
 }
 
-/// The result of an earlier step.
+/// The result of a step that is reused from an earlier run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Taken {
+pub struct CachedResult {
     /// The uid of its job.
     pub step: String,
-    /// The folder with what it has made.
+    /// The folder with the step's outputs.
     pub folder: String,
     /// The contents of its files.
     pub files: BTreeMap<String, String>,

@@ -1,4 +1,4 @@
-//! Pod templates: from `core/v1` to what a Muster runtime acts on.
+//! Converts `core/v1` pod templates into the pod specs that Muster runs.
 
 mod container;
 mod env;
@@ -23,13 +23,13 @@ use crate::findings::Findings;
 use crate::metadata::{check_annotations, check_labels};
 use crate::node::Node;
 
-/// What Kubernetes gives a pod to end by itself, in seconds.
-const GRACE_SECONDS: i64 = 30;
+/// Kubernetes' default of `terminationGracePeriodSeconds`.
+const DEFAULT_GRACE_SECONDS: i64 = 30;
 
-/// So many containers of each sort may be in one pod.
+/// Maximum number of containers, and of init containers, in one pod.
 const MAX_CONTAINERS: usize = 100;
 
-/// A port by its name, and the number that it has unless the manifest says another.
+/// A named port and its default number.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DefaultPort {
     pub(crate) name: &'static str,
@@ -39,63 +39,64 @@ pub(crate) struct DefaultPort {
 /// What a job kind expects of its pods.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PodRules {
-    /// The container that decides how a replica ends; the first one where a kind names none.
+    /// The container whose exit code is the replica's. `None` means the first container.
     pub(crate) main_container: Option<&'static str>,
     /// A port that the main container gets when it has none of this name.
     pub(crate) port: Option<DefaultPort>,
-    /// What the main container runs when the manifest does not say.
+    /// The default command of the main container.
     pub(crate) command: &'static [&'static str],
 }
 
 impl PodRules {
-    /// Nothing.
+    /// No requirements and no defaults.
     pub(crate) const PLAIN: Self = Self { main_container: None, port: None, command: &[] };
 }
 
 /// Reads the `template` of a replica spec.
-pub(crate) fn read(template: &Node<'_>, rules: PodRules, to: &mut Findings) -> PodSpec {
+pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
     let metadata = template.field("metadata");
-    check_labels(&metadata.field("labels"), to);
-    check_annotations(&metadata, POD_TEMPLATE, to);
+    check_labels(&metadata.field("labels"), findings);
+    check_annotations(&metadata, POD_TEMPLATE, findings);
     let spec = template.field("spec");
-    let volumes = volumes::read(&spec, to);
-    check_container_names(&spec, to);
+    let volumes = volumes::read(&spec, findings);
+    check_container_names(&spec, findings);
     let names: BTreeSet<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
-    let all = |field: &str| spec.field(field).items().take(MAX_CONTAINERS);
-    let (sidecars, first): (Vec<_>, Vec<_>) =
-        all("initContainers").partition(|init| is_sidecar(init, to));
-    let beside: Vec<_> = all("containers").chain(sidecars).collect();
+    let items_of = |field: &str| spec.field(field).items().take(MAX_CONTAINERS);
+    let (sidecars, init_nodes): (Vec<_>, Vec<_>) =
+        items_of("initContainers").partition(|init| is_sidecar(init, findings));
+    let container_nodes: Vec<_> = items_of("containers").chain(sidecars).collect();
     let security = spec.field("securityContext");
-    let security = security::read(&security, &SecurityContext::default(), to);
+    let security = security::read(&security, &SecurityContext::default(), findings);
     let mut read_all = |nodes: &[Node<'_>]| -> Vec<_> {
         let read = |node: &Node<'_>| {
-            let mut container = container::read(node, &spec, &names, to);
-            container.security = security::read(&node.field("securityContext"), &security, to);
+            let mut container = container::read(node, &spec, &names, findings);
+            container.security =
+                security::read(&node.field("securityContext"), &security, findings);
             container
         };
         nodes.iter().map(read).collect()
     };
-    let mut containers = read_all(&beside);
-    let init_containers = read_all(&first);
-    for init in &first {
-        probes::refuse(init, to);
+    let mut containers = read_all(&container_nodes);
+    let init_containers = read_all(&init_nodes);
+    for init in &init_nodes {
+        probes::forbid(init, findings);
     }
     for plain in spec.field("containers").items() {
         let policy = plain.field("restartPolicy");
         if policy.is_set() {
             let advice = "use the replica's restartPolicy";
-            to.not_acted_on(policy.path(), ("Container", "restartPolicy"), advice);
+            findings.not_acted_on(policy.path(), ("Container", "restartPolicy"), advice);
         }
     }
-    let main = find_main(&spec, rules, to);
+    let main = find_main(&spec, rules, findings);
     if let Some(main) = containers.get_mut(main) {
         add_defaults(main, rules);
     }
-    // Once the main container has its port: a probe may name it.
-    for (node, container) in beside.iter().zip(&mut containers) {
-        container.probes = probes::read(node, &container.ports, to);
+    // Read probes after adding the default port, because a probe may refer to it by name.
+    for (node, container) in container_nodes.iter().zip(&mut containers) {
+        container.probes = probes::read(node, &container.ports, findings);
     }
-    check_labels(&spec.field("nodeSelector"), to);
+    check_labels(&spec.field("nodeSelector"), findings);
     PodSpec {
         labels: metadata.field("labels").text_map(),
         annotations: canonical(metadata.field("annotations").text_map()),
@@ -103,16 +104,17 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, to: &mut Findings) -> P
         containers,
         main,
         volumes,
-        termination_grace: grace(&spec.field("terminationGracePeriodSeconds")),
+        termination_grace: grace_period(&spec.field("terminationGracePeriodSeconds")),
         node_selector: spec.field("nodeSelector").text_map(),
-        node_affinity: nodes::affinity(&spec.field("affinity"), to),
-        tolerations: nodes::tolerations(&spec.field("tolerations"), to),
-        pull_secrets: pull_secrets(&spec.field("imagePullSecrets"), to),
+        node_affinity: nodes::affinity(&spec.field("affinity"), findings),
+        tolerations: nodes::tolerations(&spec.field("tolerations"), findings),
+        pull_secrets: pull_secrets(&spec.field("imagePullSecrets"), findings),
     }
 }
 
-fn pull_secrets(list: &Node<'_>, to: &mut Findings) -> Vec<String> {
-    let name = |item: Node<'_>| projected::object(SourceKind::Secret, &item.field("name"), to).name;
+fn pull_secrets(list: &Node<'_>, findings: &mut Findings) -> Vec<String> {
+    let name =
+        |item: Node<'_>| projected::object(SourceKind::Secret, &item.field("name"), findings).name;
     list.items().map(name).collect()
 }
 
@@ -127,36 +129,36 @@ fn add_defaults(main: &mut ContainerSpec, rules: PodRules) {
     }
 }
 
-fn check_container_names(spec: &Node<'_>, to: &mut Findings) {
+fn check_container_names(spec: &Node<'_>, findings: &mut Findings) {
     let mut names = BTreeSet::new();
     for list in ["initContainers", "containers"].map(|field| spec.field(field)) {
         if list.items().nth(MAX_CONTAINERS).is_some() {
             let problem = Problem::TooLong { limit: MAX_CONTAINERS as u64 };
-            to.error(list.path(), problem, "containers in one pod");
+            findings.error(list.path(), problem, "containers in one pod");
         }
     }
-    let all = ["initContainers", "containers"].map(|field| spec.field(field).items());
-    for container in all.into_iter().flatten() {
+    let lists = ["initContainers", "containers"].map(|field| spec.field(field).items());
+    for container in lists.into_iter().flatten() {
         let name = container.field("name");
         if let Some(text) = name.nonempty()
             && !names.insert(text)
         {
-            to.duplicate(name.path(), text, "container names are unique in a pod");
+            findings.duplicate(name.path(), text, "container names are unique in a pod");
         }
     }
 }
 
 /// The index of the main container; 0 when there is none, which is an error.
-fn find_main(spec: &Node<'_>, rules: PodRules, to: &mut Findings) -> usize {
+fn find_main(spec: &Node<'_>, rules: PodRules, findings: &mut Findings) -> usize {
     let containers = spec.field("containers");
     if containers.items().next().is_none() {
-        to.required(containers.path(), "name at least one container");
+        findings.required(containers.path(), "name at least one container");
     }
     let Some(main) = rules.main_container else { return 0 };
     let found =
         containers.items().position(|container| container.field("name").text() == Some(main));
     found.unwrap_or_else(|| {
-        to.required(
+        findings.required(
             containers.path(),
             format!(
                 "must have at least one container with the name {main}; its exit code is the replica's"
@@ -166,30 +168,30 @@ fn find_main(spec: &Node<'_>, rules: PodRules, to: &mut Findings) -> usize {
     })
 }
 
-/// Whether an init container is one that keeps running. An agent runs init containers to their ends, and would wait for ever:
-/// so it is one of the containers instead.
-fn is_sidecar(init: &Node<'_>, to: &mut Findings) -> bool {
+/// Whether an init container is a sidecar. Sidecars become regular containers, because an agent
+/// would wait forever for them to exit.
+fn is_sidecar(init: &Node<'_>, findings: &mut Findings) -> bool {
     let policy = init.field("restartPolicy");
     match policy.nonempty() {
         None => false,
         Some("Always") => {
-            to.note(
+            findings.note(
                 policy.path(),
                 "it starts together with the containers, after all other init containers, and is not started again",
             );
             true
         }
-        // One that fails is a failure of its replica, which starts anew with it.
+        // A failed init container fails its replica, and runs again when the replica restarts.
         Some("OnFailure" | "Never") => false,
         Some(other) => {
-            to.not_supported(policy.path(), other, &["Always", "OnFailure", "Never"]);
+            findings.not_supported(policy.path(), other, &["Always", "OnFailure", "Never"]);
             false
         }
     }
 }
 
-fn grace(field: &Node<'_>) -> Millis {
-    // As an API server does, it makes one second of what is below zero.
-    let seconds = field.int().unwrap_or(GRACE_SECONDS);
+fn grace_period(field: &Node<'_>) -> Millis {
+    // Like an API server, treat a negative value as one second.
+    let seconds = field.int().unwrap_or(DEFAULT_GRACE_SECONDS);
     Millis::from_secs(u64::try_from(seconds).unwrap_or(1))
 }

@@ -20,10 +20,10 @@ pub(crate) use self::elastic::{WORKERS, check_scale, scales};
 use self::env::EnvPlan;
 use crate::findings::Findings;
 use crate::injection::Injection;
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::launcher;
 use crate::pod::{DefaultPort, PodRules};
-use crate::roles::{self, Plan, Replicas, RoleRules};
+use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::schema::{
     Object, Type,
     training::{REPLICA_SPEC, RUN_POLICY},
@@ -35,10 +35,9 @@ const WORKER: &str = "Worker";
 const PORT: DefaultPort = DefaultPort { name: "pytorchjob-port", number: 23_456 };
 const SPECS: &str = "pytorchReplicaSpecs";
 
-/// The kind.
 pub(crate) struct PyTorchJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "PyTorchJob",
     plural: "pytorchjobs",
@@ -66,42 +65,43 @@ static RULES: RoleRules = RoleRules {
 };
 
 impl Kind for PyTorchJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         let specs = job.spec.field(SPECS);
-        let all = roles::read(&specs, &RULES, to);
-        roles::check_described(&specs, "describe a Master, Workers, or both", to);
-        check_counts(&all, to);
-        let elastic = elastic::read(&job.spec, &all, to);
-        let nproc = launch::read_nproc(&job.spec, elastic.as_ref(), to);
-        let launch = launch::decide(job, &nproc, &all, to);
-        let total = roles::total(&all);
-        launch::warn_of_missing_processes(job, &nproc, launch, total, to);
+        let replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_not_empty(&specs, "describe a Master, Workers, or both", findings);
+        check_counts(&replica_specs, findings);
+        let elastic = elastic::read(&job.spec, &replica_specs, findings);
+        let nproc = launch::read_nproc(&job.spec, elastic.as_ref(), findings);
+        let launch = launch::decide(job, &nproc, &replica_specs, findings);
+        let total = roles::total(&replica_specs);
+        launch::warn_about_missing_processes(job, &nproc, launch, total, findings);
         let plan = EnvPlan {
             total,
             launch,
-            gpus: all.iter().map(gpus).max().unwrap_or(0),
+            gpus: replica_specs.iter().map(gpus).max().unwrap_or(0),
             nproc: &nproc,
             elastic: elastic.as_ref(),
             backoff_limit: job.policies.run.backoff_limit,
-            has_lighthouse: all
+            has_lighthouse: replica_specs
                 .iter()
-                .any(|one| matches!(one.pod.options().lighthouse(), Ok(Some(_)))),
+                .any(|replica_spec| matches!(replica_spec.pod.options().lighthouse(), Ok(Some(_)))),
         };
-        let rendezvous = rendezvous::plan(job, elastic.as_ref(), &all, to);
+        let rendezvous = rendezvous::plan(job, elastic.as_ref(), &replica_specs, findings);
         let env = env::variables(&plan, rendezvous);
-        // Only torchrun lets a replica succeed no earlier than all others.
+        // Only torchrun guarantees that no replica succeeds before the others.
         let ends_together = !matches!(launch, launch::Launch::Agent { .. });
-        let success = success(&all, elastic.as_ref().filter(|_| ends_together));
-        let elastic =
-            elastic.as_ref().and_then(|policy| policy.sizes(&all, env::multiples(launch)));
+        let success = success(&replica_specs, elastic.as_ref().filter(|_| ends_together));
+        let elastic = elastic
+            .as_ref()
+            .and_then(|policy| policy.sizes(&replica_specs, env::size_dependent_variables(launch)));
         let processes = launch.processes();
         let injection = Injection { env, processes, ..Injection::new() };
         let plan = Plan {
@@ -109,7 +109,7 @@ impl Kind for PyTorchJob {
             success,
             injection: |_: &_| injection.clone(),
         };
-        Some(GangSpec { elastic, ..roles::assemble(job, all, plan, to)? })
+        Some(GangSpec { elastic, ..roles::assemble(job, replica_specs, plan, findings)? })
     }
 
     fn scopes(&self) -> &'static [Scope] {
@@ -126,46 +126,57 @@ impl Kind for PyTorchJob {
     }
 }
 
-/// How many GPUs a replica asks for.
-fn gpus(one: &Replicas<'_>) -> u64 {
-    let request = one.pod.request();
+/// Returns how many GPUs a replica requests.
+fn gpus(replica_spec: &ReplicaSpec<'_>) -> u64 {
+    let request = replica_spec.pod.request();
     request.iter().filter(|(name, _)| name.0.ends_with("/gpu")).map(|(_, amount)| amount).sum()
 }
 
-/// A Master is one, and is said to be one: upstream checks before it fills in defaults.
-fn check_counts(all: &[Replicas<'_>], to: &mut Findings) {
-    for one in all {
-        match (one.role, one.given) {
-            (MASTER, _) => roles::check_single(one, to),
+/// The Master's count must be an explicit 1, because upstream validates before it fills
+/// in defaults.
+fn check_counts(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
+    for replica_spec in replica_specs {
+        match (replica_spec.role, replica_spec.declared_count) {
+            (MASTER, _) => roles::check_single(replica_spec, findings),
             (_, Some(count)) if count < 1 => {
-                to.forbidden(one.node.field("replicas").path(), "must be at least 1");
+                findings
+                    .forbidden(replica_spec.node.field("replicas").path(), "must be at least 1");
             }
             _ => {}
         }
     }
 }
 
-/// With a Master, its end is the job's. Without, all Workers must end well, or any of an elastic job.
-fn success(all: &[Replicas<'_>], elastic: Option<&Elastic<'_>>) -> Option<SuccessRule> {
-    match (roles::index_of(all, MASTER), roles::index_of(all, WORKER)) {
+/// The job ends with its Master. Without a Master, all Workers must succeed, or any one in an
+/// elastic job.
+fn success(
+    replica_specs: &[ReplicaSpec<'_>],
+    elastic: Option<&Elastic<'_>>,
+) -> Option<SuccessRule> {
+    match (roles::index_of(replica_specs, MASTER), roles::index_of(replica_specs, WORKER)) {
         (Some(master), _) => Some(SuccessRule::All(master)),
         (None, Some(worker)) if elastic.is_some() => Some(SuccessRule::Any(worker)),
         (None, worker) => worker.map(SuccessRule::All),
     }
 }
 
-/// What the main containers' commands and environments say about launchers and rendezvous. One answer
-/// for the whole gang, because its ranks must agree.
-fn inspect(all: &[Replicas<'_>]) -> impl Iterator<Item = launcher::Inspection> {
-    all.iter().filter_map(|one| one.pod.containers.get(one.pod.main)).map(|main| {
-        let mut found = launcher::inspect(&[&main.command[..], &main.args[..]].concat());
-        found.own_rendezvous |= main.env.iter().any(|variable| {
-            let value = match &variable.source {
-                EnvSource::Value(text) => Some(text.as_str()),
-                EnvSource::Field(_) | EnvSource::Capacity { .. } | EnvSource::Key { .. } => None,
-            };
-            launcher::chooses_rendezvous(&variable.name, value)
-        });
-        found
-    })
+/// Inspects the command and environment of each role's main container for launchers and rendezvous
+/// settings. Callers combine the results, because all ranks must agree.
+fn inspect(replica_specs: &[ReplicaSpec<'_>]) -> impl Iterator<Item = launcher::Inspection> {
+    replica_specs
+        .iter()
+        .filter_map(|replica_spec| replica_spec.pod.containers.get(replica_spec.pod.main))
+        .map(|main| {
+            let mut found = launcher::inspect(&[&main.command[..], &main.args[..]].concat());
+            found.own_rendezvous |= main.env.iter().any(|variable| {
+                let value = match &variable.source {
+                    EnvSource::Value(text) => Some(text.as_str()),
+                    EnvSource::Field(_) | EnvSource::Capacity { .. } | EnvSource::Key { .. } => {
+                        None
+                    }
+                };
+                launcher::chooses_rendezvous(&variable.name, value)
+            });
+            found
+        })
 }

@@ -1,4 +1,5 @@
-//! The register of resources. Whoever lists, names, checks, shows or explains objects learns of them from here.
+//! The resource registry: the single source for listing, naming, validating, showing and explaining
+//! objects.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -8,19 +9,19 @@ use serde_json::{Map, Value};
 
 use crate::action::Action;
 use crate::kind::Kind;
-use crate::resource::{Access, Definition, Limited, Source};
-use crate::resources::REGISTER;
+use crate::resource::{Access, Definition, QuotaResource, Source};
+use crate::resources::REGISTRY;
 use crate::schema;
 use crate::suggest::nearest;
 use crate::unknown_kind::UnknownKind;
 
 static INFOS: LazyLock<Vec<ResourceInfo>> =
-    LazyLock::new(|| REGISTER.iter().map(|one| one.info()).collect());
+    LazyLock::new(|| REGISTRY.iter().map(|definition| definition.info()).collect());
 
-/// The first version of each, by place.
+/// For each resource, the registry index of its first version.
 static COLLECTIONS: LazyLock<Vec<usize>> = LazyLock::new(|| {
-    let first = |info: &ResourceInfo| INFOS.iter().position(|one| one.is_version_of(info));
-    INFOS.iter().enumerate().map(|(place, info)| first(info).unwrap_or(place)).collect()
+    let first = |info: &ResourceInfo| INFOS.iter().position(|other| other.is_version_of(info));
+    INFOS.iter().enumerate().map(|(index, info)| first(info).unwrap_or(index)).collect()
 });
 
 /// A registered resource. Cheap to copy and to compare.
@@ -34,18 +35,19 @@ impl fmt::Debug for Resource {
 }
 
 impl Resource {
-    /// All of them.
+    /// Returns all registered resources.
     pub fn all() -> impl Iterator<Item = Self> {
-        (0..REGISTER.len()).map(Self)
+        (0..REGISTRY.len()).map(Self)
     }
 
-    /// What all of them are called and can do, for discovery.
+    /// Returns the names and verbs of all resources, for discovery.
     #[must_use]
     pub fn infos() -> &'static [ResourceInfo] {
         &INFOS
     }
 
-    /// The same for all versions of a resource: they have the same objects, whichever version these were sent in.
+    /// Returns the version that represents all versions of this resource. They share their objects,
+    /// whichever version these were submitted in.
     #[must_use]
     pub fn collection(self) -> Self {
         Self(COLLECTIONS[self.0])
@@ -54,8 +56,8 @@ impl Resource {
     /// The resource at a path of the API.
     #[must_use]
     pub fn at(group: &str, version: &str, plural: &str) -> Option<Self> {
-        Self::all().find(|one| {
-            let info = one.info();
+        Self::all().find(|resource| {
+            let info = resource.info();
             info.plural == plural && info.group == group && info.version == version
         })
     }
@@ -64,8 +66,8 @@ impl Resource {
     #[must_use]
     pub fn of_kind(api_version: &str, kind: &str) -> Option<Self> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        Self::all().find(|one| {
-            let info = one.info();
+        Self::all().find(|resource| {
+            let info = resource.info();
             info.kind == kind && info.group == group && info.version == version
         })
     }
@@ -77,7 +79,7 @@ impl Resource {
     pub fn of_manifest(manifest: &Value) -> Result<Self, UnknownKind> {
         let text = |key: &str| manifest.get(key).and_then(Value::as_str).unwrap_or_default();
         let (api_version, kind) = (text("apiVersion"), text("kind"));
-        let found = Self::of_kind(api_version, kind).filter(|one| one.is_made());
+        let found = Self::of_kind(api_version, kind).filter(|resource| resource.is_creatable());
         found.ok_or_else(|| UnknownKind::of(api_version, kind))
     }
 
@@ -85,29 +87,35 @@ impl Resource {
     #[must_use]
     pub fn stored_as(qualified: &str) -> Option<Self> {
         let (plural, group) = qualified.split_once('.').unwrap_or((qualified, ""));
-        let is_it = |one: &Self| one.info().plural == plural && one.info().group == group;
-        Self::all().find(is_it)
+        let is_match =
+            |resource: &Self| resource.info().plural == plural && resource.info().group == group;
+        Self::all().find(is_match)
     }
 
-    /// What somebody means who types a plural, a singular, a kind or a short name, in any case, also with the group, or
-    /// version and group, behind it (`TYPE.GROUP`, `TYPE.VERSION.GROUP`); or a category such as `all`. A resource with
-    /// several versions is in the answer with each of them, newer ones first.
+    /// Resolves user input: a plural, singular, kind or short name in any case, optionally
+    /// qualified (`TYPE.GROUP`, `TYPE.VERSION.GROUP`), or a category such as `all`. Returns every
+    /// version of a resource, newest first.
     #[must_use]
     pub fn named(text: &str) -> Vec<Self> {
         let text = text.to_ascii_lowercase();
         let (name, group) = text.split_once('.').unwrap_or((&text, ""));
-        let called: Vec<Self> = Self::all().filter(|one| one.is_called(name)).collect();
+        let matching: Vec<Self> = Self::all().filter(|resource| resource.has_name(name)).collect();
         let mut found: Vec<Self> =
-            called.iter().copied().filter(|one| one.is_in_group(group)).collect();
+            matching.iter().copied().filter(|resource| resource.is_in_group(group)).collect();
         if found.is_empty() {
-            // As with kubectl, the beginning of a group is enough.
-            found = called.into_iter().filter(|one| one.info().group.starts_with(group)).collect();
+            // As with kubectl, a prefix of the group is enough.
+            found = matching
+                .into_iter()
+                .filter(|resource| resource.info().group.starts_with(group))
+                .collect();
         }
         if found.is_empty() && group.is_empty() {
-            return Self::all().filter(|one| one.info().categories.contains(&name)).collect();
+            return Self::all()
+                .filter(|resource| resource.info().categories.contains(&name))
+                .collect();
         }
         if let Some(first) = found.first().copied() {
-            found.retain(|one| one.info().is_version_of(first.info()));
+            found.retain(|resource| resource.info().is_version_of(first.info()));
         }
         found
     }
@@ -116,37 +124,37 @@ impl Resource {
     #[must_use]
     pub fn similar(text: &str) -> Option<Self> {
         let found = nearest(text, Self::infos().iter().map(|info| info.plural))?;
-        Self::all().find(|one| one.info().plural == found)
+        Self::all().find(|resource| resource.info().plural == found)
     }
 
-    fn is_called(self, name: &str) -> bool {
+    fn has_name(self, name: &str) -> bool {
         let info = self.info();
         [info.plural, info.singular].contains(&name) || info.short_names.contains(&name)
     }
 
-    /// Whether a group, or a version with its group, is that of the resource. Without any it is.
+    /// Whether `text` is empty or names the resource's group, optionally with its version.
     fn is_in_group(self, text: &str) -> bool {
         let ResourceInfo { group, version, .. } = self.info();
-        let behind_version = text.strip_prefix(version).map(|rest| rest.trim_start_matches('.'));
-        text.is_empty() || text == *group || behind_version == Some(group)
+        let after_version = text.strip_prefix(version).map(|rest| rest.trim_start_matches('.'));
+        text.is_empty() || text == *group || after_version == Some(group)
     }
 
-    /// What it is called, and what can be done with it.
+    /// Returns the resource's names and verbs.
     #[must_use]
     pub fn info(self) -> &'static ResourceInfo {
         &INFOS[self.0]
     }
 
     pub(crate) fn definition(self) -> &'static dyn Definition {
-        REGISTER[self.0]
+        REGISTRY[self.0]
     }
 
-    /// Its kind of job, if its objects are jobs.
+    /// Returns the job kind, if the objects are jobs.
     pub(crate) fn job(self) -> Option<&'static dyn Kind> {
         self.definition().job()
     }
 
-    /// What its objects are made from.
+    /// Returns where the objects come from.
     #[must_use]
     pub fn source(self) -> Source {
         self.definition().source()
@@ -176,7 +184,7 @@ impl Resource {
         self.job()?.suspend_path()
     }
 
-    /// Who may look at its objects and change them.
+    /// Returns who may read and change the objects.
     #[must_use]
     pub fn access(self) -> Access {
         self.definition().access()
@@ -188,36 +196,37 @@ impl Resource {
         self.definition().columns()
     }
 
-    /// Whether somebody can send such an object to have it made.
-    pub(crate) fn is_made(self) -> bool {
+    /// Whether clients can create such objects.
+    pub(crate) fn is_creatable(self) -> bool {
         self.source() != Source::Reviews && self.info().verbs.contains(&Verb::Create)
     }
 
-    /// What an accepted object limits in its namespace. `None`: it is not a quota.
+    /// Returns the limits that an accepted quota sets in its namespace, or `None` for
+    /// other resources.
     #[must_use]
-    pub fn limits(self, object: &Value) -> Option<Vec<(Limited, u64)>> {
+    pub fn limits(self, object: &Value) -> Option<Vec<(QuotaResource, u64)>> {
         self.definition().limits(object)
     }
 
-    /// The objects that come with Muster.
+    /// Returns the built-in objects.
     #[must_use]
     pub fn shipped(self) -> Vec<Value> {
         self.definition().shipped()
     }
 
-    /// Whether nothing can take the place of these.
+    /// Whether the built-in objects cannot be overridden.
     #[must_use]
     pub fn keeps_shipped(self) -> bool {
         self.definition().keeps_shipped()
     }
 
-    /// The types of its fields by name, its own first, as schemas of OpenAPI version 3. References are
-    /// `#/components/schemas/PREFIX.NAME`.
+    /// Returns the OpenAPI v3 schemas of the resource by name, its own first. References have the
+    /// form `#/components/schemas/PREFIX.NAME`.
     #[must_use]
     pub fn schemas(self, prefix: &str) -> Map<String, Value> {
         let (spec, fields) = (self.definition().spec(), self.definition().fields());
         if spec.is_none() && fields.is_empty() {
-            // Nobody writes them, so that nothing has to be checked.
+            // Clients do not write these objects, so they have no validation schema.
             return message_schemas(self.info().kind, prefix);
         }
         schema::schemas(self.info(), spec, fields, prefix)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_model::{GangSpec, JobKey, Rank, RoleIndex, RoleName};
 
-use crate::kind::{self, Facts};
+use crate::kind::{self, KindInfo};
 
 const PREFIX: &str = "training.kubeflow.org";
 
@@ -17,8 +17,8 @@ pub(crate) struct Replica<'g> {
     pub(crate) index: u32,
 }
 
-/// All labels of one replica: those of its template and, winning over them, those of its kind. Empty
-/// beyond the last rank.
+/// Returns a replica's labels: those of its template, overridden by those of its kind. Empty if the
+/// gang has no such rank.
 #[must_use]
 pub fn replica_labels(job: &JobKey, gang: &GangSpec, rank: Rank) -> BTreeMap<String, String> {
     let Some((role, index)) = gang.place(rank) else {
@@ -33,26 +33,26 @@ pub fn replica_labels(job: &JobKey, gang: &GangSpec, rank: Rank) -> BTreeMap<Str
 
 /// The labels that every replica of a role carries.
 pub(crate) fn role_labels(
-    facts: &Facts,
+    kind_info: &KindInfo,
     job: &JobKey,
     role: &RoleName,
 ) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     set_label(&mut labels, "job-name", job.name.as_str());
-    set_label(&mut labels, "operator-name", facts.operator_name);
+    set_label(&mut labels, "operator-name", kind_info.operator_name);
     set_label(&mut labels, "replica-type", &role.lower());
     labels
 }
 
-/// The labels of a replica of a v1 training kind, except its part in the job.
+/// Adds the labels of a v1 training kind, except `job-role`.
 pub(crate) fn training_labels(
-    facts: &Facts,
+    kind_info: &KindInfo,
     job: &JobKey,
     replica: Replica<'_>,
     labels: &mut BTreeMap<String, String>,
 ) {
     let role = &replica.gang.role(replica.role).name;
-    labels.append(&mut role_labels(facts, job, role));
+    labels.append(&mut role_labels(kind_info, job, role));
     set_label(labels, "replica-index", &replica.index.to_string());
 }
 

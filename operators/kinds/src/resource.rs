@@ -1,7 +1,7 @@
-//! What a resource of the API has to say of itself: names, fields, rules, columns.
+//! The trait that every API resource implements: names, fields, validation and columns.
 //!
-//! A resource is one file and one line in the register ([`crate::Resource`]). Most of what is below has a default. A
-//! kind of job implements [`Kind`] instead, which makes it a resource, too.
+//! A resource is one file plus one line in the registry ([`crate::Resource`]). Most methods have a
+//! default. A job kind implements [`Kind`] instead, which also makes it a resource.
 
 use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::annotations::Scope;
@@ -19,22 +19,22 @@ use crate::node::Node;
 use crate::object::ObjectView;
 use crate::schema::{Field, Object};
 
-/// A resource.
+/// The definition of an API resource.
 pub(crate) trait Definition: Sync {
-    /// What it is called, and what can be done with it.
+    /// The resource's names and verbs.
     fn info(&self) -> ResourceInfo;
 
-    /// What its objects are made from.
+    /// Where the objects come from.
     fn source(&self) -> Source {
         Source::Stored
     }
 
-    /// Its kind of job, if its objects are jobs.
+    /// The job kind, if the objects are jobs.
     fn job(&self) -> Option<&dyn Kind> {
         None
     }
 
-    /// Who may look at its objects and change them.
+    /// Who may read and change the objects.
     fn access(&self) -> Access {
         Access::Ordinary
     }
@@ -49,28 +49,29 @@ pub(crate) trait Definition: Sync {
         None
     }
 
-    /// Its fields beside `metadata`, `spec` and `status`.
+    /// The top-level fields other than `metadata`, `spec` and `status`.
     fn fields(&self) -> &'static [Field] {
         const { &[] }
     }
 
-    /// Checks the name of an object.
+    /// Validates the name of an object.
     ///
     /// # Errors
-    /// What a name has to be like.
+    /// The rule that the name violates.
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {
         if is_dns1123_subdomain(name) { Ok(()) } else { Err(InvalidName::Subdomain) }
     }
 
-    /// Checks what the types of the fields do not say.
+    /// Validates what the schema cannot express.
     fn check(&self, _object: &Node<'_>, _to: &mut Findings) {}
 
-    /// As [`Self::check`], for what depends on where the object is to be.
-    fn check_in(&self, object: &Node<'_>, _context: &AdmitContext, to: &mut Findings) {
-        self.check(object, to);
+    /// Like [`Self::check`], for validation that needs the admission context.
+    fn check_in(&self, object: &Node<'_>, _context: &AdmitContext, findings: &mut Findings) {
+        self.check(object, findings);
     }
 
-    /// Whether it is a job, or starts some: then these begin where it was submitted.
+    /// Whether the objects are or create jobs. Such jobs start in the directory that the object was
+    /// submitted from.
     fn starts_jobs(&self) -> bool {
         self.job().is_some()
     }
@@ -85,26 +86,28 @@ pub(crate) trait Definition: Sync {
         Vec::new()
     }
 
-    /// Checks that a change leaves alone what cannot change. Both objects are as they are stored; the old one has its status.
+    /// Rejects changes of immutable fields. Both objects are in stored form, and the old one
+    /// includes its status.
     fn check_change(&self, _old: &Node<'_>, _new: &Node<'_>, _to: &mut Findings) {}
 
-    /// Gives an accepted object the form in which it is stored. Its status is gone already.
+    /// Converts an accepted object, whose status is already removed, to its stored form.
     fn normalize(&self, _object: &mut Value) {}
 
-    /// Adds what an object shows and does not store.
+    /// Adds the fields that are displayed but not stored.
     fn show(&self, _object: &mut Value, _view: &ObjectView<'_>) {}
 
-    /// What an accepted object limits in its namespace. `None`: it is not a quota.
-    fn limits(&self, _object: &Value) -> Option<Vec<(Limited, u64)>> {
+    /// Returns the limits that an accepted quota sets in its namespace, or `None` for
+    /// other resources.
+    fn limits(&self, _object: &Value) -> Option<Vec<(QuotaResource, u64)>> {
         None
     }
 
-    /// The objects that come with Muster. Another one of the same name is used instead of one of these.
+    /// The built-in objects. A stored object with the same name overrides one.
     fn shipped(&self) -> Vec<Value> {
         Vec::new()
     }
 
-    /// Whether the objects that come with Muster stay as they are all the same.
+    /// Whether the built-in objects cannot be overridden.
     fn keeps_shipped(&self) -> bool {
         false
     }
@@ -119,7 +122,7 @@ pub(crate) enum InvalidName {
     Subdomain,
     #[error("must not be '.' or '..', nor contain '/' or '%'")]
     PathSegment,
-    /// In Katib's words.
+    /// The message is Katib's.
     #[error(
         "name must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end \
          with an alphanumeric character (e.g. 'my-name', or 'abc-123')"
@@ -129,42 +132,42 @@ pub(crate) enum InvalidName {
     TooLong { limit: usize },
 }
 
-/// What the objects of a resource are made from.
+/// Where the objects of a resource come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// They are stored as they were sent.
+    /// Objects that are stored as submitted.
     Stored,
-    /// As [`Source::Stored`]; also there as soon as something is in them.
+    /// Like [`Source::Stored`], but a namespace also exists implicitly while it contains objects.
     Namespaces,
-    /// Jobs of one kind, as far as they were submitted in the resource's version.
+    /// The jobs of one kind that were submitted in the resource's version.
     Jobs,
-    /// Replicas, and jobs that are a pod.
+    /// The replicas of jobs, and bare pods.
     Pods,
     /// Machines that have an agent.
     Nodes,
-    /// What happened to other objects.
+    /// Events about other objects.
     Events,
-    /// They are questions, which are answered and not stored.
+    /// Reviews, which are answered and not stored.
     Reviews,
 }
 
-/// Who may look at the objects of a resource and change them.
+/// Who may read and change the objects of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Viewers look, editors change.
+    /// Viewers may read, editors may change.
     Ordinary,
-    /// Only editors see them.
+    /// Viewers may not read them; editors may.
     Confidential,
-    /// Only admins: they say what others may do.
-    Granting,
+    /// Only admins have access, because these objects control permissions.
+    AdminOnly,
 }
 
-/// What a quota can limit.
+/// A quantity that a quota can limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Limited {
-    /// What all pods together ask for.
+pub enum QuotaResource {
+    /// The sum of all pods' requests.
     Requests(ResourceName),
-    /// What all pods together may use at most.
+    /// The sum of all pods' limits.
     Limits(ResourceName),
     /// The number of pods.
     Pods,
@@ -174,15 +177,16 @@ pub enum Limited {
 
 impl<K: Kind> Definition for K {
     fn info(&self) -> ResourceInfo {
-        let facts = self.facts();
-        let (group, version) = facts.api_version.split_once('/').unwrap_or(("", facts.api_version));
+        let kind_info = self.kind_info();
+        let (group, version) =
+            kind_info.api_version.split_once('/').unwrap_or(("", kind_info.api_version));
         ResourceInfo {
             group,
             version,
-            kind: facts.kind,
-            plural: facts.plural,
-            singular: facts.singular,
-            short_names: facts.short_names,
+            kind: kind_info.kind,
+            plural: kind_info.plural,
+            singular: kind_info.singular,
+            short_names: kind_info.short_names,
             categories: &["all"],
             subresources: self.subresources(),
             ..ResourceInfo::NAMESPACED

@@ -1,4 +1,4 @@
-//! Every resource of the API. A new one is a file and a line in [`REGISTER`].
+//! Every resource of the API. A new one is a file and a line in [`REGISTRY`].
 
 mod cluster_role;
 mod cluster_role_binding;
@@ -32,8 +32,8 @@ mod trial;
 
 use crate::resource::Definition;
 
-/// In the order in which messages list them, newer versions of a kind before older ones.
-pub(crate) static REGISTER: &[&dyn Definition] = &[
+/// All resources, in the order in which messages list them. Newer versions of a kind come first.
+pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &crate::pytorch::PyTorchJob,
     &crate::tensorflow::TfJob,
     &crate::xgboost::XgBoostJob,

@@ -8,7 +8,7 @@ pub fn rfc3339(at: Timestamp) -> String {
     muster_apimachinery::rfc3339(at.0 / 1000)
 }
 
-/// Reads such a time; `None` if it is none.
+/// Parses an RFC 3339 time.
 #[must_use]
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     Some(Timestamp(muster_apimachinery::parse_time(text)?.checked_mul(1000)?))

@@ -1,5 +1,5 @@
-//! Replica specs: the part of a job that says which replicas there are and what they run. All
-//! `kubeflow.org/v1` kinds have the same map of them under a name of their own.
+//! Replica specs: which replicas a job has and what they run. All `kubeflow.org/v1` kinds have the
+//! same map of replica specs, each under its own field name.
 
 use muster_model::{
     GangSpec, PodSpec, Problem, Rendezvous, RestartPolicy, RoleIndex, RoleName, RoleSpec,
@@ -28,89 +28,95 @@ const RESTART_POLICIES: [RestartPolicy; 4] = [
 pub(crate) struct RoleRules {
     /// The replica types, in the order of ranks.
     pub(crate) types: &'static [&'static str],
-    /// Whether a type may be written in any case, as upstream's controllers read it where no webhook
-    /// insists on the case.
+    /// Whether types are case-insensitive, as they are in upstream controllers that have no webhook
+    /// to enforce the case.
     pub(crate) any_case: bool,
-    /// What is expected of the pods of a type.
+    /// Returns the pod rules of a type.
     pub(crate) pod: fn(role: &str) -> PodRules,
-    /// Without a policy of its own, a replica has this one.
+    /// The default restart policy.
     pub(crate) restart: RestartPolicy,
 }
 
-/// One entry of the map.
+/// The replica spec of one role.
 #[derive(Debug)]
-pub(crate) struct Replicas<'m> {
+pub(crate) struct ReplicaSpec<'m> {
     pub(crate) role: &'m str,
-    /// Where it stands.
+    /// The replica spec in the manifest.
     pub(crate) node: Node<'m>,
-    /// As written.
-    pub(crate) given: Option<i64>,
+    /// The value of `replicas` in the manifest.
+    pub(crate) declared_count: Option<i64>,
     pub(crate) restart: RestartPolicy,
     pub(crate) pod: PodSpec,
     /// The priority class of its template.
     pub(crate) priority_class: Option<String>,
 }
 
-impl Replicas<'_> {
-    /// How many there are, by default one; in a job without errors at least one.
+impl ReplicaSpec<'_> {
+    /// Returns the number of replicas, by default one. In a valid job it is at least one, unless
+    /// the kind allows empty roles.
     pub(crate) fn count(&self) -> u32 {
-        let count = self.given.unwrap_or(1).clamp(0, i64::from(MAX_REPLICAS));
+        let count = self.declared_count.unwrap_or(1).clamp(0, i64::from(MAX_REPLICAS));
         u32::try_from(count).expect("was clamped into the range")
     }
 
-    /// The number of a port of the main container.
+    /// Returns the number that the main container declares for `port`, or the port's default.
     pub(crate) fn declared_port(&self, port: DefaultPort) -> u16 {
         let main = self.pod.containers.get(self.pod.main);
-        let named = main.and_then(|main| main.ports.iter().find(|one| one.name == port.name));
-        named.map_or(port.number, |one| one.port)
+        let named =
+            main.and_then(|main| main.ports.iter().find(|declared| declared.name == port.name));
+        named.map_or(port.number, |declared| declared.port)
     }
 }
 
 /// Reads the map, in the order of ranks.
-pub(crate) fn read<'m>(map: &Node<'m>, rules: &RoleRules, to: &mut Findings) -> Vec<Replicas<'m>> {
+pub(crate) fn read<'m>(
+    map: &Node<'m>,
+    rules: &RoleRules,
+    findings: &mut Findings,
+) -> Vec<ReplicaSpec<'m>> {
     let same = |written: &str, role: &str| match rules.any_case {
         true => written.eq_ignore_ascii_case(role),
         false => written == role,
     };
     for name in keys(map) {
         if !rules.types.iter().any(|role| same(name, role)) {
-            to.not_supported(map.field(name).path(), name, rules.types);
+            findings.not_supported(map.field(name).path(), name, rules.types);
         }
     }
-    let mut all: Vec<Replicas<'m>> = Vec::new();
+    let mut replica_specs: Vec<ReplicaSpec<'m>> = Vec::new();
     for &role in rules.types {
         let mut written = keys(map).filter(|name| same(name, role));
         let Some(name) = written.next() else { continue };
-        for again in written {
+        for duplicate_name in written {
             let advice = format!("{role} is described above");
-            to.duplicate(map.field(again).path(), again, advice);
+            findings.duplicate(map.field(duplicate_name).path(), duplicate_name, advice);
         }
         let node = map.field(name);
         if !node.is_set() {
-            to.required(node.path(), "describe the replicas, or leave the type out");
+            findings.required(node.path(), "describe the replicas, or leave the type out");
             continue;
         }
         let template = node.field("template");
-        all.push(Replicas {
+        replica_specs.push(ReplicaSpec {
             role,
-            given: node.field("replicas").int(),
-            restart: restart(&node.field("restartPolicy"), rules.restart, to),
-            pod: pod::read(&template, (rules.pod)(role), to),
+            declared_count: node.field("replicas").int(),
+            restart: restart(&node.field("restartPolicy"), rules.restart, findings),
+            pod: pod::read(&template, (rules.pod)(role), findings),
             priority_class: priority_class(&template.field("spec")),
             node: node.clone(),
         });
         let policy = template.field("spec").field("restartPolicy");
         if policy.nonempty().is_some() {
-            to.note(policy.path(), format!("{role}.restartPolicy is used instead"));
+            findings.note(policy.path(), format!("{role}.restartPolicy is used instead"));
         }
     }
-    let total: u64 = all.iter().map(|one| u64::from(one.count())).sum();
+    let total: u64 = replica_specs.iter().map(|replica_spec| u64::from(replica_spec.count())).sum();
     if total > u64::from(MAX_REPLICAS) {
         let limit = u64::from(MAX_REPLICAS);
         let problem = Problem::TooLong { limit };
-        to.error(map.path(), problem, "replicas in one job");
+        findings.error(map.path(), problem, "replicas in one job");
     }
-    all
+    replica_specs
 }
 
 fn keys<'m>(map: &Node<'m>) -> impl Iterator<Item = &'m str> + use<'m> {
@@ -118,10 +124,10 @@ fn keys<'m>(map: &Node<'m>) -> impl Iterator<Item = &'m str> + use<'m> {
     entries.into_iter().flatten().map(|(key, _)| key.as_str())
 }
 
-/// Checks that the map has entries; `advice` says which.
-pub(crate) fn check_described(map: &Node<'_>, advice: &str, to: &mut Findings) {
+/// Checks that the map has entries; `advice` says which to add.
+pub(crate) fn check_not_empty(map: &Node<'_>, advice: &str, findings: &mut Findings) {
     if map.entries().next().is_none() {
-        to.required(map.path(), advice);
+        findings.required(map.path(), advice);
     }
 }
 
@@ -130,69 +136,86 @@ pub(crate) fn priority_class(pod: &Node<'_>) -> Option<String> {
     pod.field("priorityClassName").nonempty().map(str::to_owned)
 }
 
-/// For kinds that let a type have no replicas: their number must not be negative, and some replicas
-/// there must be.
-pub(crate) fn check_counts(map: &Node<'_>, all: &[Replicas<'_>], to: &mut Findings) {
-    for one in all {
-        if let Some(count) = one.given.filter(|count| *count < 0) {
-            to.invalid(one.node.field("replicas").path(), count, "must not be negative");
+/// For kinds that allow empty roles: rejects negative counts, and jobs without any replica.
+pub(crate) fn check_counts(
+    map: &Node<'_>,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
+) {
+    for replica_spec in replica_specs {
+        if let Some(count) = replica_spec.declared_count.filter(|count| *count < 0) {
+            findings.invalid(
+                replica_spec.node.field("replicas").path(),
+                count,
+                "must not be negative",
+            );
         }
     }
-    if !all.is_empty() && all.iter().all(|one| one.given == Some(0)) {
-        to.required(map.path(), "describe at least one replica");
+    if !replica_specs.is_empty()
+        && replica_specs.iter().all(|replica_spec| replica_spec.declared_count == Some(0))
+    {
+        findings.required(map.path(), "describe at least one replica");
     }
 }
 
-/// Checks that there is exactly one replica of a type, and that the manifest says so where upstream
-/// checks before it fills in defaults.
-pub(crate) fn check_single(one: &Replicas<'_>, to: &mut Findings) {
-    let field = one.node.field("replicas");
-    match one.given {
+/// Checks that a role explicitly has one replica, because upstream validates before it fills
+/// in defaults.
+pub(crate) fn check_single(replica_spec: &ReplicaSpec<'_>, findings: &mut Findings) {
+    let field = replica_spec.node.field("replicas");
+    match replica_spec.declared_count {
         Some(1) => {}
-        // A count of a wrong type has its error already.
+        // The schema check has already reported a count of the wrong type.
         None if field.is_set() => {}
-        None => to.forbidden(field.path(), "must be 1; write replicas: 1"),
-        Some(_) => to.forbidden(field.path(), "must be 1"),
+        None => findings.forbidden(field.path(), "must be 1; write replicas: 1"),
+        Some(_) => findings.forbidden(field.path(), "must be 1"),
     }
 }
 
-/// Where a type stands among those that have replicas.
-pub(crate) fn index_of(all: &[Replicas<'_>], role: &str) -> Option<RoleIndex> {
-    all.iter().filter(|one| one.count() > 0).position(|one| one.role == role).map(RoleIndex)
+/// Returns the index of a role among the roles that have replicas.
+pub(crate) fn index_of(replica_specs: &[ReplicaSpec<'_>], role: &str) -> Option<RoleIndex> {
+    replica_specs
+        .iter()
+        .filter(|replica_spec| replica_spec.count() > 0)
+        .position(|replica_spec| replica_spec.role == role)
+        .map(RoleIndex)
 }
 
-/// How many replicas there are.
-pub(crate) fn total(all: &[Replicas<'_>]) -> u32 {
-    all.iter().map(Replicas::count).sum()
+/// Returns the total number of replicas.
+pub(crate) fn total(replica_specs: &[ReplicaSpec<'_>]) -> u32 {
+    replica_specs.iter().map(ReplicaSpec::count).sum()
 }
 
-/// What a kind decides about a gang beside its replicas.
+/// The kind-specific parts of a gang.
 pub(crate) struct Plan<I> {
     pub(crate) rendezvous: Rendezvous,
     /// `None` when there is nothing to run.
     pub(crate) success: Option<SuccessRule>,
-    /// What each role is given.
+    /// Returns the injection for each role.
     pub(crate) injection: I,
 }
 
-/// The gang of a job. Types without replicas are no part of it.
+/// Builds the gang of a job, omitting roles without replicas.
 pub(crate) fn assemble<'m>(
     job: &Job<'_>,
-    all: Vec<Replicas<'m>>,
-    plan: Plan<impl FnMut(&Replicas<'m>) -> Injection>,
-    to: &mut Findings,
+    replica_specs: Vec<ReplicaSpec<'m>>,
+    plan: Plan<impl FnMut(&ReplicaSpec<'m>) -> Injection>,
+    findings: &mut Findings,
 ) -> Option<GangSpec> {
     let Plan { rendezvous, success, mut injection } = plan;
-    let scheduling = scheduling(job.policies, &all);
+    let scheduling = scheduling(job.policies, &replica_specs);
     let mut roles = Vec::new();
-    for one in all.into_iter().filter(|one| one.count() > 0) {
-        let injection = injection(&one);
-        injection.warn_of_overridden(&one.node.field("template").field("spec"), one.pod.main, to);
+    for replica_spec in replica_specs.into_iter().filter(|replica_spec| replica_spec.count() > 0) {
+        let injection = injection(&replica_spec);
+        injection.warn_about_overridden(
+            &replica_spec.node.field("template").field("spec"),
+            replica_spec.pod.main,
+            findings,
+        );
         roles.push(RoleSpec {
-            name: RoleName(one.role.to_owned()),
-            replicas: one.count(),
-            restart: one.restart,
-            pod: one.pod,
+            name: RoleName(replica_spec.role.to_owned()),
+            replicas: replica_spec.count(),
+            restart: replica_spec.restart,
+            pod: replica_spec.pod,
             env: injection.env,
             main_env: injection.main_env,
             files: injection.files,
@@ -216,22 +239,23 @@ pub(crate) fn assemble<'m>(
 }
 
 /// The scheduling policy of a job: its own priority class, else that of the first template with one.
-fn scheduling(policies: &Policies, roles: &[Replicas<'_>]) -> SchedulingPolicy {
+fn scheduling(policies: &Policies, roles: &[ReplicaSpec<'_>]) -> SchedulingPolicy {
     let mut scheduling = policies.scheduling.clone();
     if scheduling.priority_class.is_none() {
-        scheduling.priority_class = roles.iter().find_map(|one| one.priority_class.clone());
+        scheduling.priority_class =
+            roles.iter().find_map(|replica_spec| replica_spec.priority_class.clone());
     }
     scheduling
 }
 
-fn restart(field: &Node<'_>, default: RestartPolicy, to: &mut Findings) -> RestartPolicy {
+fn restart(field: &Node<'_>, default: RestartPolicy, findings: &mut Findings) -> RestartPolicy {
     let Some(text) = field.nonempty() else {
         return default;
     };
     let found = RESTART_POLICIES.into_iter().find(|policy| policy.as_str() == text);
     found.unwrap_or_else(|| {
         let names = RESTART_POLICIES.map(RestartPolicy::as_str);
-        to.not_supported(field.path(), text, &names);
+        findings.not_supported(field.path(), text, &names);
         default
     })
 }

@@ -33,7 +33,7 @@ pub(crate) enum Type {
     /// A number or a text, such as a port.
     IntOrText,
     List(&'static Type),
-    /// An object with keys of the author's choice.
+    /// An object with arbitrary keys.
     Map(&'static Type),
     Object(&'static Object),
 }
@@ -63,129 +63,140 @@ impl Object {
 pub(crate) struct Field {
     name: &'static str,
     kind: Type,
-    duty: Duty,
+    support: Support,
 }
 
-/// What Muster does with a field.
+/// How Muster treats a field.
 #[derive(Debug, Clone, Copy)]
-enum Duty {
-    /// It has an effect, or its absence of effect cannot be noticed.
+enum Support {
+    /// The field has an effect, or its lack of effect is unobservable.
     Used,
-    /// Nothing; the author is told, with this advice.
+    /// The field has no effect and causes a warning with this advice.
     Ignored(&'static str),
-    /// A job that needs it cannot work; the advice says what to use.
+    /// The field is rejected with this advice, because a job that needs it cannot work.
     Refused(&'static str),
 }
 
 /// A field that has an effect.
 pub(crate) const fn used(name: &'static str, kind: Type) -> Field {
-    let duty = Duty::Used;
-    Field { name, kind, duty }
+    let support = Support::Used;
+    Field { name, kind, support }
 }
 
-/// A field without effect that no job misses, such as the name of the cluster's scheduler.
-pub(crate) const fn quiet(name: &'static str, kind: Type) -> Field {
+/// A field without effect that needs no warning, such as the scheduler's name.
+pub(crate) const fn ignored_silently(name: &'static str, kind: Type) -> Field {
     used(name, kind)
 }
 
 /// A field without effect that is worth a warning.
 pub(crate) const fn ignored(name: &'static str, kind: Type) -> Field {
-    instead(name, kind, "")
+    ignored_with_advice(name, kind, "")
 }
 
 /// As [`ignored`], with what to do instead.
-pub(crate) const fn instead(name: &'static str, kind: Type, advice: &'static str) -> Field {
-    let duty = Duty::Ignored(advice);
-    Field { name, kind, duty }
+pub(crate) const fn ignored_with_advice(
+    name: &'static str,
+    kind: Type,
+    advice: &'static str,
+) -> Field {
+    let support = Support::Ignored(advice);
+    Field { name, kind, support }
 }
 
-/// A field that makes a job impossible.
-pub(crate) const fn refused(name: &'static str, kind: Type, advice: &'static str) -> Field {
-    let duty = Duty::Refused(advice);
-    Field { name, kind, duty }
+/// A field that is rejected.
+pub(crate) const fn unsupported(name: &'static str, kind: Type, advice: &'static str) -> Field {
+    let support = Support::Refused(advice);
+    Field { name, kind, support }
 }
 
 /// Checks an object and everything below it.
-pub(crate) fn check(value: &Value, schema: &'static Object, path: &FieldPath, to: &mut Findings) {
+pub(crate) fn check(
+    value: &Value,
+    schema: &'static Object,
+    path: &FieldPath,
+    findings: &mut Findings,
+) {
     let Some(entries) = value.as_object() else {
-        return to.wrong_type(path, "an object", value);
+        return findings.wrong_type(path, "an object", value);
     };
     for (key, value) in entries {
         let path = path.field(key);
         match schema.fields.iter().find(|field| field.name == key) {
-            Some(field) => check_field(value, schema.name, field, &path, to),
-            None => to.unknown_field(&path, key, schema.fields.iter().map(|field| field.name)),
+            Some(field) => check_field(value, schema.name, field, &path, findings),
+            None => {
+                findings.unknown_field(&path, key, schema.fields.iter().map(|field| field.name))
+            }
         }
     }
 }
 
-/// Finds unknown fields, and nothing else.
-pub(crate) fn check_names(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
+/// Reports unknown fields without checking types.
+pub(crate) fn check_names(value: &Value, kind: Type, path: &FieldPath, findings: &mut Findings) {
     match (kind, value) {
         (Type::Object(schema), Value::Object(entries)) => {
             for (key, value) in entries {
                 match schema.fields.iter().find(|field| field.name == key) {
-                    Some(field) => check_names(value, field.kind, &path.field(key), to),
-                    None => to.unknown_field(&path.field(key), key, schema.names()),
+                    Some(field) => check_names(value, field.kind, &path.field(key), findings),
+                    None => findings.unknown_field(&path.field(key), key, schema.names()),
                 }
             }
         }
         (Type::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                check_names(value, *item, &path.index(index), to);
+                check_names(value, *item, &path.index(index), findings);
             }
         }
         _ => {}
     }
 }
 
-/// Checks a whole manifest but for its metadata and status. `fields` are its others.
+/// Checks a manifest except for its metadata and status. `fields` are its other top-level fields.
 pub(crate) fn check_manifest(
     manifest: &Value,
     kind: &'static str,
     fields: &[Field],
-    to: &mut Findings,
+    findings: &mut Findings,
 ) {
     const COMMON: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
     for (key, value) in manifest.as_object().into_iter().flatten() {
         let path = FieldPath::root().field(key);
         match fields.iter().find(|field| field.name == key) {
-            Some(field) => check_field(value, kind, field, &path, to),
+            Some(field) => check_field(value, kind, field, &path, findings),
             None if COMMON.contains(&&**key) => {}
             None => {
                 let known = COMMON.into_iter().chain(fields.iter().map(|field| field.name));
-                to.unknown_field(&path, key, known);
+                findings.unknown_field(&path, key, known);
             }
         }
     }
 }
 
-/// Checks the field of an object of a type.
+/// Checks one field of an object of type `owner`.
 fn check_field(
     value: &Value,
     owner: &'static str,
     field: &Field,
     path: &FieldPath,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) {
     if value.is_null() {
         return;
     }
-    match field.duty {
-        Duty::Used => {}
-        // A volume source without details is still one.
-        Duty::Refused(advice) if value.is_object() || !is_empty(value) => {
-            return to.forbidden(path, format!("not supported yet; {advice}"));
+    match field.support {
+        Support::Used => {}
+        // An empty object still selects a volume source.
+        Support::Refused(advice) if value.is_object() || !is_empty(value) => {
+            return findings.forbidden(path, format!("not supported yet; {advice}"));
         }
-        Duty::Ignored(advice) if !is_empty(value) => {
-            to.not_acted_on(path, (owner, field.name), advice);
+        Support::Ignored(advice) if !is_empty(value) => {
+            findings.not_acted_on(path, (owner, field.name), advice);
         }
-        Duty::Refused(_) | Duty::Ignored(_) => {}
+        Support::Refused(_) | Support::Ignored(_) => {}
     }
-    check_type(value, field.kind, path, to);
+    check_type(value, field.kind, path, findings);
 }
 
-/// Whether a value says as little as an absent one.
+/// Whether a value is equivalent to an absent one.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
@@ -196,14 +207,14 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-fn check_type(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
+fn check_type(value: &Value, kind: Type, path: &FieldPath, findings: &mut Findings) {
     let expected = match kind {
         Type::Any => return,
-        Type::Object(schema) => return check(value, schema, path, to),
+        Type::Object(schema) => return check(value, schema, path, findings),
         Type::List(item) => match value {
             Value::Array(items) => {
                 for (index, value) in items.iter().enumerate() {
-                    check_type(value, *item, &path.index(index), to);
+                    check_type(value, *item, &path.index(index), findings);
                 }
                 return;
             }
@@ -212,7 +223,7 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
         Type::Map(entry) => match value {
             Value::Object(entries) => {
                 for (key, value) in entries.iter().filter(|(_, value)| !value.is_null()) {
-                    check_type(value, *entry, &path.field(key), to);
+                    check_type(value, *entry, &path.field(key), findings);
                 }
                 return;
             }
@@ -222,7 +233,7 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
             Value::String(_) | Value::Number(_) => {
                 if let Err(error) = quantity(value) {
                     let sentence = format!("the quantity {error}");
-                    to.invalid(path, value.clone(), sentence);
+                    findings.invalid(path, value.clone(), sentence);
                 }
                 return;
             }
@@ -241,7 +252,7 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, to: &mut Findings) {
         Type::Number => "a number",
         Type::IntOrText => "an integer or a string",
     };
-    to.wrong_type(path, expected, value);
+    findings.wrong_type(path, expected, value);
 }
 
 /// A quantity from a text or a number.

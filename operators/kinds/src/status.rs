@@ -8,7 +8,7 @@ use muster_apimachinery::Column;
 use muster_model::{Condition, ConditionType, Conditions, JobKey, RoleName, Timestamp, Uid};
 use serde_json::{Map, Value, json};
 
-use crate::kind::Facts;
+use crate::kind::KindInfo;
 use crate::register::Resource;
 use crate::replica::{role_labels, selector};
 use crate::rfc3339::rfc3339;
@@ -16,57 +16,58 @@ use crate::rfc3339::rfc3339;
 /// The column with the type of the last condition that holds.
 pub(crate) const STATE: Column = Column::text("State", |job, _| {
     let conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-    let last = conditions.rev().find(|one| one["status"] == "True");
+    let last = conditions.rev().find(|condition| condition["status"] == "True");
     last.map_or_else(|| "".into(), |condition| condition["type"].clone())
 });
 
-/// Everything that a job's object is made of.
+/// The inputs for rendering a job.
 #[derive(Debug, Clone)]
 pub struct JobView<'j> {
     /// Its kind, namespace and name.
     pub key: &'j JobKey,
     /// Its manifest as stored.
     pub manifest: &'j Value,
-    /// Its uid.
+    /// The job's `metadata.uid`.
     pub uid: &'j Uid,
     /// When it was created.
     pub created: Timestamp,
-    /// When its deletion was asked for.
+    /// When its deletion was requested.
     pub deleting: Option<Timestamp>,
     /// The version of its record.
     pub resource_version: u64,
     /// How often its spec was written, from 1.
     pub spec_generation: u64,
-    /// Its conditions.
+    /// The job's status conditions.
     pub conditions: &'j Conditions,
     /// When it was started.
     pub started: Option<Timestamp>,
     /// When it ended.
     pub completed: Option<Timestamp>,
-    /// Whether its only replica, which runs, is ready for others. `None` while it does not run, and for several.
+    /// Whether the job's only replica is ready. `None` if it is not running or the job has
+    /// several replicas.
     pub ready: Option<bool>,
-    /// What its program last said of its progress, in JSON.
+    /// The last progress report of the training program, as JSON.
     pub progress: Option<&'j str>,
     /// Its roles. Empty for a job that another controller manages.
     pub roles: Vec<RoleCounts>,
 }
 
-/// How many replicas of a role are where.
+/// The number of a role's replicas in each state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoleCounts {
-    /// The role.
+    /// The name of the role.
     pub role: RoleName,
-    /// Not running yet.
+    /// Replicas that are not running yet.
     pub pending: u32,
-    /// Running.
+    /// Replicas that are running.
     pub active: u32,
-    /// Ended well.
+    /// Replicas that have succeeded.
     pub succeeded: u32,
-    /// Ended badly.
+    /// Replicas that have failed.
     pub failed: u32,
 }
 
-/// The object of a job.
+/// Renders a job for clients.
 #[must_use]
 pub fn show(job: &JobView<'_>) -> Value {
     let mut object = job.manifest.as_object().cloned().unwrap_or_default();
@@ -74,8 +75,8 @@ pub fn show(job: &JobView<'_>) -> Value {
     let kind = Resource::of_manifest(job.manifest).ok().and_then(Resource::job);
     let Some(kind) = kind else { return Value::Object(object) };
     let spec = object.entry("spec").or_insert_with(|| json!({}));
-    let mut none = Map::new();
-    let status = kind.show(job, spec.as_object_mut().unwrap_or(&mut none));
+    let mut empty = Map::new();
+    let status = kind.show(job, spec.as_object_mut().unwrap_or(&mut empty));
     object.insert("status".into(), Value::Object(status));
     Value::Object(object)
 }
@@ -98,7 +99,7 @@ fn metadata(job: &JobView<'_>) -> Map<String, Value> {
 /// training SDK refuse objects without it.
 pub(crate) fn training(
     job: &JobView<'_>,
-    facts: &Facts,
+    kind_info: &KindInfo,
     spec: &mut Map<String, Value>,
 ) -> Map<String, Value> {
     let policy = spec.entry("runPolicy").or_insert(Value::Null);
@@ -106,10 +107,10 @@ pub(crate) fn training(
         *policy = json!({});
     }
     let mut status = Map::new();
-    put_conditions(&mut status, job, |condition| {
+    insert_conditions(&mut status, job, |condition| {
         Some(json!({
             "type": condition.kind.as_str(),
-            "status": truth(condition),
+            "status": condition_status(condition),
             "reason": condition.reason,
             "message": condition.message,
             "lastUpdateTime": rfc3339(condition.updated),
@@ -120,16 +121,16 @@ pub(crate) fn training(
         let replicas = job
             .roles
             .iter()
-            .map(|counts| (counts.role.0.clone(), replica_status(job, facts, counts)))
+            .map(|counts| (counts.role.0.clone(), replica_status(job, kind_info, counts)))
             .collect();
         status.insert("replicaStatuses".into(), Value::Object(replicas));
     }
-    put_times(&mut status, [("startTime", job.started), ("completionTime", job.completed)]);
+    insert_times(&mut status, [("startTime", job.started), ("completionTime", job.completed)]);
     status
 }
 
-/// Puts the conditions that a kind shows into a status, if there are any.
-pub(crate) fn put_conditions(
+/// Inserts the conditions that `show` converts, if there are any.
+pub(crate) fn insert_conditions(
     status: &mut Map<String, Value>,
     job: &JobView<'_>,
     show: impl Fn(&Condition) -> Option<Value>,
@@ -141,12 +142,12 @@ pub(crate) fn put_conditions(
 }
 
 /// The `status` of a condition.
-pub(crate) fn truth(condition: &Condition) -> &'static str {
+pub(crate) fn condition_status(condition: &Condition) -> &'static str {
     if condition.status { "True" } else { "False" }
 }
 
-/// Puts the moments that there are into a status.
-pub(crate) fn put_times<const N: usize>(
+/// Inserts the times that are set.
+pub(crate) fn insert_times<const N: usize>(
     status: &mut Map<String, Value>,
     times: [(&str, Option<Timestamp>); N],
 ) {
@@ -157,7 +158,7 @@ pub(crate) fn put_times<const N: usize>(
     }
 }
 
-fn replica_status(job: &JobView<'_>, facts: &Facts, counts: &RoleCounts) -> Value {
+fn replica_status(job: &JobView<'_>, kind_info: &KindInfo, counts: &RoleCounts) -> Value {
     let mut status = Map::new();
     // Once a job has succeeded, upstream counts what still runs as succeeded.
     let done = job.conditions.holds(ConditionType::Succeeded);
@@ -170,8 +171,8 @@ fn replica_status(job: &JobView<'_>, facts: &Facts, counts: &RoleCounts) -> Valu
             status.insert(key.into(), count.into());
         }
     }
-    if facts.selector_in_status {
-        let labels = role_labels(facts, job.key, &counts.role);
+    if kind_info.selector_in_status {
+        let labels = role_labels(kind_info, job.key, &counts.role);
         status.insert("selector".into(), selector(&labels).into());
     }
     Value::Object(status)

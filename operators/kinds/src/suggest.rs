@@ -1,32 +1,31 @@
-//! The known word that a mistyped one was probably meant to be.
+//! Finds "did you mean" suggestions for mistyped words.
 
-/// Longer words, and more than so many known ones, are not compared, so that a hostile manifest costs
-/// little.
-const LONGEST: usize = 64;
-const MOST: usize = 1000;
+/// Limits on word length and number of candidates, which keep hostile manifests cheap.
+const MAX_WORD_LEN: usize = 64;
+const MAX_CANDIDATES: usize = 1000;
 
-/// The nearest of `known`, if one is near: equal but for case, or with about one mistake per three
-/// letters (a wrong, missing, additional or swapped letter each).
+/// Returns the closest of `known`, if it differs only in case or by about one edit per three
+/// letters. An edit is a wrong, missing, extra or swapped letter.
 pub(crate) fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let letters = fold(word);
-    if letters.is_empty() || letters.len() > LONGEST {
+    if letters.is_empty() || letters.len() > MAX_WORD_LEN {
         return None;
     }
     let allowed = (letters.len() / 3).clamp(1, 3);
     known
         .into_iter()
-        .take(MOST)
-        .filter(|candidate| candidate.len() <= LONGEST)
+        .take(MAX_CANDIDATES)
+        .filter(|candidate| candidate.len() <= MAX_WORD_LEN)
         .map(|candidate| (distance(&letters, &fold(candidate)), candidate))
         .filter(|(distance, _)| *distance <= allowed)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
 
-/// Case, `-` and `_` make no difference.
+/// Normalizes a word by ignoring case, `-` and `_`.
 fn fold(word: &str) -> Vec<char> {
     word.chars()
-        .take(LONGEST + 1)
+        .take(MAX_WORD_LEN + 1)
         .filter(|c| !matches!(c, '-' | '_'))
         .flat_map(char::to_lowercase)
         .collect()

@@ -3,11 +3,11 @@
 use muster_model::is_dns1123_subdomain;
 pub(crate) use muster_model::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 
-/// What [`is_dns_label`] wants.
+/// The rule that [`is_dns_label`] checks, for messages.
 pub(crate) const DNS_LABEL: &str =
     "use up to 63 lower-case letters, digits or '-', with a letter or digit at both ends";
 
-/// What [`is_port_name`] wants.
+/// The rule that [`is_port_name`] checks, for messages.
 pub(crate) const PORT_NAME: &str =
     "use up to 15 lower-case letters, digits or single '-' within, at least one of them a letter";
 

@@ -13,10 +13,10 @@ use muster_model::{GangSpec, Problem, Rendezvous, RestartPolicy, RoleIndex, Succ
 
 use crate::findings::Findings;
 use crate::injection::Injection;
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::node::Node;
 use crate::pod::{DefaultPort, PodRules};
-use crate::roles::{self, Plan, Replicas, RoleRules};
+use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::run_policy::{self, Policies};
 use crate::schema::{
     Object, Type,
@@ -33,10 +33,9 @@ const EVALUATOR: &str = "Evaluator";
 const ALL_WORKERS: &str = "AllWorkers";
 const SPECS: &str = "tfReplicaSpecs";
 
-/// The kind.
 pub(crate) struct TfJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "TFJob",
     plural: "tfjobs",
@@ -53,7 +52,7 @@ static SPEC: Object = Object {
         used(SPECS, Type::Map(&Type::Object(&REPLICA_SPEC))),
         used("successPolicy", Type::Text),
         used("enableDynamicWorker", Type::Flag),
-        // Before there was a run policy, its fields stood here.
+        // Manifests that predate `runPolicy` have its fields here.
         used("activeDeadlineSeconds", Type::Int64),
         used("backoffLimit", Type::Int32),
         used("cleanPodPolicy", Type::Text),
@@ -73,38 +72,47 @@ static RULES: RoleRules = RoleRules {
 };
 
 impl Kind for TfJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, to: &mut Findings) -> Policies {
-        run_policy::read_with_older(spec, to)
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+        run_policy::read_with_legacy_fields(spec, findings)
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         let specs = job.spec.field(SPECS);
-        let mut all = roles::read(&specs, &RULES, to);
-        roles::check_described(&specs, "describe Workers, with or without a Chief and PS", to);
-        roles::check_counts(&specs, &all, to);
-        check_chiefs(&all, to);
+        let mut replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_not_empty(
+            &specs,
+            "describe Workers, with or without a Chief and PS",
+            findings,
+        );
+        roles::check_counts(&specs, &replica_specs, findings);
+        check_chiefs(&replica_specs, findings);
         let dynamic = job.spec.field("enableDynamicWorker").flag();
         if dynamic {
-            keep_going_without_workers(&mut all);
+            restart_failed_workers(&mut replica_specs);
         }
-        let config = config::Cluster::of(&all, dynamic);
-        let injection = |one: &Replicas<'_>| {
-            let mut injection = Injection { serves: one.role == PS, ..Injection::new() };
-            if let Some(value) = config.config_of(one.role) {
+        let config = config::Cluster::of(&replica_specs, dynamic);
+        let injection = |replica_spec: &ReplicaSpec<'_>| {
+            let mut injection = Injection { serves: replica_spec.role == PS, ..Injection::new() };
+            if let Some(value) = config.config_of(replica_spec.role) {
                 injection.set_in_main("TF_CONFIG", value);
             }
             injection
         };
-        let success = success(&job.spec.field("successPolicy"), &all, to);
-        roles::assemble(job, all, Plan { rendezvous: Rendezvous::None, success, injection }, to)
+        let success = success(&job.spec.field("successPolicy"), &replica_specs, findings);
+        roles::assemble(
+            job,
+            replica_specs,
+            Plan { rendezvous: Rendezvous::None, success, injection },
+            findings,
+        )
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool {
@@ -115,45 +123,52 @@ impl Kind for TfJob {
     }
 }
 
-fn check_chiefs(all: &[Replicas<'_>], to: &mut Findings) {
-    let mut chiefs = all.iter().filter(|one| [CHIEF, MASTER].contains(&one.role));
+fn check_chiefs(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
+    let mut chiefs =
+        replica_specs.iter().filter(|replica_spec| [CHIEF, MASTER].contains(&replica_spec.role));
     if let (Some(_), Some(second)) = (chiefs.next(), chiefs.next()) {
         let advice = "must not have more than 1 Chief or Master role";
-        to.error(second.node.path(), Problem::Forbidden, advice);
+        findings.error(second.node.path(), Problem::Forbidden, advice);
     }
 }
 
-/// Upstream goes on without a Worker that has failed for good. A gang has all its ranks or none, so
-/// the failure restarts it instead of ending the job.
-fn keep_going_without_workers(all: &mut [Replicas<'_>]) {
-    for one in all.iter_mut().filter(|one| one.role == WORKER) {
-        if one.restart == RestartPolicy::Never {
-            one.restart = RestartPolicy::OnFailure;
+/// Upstream continues without a permanently failed Worker. A gang needs all of its ranks, so the
+/// failure restarts the gang instead of ending the job.
+fn restart_failed_workers(replica_specs: &mut [ReplicaSpec<'_>]) {
+    for replica_spec in replica_specs.iter_mut().filter(|replica_spec| replica_spec.role == WORKER)
+    {
+        if replica_spec.restart == RestartPolicy::Never {
+            replica_spec.restart = RestartPolicy::OnFailure;
         }
     }
 }
 
-/// The Chief's end is the job's. Without one it is that of Worker 0, or of all Workers where the success policy
-/// says so. Without Workers, all that there are must end.
-fn success(policy: &Node<'_>, all: &[Replicas<'_>], to: &mut Findings) -> Option<SuccessRule> {
+/// The job ends with its Chief. Without a Chief it ends with Worker 0, or with all Workers if the
+/// success policy says so. Without Workers, it ends with all replicas of the first role.
+fn success(
+    policy: &Node<'_>,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
+) -> Option<SuccessRule> {
     let named = policy.text().unwrap_or_default();
     if !["", ALL_WORKERS].contains(&named) {
-        to.not_supported(policy.path(), named, &[ALL_WORKERS]);
+        findings.not_supported(policy.path(), named, &[ALL_WORKERS]);
     }
-    let chief = roles::index_of(all, CHIEF).or_else(|| roles::index_of(all, MASTER));
+    let chief =
+        roles::index_of(replica_specs, CHIEF).or_else(|| roles::index_of(replica_specs, MASTER));
     if let Some(chief) = chief {
         return Some(SuccessRule::All(chief));
     }
-    match roles::index_of(all, WORKER) {
+    match roles::index_of(replica_specs, WORKER) {
         Some(worker) if named == ALL_WORKERS => Some(SuccessRule::All(worker)),
         Some(worker) => Some(SuccessRule::First(worker)),
         None => {
-            let some = all.iter().find(|one| one.count() > 0)?;
-            to.note(
-                some.node.path(),
-                format!("without a Chief and without Workers, the job has succeeded when all {} replicas have", some.role),
+            let first_role = replica_specs.iter().find(|replica_spec| replica_spec.count() > 0)?;
+            findings.note(
+                first_role.node.path(),
+                format!("without a Chief and without Workers, the job has succeeded when all {} replicas have", first_role.role),
             );
-            roles::index_of(all, some.role).map(SuccessRule::All)
+            roles::index_of(replica_specs, first_role.role).map(SuccessRule::All)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Manifests for tests, and what admission says about them.
+//! Test manifests and helpers for admitting them.
 
 use muster_model::{EnvTemplate, FileTemplate, Namespace, Peer, Rank, Roster, Template, Variable};
 use serde_json::{Map, Value, json};
@@ -131,8 +131,9 @@ pub(crate) fn warnings(manifest: &Value) -> Vec<String> {
     admitted(manifest).warnings.iter().map(ToString::to_string).collect()
 }
 
-/// Checks every case of a table of bad manifests; the first lines of each file say how to read it. `base` answers what
-/// the cases start from, `short` is what a path may begin with and what that stands for.
+/// Checks every case in a table of invalid manifests; each file's header explains the format.
+/// `base` returns the manifest that cases start from, and `short` is a path prefix that abbreviates
+/// `long`.
 pub(crate) fn check_table(
     table: &str,
     base: impl Fn(&str) -> Value,
@@ -141,7 +142,7 @@ pub(crate) fn check_table(
 ) -> usize {
     let mut from = None;
     let mut cases = 0;
-    let mut wrong = String::new();
+    let mut mismatches = String::new();
     for case in table.split("\n\n") {
         let (mut changes, mut expected) = (Vec::new(), Vec::new());
         for line in case.lines() {
@@ -168,17 +169,18 @@ pub(crate) fn check_table(
             let found = errors(&manifest);
             if found != expected {
                 let lines = found.iter().map(|error| format!("! {}\n", error.replace(long, short)));
-                wrong.push_str(&format!("{case}\n--- found\n{}===\n", lines.collect::<String>()));
+                mismatches
+                    .push_str(&format!("{case}\n--- found\n{}===\n", lines.collect::<String>()));
             }
             cases += 1;
         }
     }
-    assert!(wrong.is_empty(), "these cases are answered otherwise:\n{wrong}");
+    assert!(mismatches.is_empty(), "these cases are answered otherwise:\n{mismatches}");
     cases
 }
 
-/// A template as a replica of an open generation reads it: rank N is at 10.0.0.N and has the port 400N.
-fn filled(admitted: &Admitted, rank: u32, template: &Template) -> String {
+/// Renders a template for a replica, with rank N at address 10.0.0.N and port 400N.
+fn render(admitted: &Admitted, rank: u32, template: &Template) -> String {
     let gang = &admitted.gang;
     let mut roles: Vec<Vec<Peer>> = gang.roles.iter().map(|_| Vec::new()).collect();
     for (rank, role, _) in gang.ranks() {
@@ -197,35 +199,36 @@ fn filled(admitted: &Admitted, rank: u32, template: &Template) -> String {
     })
 }
 
-/// The variables of one replica, those of the main container behind a `*`. A `?` marks those that yield to the
-/// manifest's.
+/// Lists the variables of one replica. `*` marks those of the main container only, and `?` those
+/// that the manifest may override.
 pub(crate) fn environment(manifest: &Value, rank: u32) -> String {
     let admitted = admitted(manifest);
     let (role, _) = admitted.gang.place(Rank(rank)).expect("a rank of the gang");
     let role = admitted.gang.role(role);
     let show = |mark: &str, variable: &EnvTemplate| {
         let yields = if variable.user_wins { "?" } else { "" };
-        let value = filled(&admitted, rank, &variable.value);
+        let value = render(&admitted, rank, &variable.value);
         format!("{mark}{}{yields}={value}", variable.name)
     };
-    let all = role.env.iter().map(|variable| show("", variable));
+    let common = role.env.iter().map(|variable| show("", variable));
     let main = role.main_env.iter().map(|variable| show("*", variable));
-    all.chain(main).collect::<Vec<_>>().join("\n")
+    common.chain(main).collect::<Vec<_>>().join("\n")
 }
 
-/// The files of one replica, each behind its path and mode.
+/// Lists the files of one replica, each after its path and mode.
 pub(crate) fn files(manifest: &Value, rank: u32) -> String {
     let admitted = admitted(manifest);
     let (role, _) = admitted.gang.place(Rank(rank)).expect("a rank of the gang");
     let role = admitted.gang.role(role);
     let show = |file: &FileTemplate| {
         let FileTemplate { path, mode, content } = file;
-        format!("--- {path} {mode:o}\n{}", filled(&admitted, rank, content))
+        format!("--- {path} {mode:o}\n{}", render(&admitted, rank, content))
     };
     role.files.iter().map(show).collect()
 }
 
-/// A job of a v1 training kind with so many replicas of these types. `main` is the name of their container.
+/// Builds a job of a v1 training kind with the given replica counts. `main` is the
+/// container's name.
 pub(crate) fn training_job(kind: &str, specs: &str, main: &str, types: &[(&str, u32)]) -> Value {
     let container =
         json!({"name": main, "image": "python:3.12", "command": ["python", "train.py"]});

@@ -14,28 +14,29 @@ pub struct UnknownKind {
     pub api_version: String,
     /// Its kind; empty when it has none.
     pub kind: String,
-    /// What was probably meant.
+    /// The likely intended kind or version.
     pub hint: Hint,
 }
 
 /// What the author of a manifest of an unknown kind probably meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hint {
-    /// Nothing that is known.
+    /// No known kind is similar.
     None,
-    /// This kind.
+    /// A known kind with a similar name.
     Kind(&'static str),
-    /// The kind is right; this is its resource.
+    /// The kind exists in this resource's `apiVersion`.
     Version(Resource),
 }
 
 impl UnknownKind {
-    /// What is to be said about a manifest that no resource fits.
+    /// Builds the error for a manifest that matches no resource.
     pub(crate) fn of(api_version: &str, kind: &str) -> Self {
-        let made = || Resource::all().filter(|one| one.is_made());
-        let hint = match made().find(|one| one.info().kind == kind) {
+        let creatable = || Resource::all().filter(|resource| resource.is_creatable());
+        let hint = match creatable().find(|resource| resource.info().kind == kind) {
             Some(known) => Hint::Version(known),
-            None => nearest(kind, made().map(|one| one.info().kind)).map_or(Hint::None, Hint::Kind),
+            None => nearest(kind, creatable().map(|resource| resource.info().kind))
+                .map_or(Hint::None, Hint::Kind),
         };
         Self { api_version: api_version.to_owned(), kind: kind.to_owned(), hint }
     }
@@ -46,31 +47,31 @@ impl fmt::Display for UnknownKind {
         let Self { api_version, kind, .. } = self;
         match (kind.is_empty(), api_version.is_empty(), self.hint) {
             (true, _, _) => f.write_str("the manifest has no kind")?,
-            (false, true, Hint::Version(right)) => {
-                let right = right.info().api_version();
-                return write!(f, "{kind} has no apiVersion; write apiVersion: {right}");
+            (false, true, Hint::Version(correct)) => {
+                let correct = correct.info().api_version();
+                return write!(f, "{kind} has no apiVersion; write apiVersion: {correct}");
             }
             (false, true, _) => write!(f, "kind {kind} is not supported")?,
-            (false, false, Hint::Version(right)) => {
-                let right = right.info().api_version();
-                return write!(f, "{kind} is of apiVersion {right}, not {api_version}");
+            (false, false, Hint::Version(correct)) => {
+                let correct = correct.info().api_version();
+                return write!(f, "{kind} is of apiVersion {correct}, not {api_version}");
             }
             (false, false, _) => write!(f, "kind {kind} of {api_version} is not supported")?,
         }
-        if let Hint::Kind(meant) = self.hint {
-            write!(f, "; did you mean {meant}?")?;
+        if let Hint::Kind(suggestion) = self.hint {
+            write!(f, "; did you mean {suggestion}?")?;
         }
         f.write_str(" (supported: ")?;
         let mut versions: Vec<(String, Vec<&str>)> = Vec::new();
-        for info in Resource::all().filter(|one| one.is_made()).map(Resource::info) {
+        for info in Resource::all().filter(|resource| resource.is_creatable()).map(Resource::info) {
             let version = info.api_version();
             match versions.iter_mut().find(|(known, _)| *known == version) {
                 Some((_, kinds)) => kinds.push(info.kind),
                 None => versions.push((version, vec![info.kind])),
             }
         }
-        for (place, (version, kinds)) in versions.iter().enumerate() {
-            let separator = if place == 0 { "" } else { "; " };
+        for (index, (version, kinds)) in versions.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "; " };
             write!(f, "{separator}{} of {version}", kinds.join(", "))?;
         }
         f.write_str(")")

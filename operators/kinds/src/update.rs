@@ -1,9 +1,10 @@
-//! Updates: what of a job may change after its creation.
+//! Decides which fields of a job may change after its creation.
 //!
-//! Labels and annotations may, and of the spec the policies that a running gang can follow: suspend,
-//! deadline, time to live, backoff limit, clean-pod policy, the Workers of an elastic job. Everything else describes the
-//! gang that runs, and is immutable. Upstream accepts such changes and mostly ignores them. While a job is suspended, its pods may change,
-//! too: a queue such as Kueue says then where they run.
+//! Labels and annotations may change, and so may the policies that a running gang can follow:
+//! suspend, deadline, time to live, backoff limit, clean-pod policy, and the Workers of an elastic
+//! job. Everything else describes the running gang and is immutable; upstream accepts such changes
+//! but mostly ignores them. While a job is suspended its pods may change too, so that a queue such
+//! as Kueue can decide where they run.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use crate::kind::Kind;
 use crate::pytorch::{WORKERS, scales};
 
-/// What may change below `spec` of the v1 training kinds. The last three have no effect in Muster.
+/// The mutable fields of the v1 training kinds. The last three have no effect in Muster.
 pub(crate) const TRAINING: [&str; 8] = [
     "spec.runPolicy.activeDeadlineSeconds",
     "spec.runPolicy.backoffLimit",
@@ -27,7 +28,7 @@ pub(crate) const TRAINING: [&str; 8] = [
     "spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds",
 ];
 
-/// What else may change of them while a job is suspended.
+/// Further fields of those kinds that are mutable while a job is suspended.
 pub(crate) const TRAINING_SUSPENDED: [&str; 7] = [
     "spec.jaxReplicaSpecs",
     "spec.mpiReplicaSpecs",
@@ -38,18 +39,19 @@ pub(crate) const TRAINING_SUSPENDED: [&str; 7] = [
     "spec.xgbReplicaSpecs",
 ];
 
-/// Objects that say the same when they are empty as when they are absent.
+/// Objects for which empty and absent are equivalent.
 const OPTIONAL: [&str; 2] = ["spec.runPolicy", "spec.runPolicy.schedulingPolicy"];
 
-/// [`FOLDER`]: a job that was suspended goes on with what its owner has changed meanwhile.
+/// The path of [`FOLDER`]. It may change while a job is suspended, so that the job resumes with
+/// updated files.
 const FOLDER_PATH: &str = "metadata.annotations[muster.dev/folder]";
 
-/// Whether a job is suspended as it is stored.
+/// Whether the stored job is suspended.
 fn is_suspended(stored: &Value, kind: &dyn Kind) -> bool {
     kind.suspend_path().and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
 }
 
-/// Whether a job that may be changed so keeps the gang that it has.
+/// Whether an allowed update leaves the job's gang unchanged.
 pub(crate) fn keeps_gang(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
     differences(stored, new, &mutable(stored, kind)).is_empty()
 }
@@ -58,7 +60,7 @@ fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
     kind.mutable().iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
 }
 
-/// The places where a job differs from the stored one and may not.
+/// Returns an error for each immutable field that differs from the stored job.
 pub(crate) fn immutable(stored: &Value, new: &Value, kind: &dyn Kind) -> Vec<FieldError> {
     let more = kind.mutable_suspended();
     if is_suspended(stored, kind) {
@@ -101,7 +103,7 @@ fn value_at<'v>(manifest: &'v Value, names: &[&str]) -> Option<&'v Value> {
     names.iter().try_fold(manifest, |value, name| value.get(name))
 }
 
-/// Lists the places where two values differ and may not.
+/// Adds an error for each immutable field in which two values differ.
 fn compare(
     old: Option<&Value>,
     new: Option<&Value>,

@@ -12,10 +12,10 @@ use muster_model::{
 };
 
 use crate::findings::Findings;
-use crate::injection::{Injection, itself, peers, text};
-use crate::kind::{Facts, Job, Kind};
+use crate::injection::{Injection, own_peer, peers, text};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::pod::{DefaultPort, PodRules};
-use crate::roles::{self, Plan, Replicas, RoleRules};
+use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::schema::{
     Object, Type,
     training::{REPLICA_SPEC, RUN_POLICY},
@@ -27,10 +27,9 @@ const WORKER: &str = "Worker";
 const PORT: DefaultPort = DefaultPort { name: "xgboostjob-port", number: 9999 };
 const SPECS: &str = "xgbReplicaSpecs";
 
-/// The kind.
 pub(crate) struct XgBoostJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "XGBoostJob",
     plural: "xgboostjobs",
@@ -56,29 +55,29 @@ static RULES: RoleRules = RoleRules {
 };
 
 impl Kind for XgBoostJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         let specs = job.spec.field(SPECS);
-        let all = roles::read(&specs, &RULES, to);
-        roles::check_counts(&specs, &all, to);
-        match all.iter().find(|one| one.role == MASTER) {
-            Some(master) => roles::check_single(master, to),
-            // A null has its error already.
+        let replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_counts(&specs, &replica_specs, findings);
+        match replica_specs.iter().find(|replica_spec| replica_spec.role == MASTER) {
+            Some(master) => roles::check_single(master, findings),
+            // A null Master was already reported.
             None if specs.value().is_some_and(|map| map.get(MASTER).is_some()) => {}
-            None => to.required(specs.field(MASTER).path(), "must be present"),
+            None => findings.required(specs.field(MASTER).path(), "must be present"),
         }
-        let injection = environment(&all);
-        let success = roles::index_of(&all, MASTER).map(SuccessRule::All);
+        let injection = environment(&replica_specs);
+        let success = roles::index_of(&replica_specs, MASTER).map(SuccessRule::All);
         let plan =
             Plan { rendezvous: Rendezvous::None, success, injection: |_: &_| injection.clone() };
-        roles::assemble(job, all, plan, to)
+        roles::assemble(job, replica_specs, plan, findings)
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, _: u32) -> bool {
@@ -87,29 +86,31 @@ impl Kind for XgBoostJob {
 }
 
 /// The variables, the same for all replicas.
-fn environment(all: &[Replicas<'_>]) -> Injection {
+fn environment(replica_specs: &[ReplicaSpec<'_>]) -> Injection {
     let mut injection = Injection::new();
-    let total = roles::total(all);
+    let total = roles::total(replica_specs);
     injection
         .set("PYTHONUNBUFFERED", text(1))
         .set("MASTER_ADDR", Template::hole(Variable::LeaderAddress))
         .set("MASTER_PORT", Template::hole(Variable::FreePort))
         .set("WORLD_SIZE", text(total))
         .set("RANK", Template::hole(Variable::Rank));
-    let (Some(master), Some(worker)) = (roles::index_of(all, MASTER), roles::index_of(all, WORKER))
+    let (Some(master), Some(worker)) =
+        (roles::index_of(replica_specs, MASTER), roles::index_of(replica_specs, WORKER))
     else {
         return injection;
     };
-    let of_worker = all.iter().find(|one| one.role == WORKER);
-    let worker_port = of_worker.map_or(PORT.number, |worker| worker.declared_port(PORT));
+    let worker_spec = replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER);
+    let worker_port = worker_spec.map_or(PORT.number, |worker| worker.declared_port(PORT));
     let endpoint = [PeerPart::Host, PeerPart::Text(":".to_owned()), PeerPart::Port];
     let comma = Part::Text(",".to_owned());
     let endpoints = vec![peers(master, &endpoint, ","), comma, peers(worker, &endpoint, ",")];
     injection
         .set("WORKER_PORT", text(worker_port))
         .set("WORKER_ADDRS", Template(vec![peers(worker, &[PeerPart::Address], ",")]))
-        // Workers on one node cannot all bind one port; these LightGBM takes as its `machines`.
+        // Workers on one node cannot share a port. LightGBM takes these endpoints as its
+        // `machines`.
         .set("MUSTER_ENDPOINTS", Template(endpoints))
-        .set("MUSTER_ENDPOINT", Template(vec![itself(&endpoint)]));
+        .set("MUSTER_ENDPOINT", Template(vec![own_peer(&endpoint)]));
     injection
 }

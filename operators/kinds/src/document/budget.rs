@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Error, Place};
+use super::{Error, Location};
 
 /// The most memory that the repeated values of one text may take, over all of its documents.
 pub(super) const MAX_COPIED_BYTES: usize = 32 << 20;
@@ -18,7 +18,7 @@ pub(super) struct CopyBudget {
 
 impl CopyBudget {
     /// Copies a value, unless that would exceed the limit.
-    pub(super) fn copy(&mut self, value: &Value, place: Place) -> Result<Value, Error> {
+    pub(super) fn copy(&mut self, value: &Value, place: Location) -> Result<Value, Error> {
         self.used += memory_size(value);
         if self.used > MAX_COPIED_BYTES {
             return Err(Error::TooManyCopies { place });

@@ -1,18 +1,18 @@
-//! JSON documents: one object after the other, with checks that `serde_json::Value` alone leaves
-//! out (keys that stand twice, depth).
+//! Parses a stream of JSON documents, with the checks that `serde_json::Value` lacks: duplicate
+//! keys and depth.
 
 use std::fmt;
 
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::{Error, MAX_DEPTH, Place, Raw};
+use super::{Error, Location, MAX_DEPTH, RawDocument};
 
 /// Reads every JSON value of a text.
-pub(super) fn parse(text: &str) -> Result<Vec<Raw>, Error> {
+pub(super) fn parse(text: &str) -> Result<Vec<RawDocument>, Error> {
     let mut documents = Vec::new();
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let mut place = Place { document: 1, line: 1, column: 1 };
+    let mut place = Location { document: 1, line: 1, column: 1 };
     let mut end = 0;
     loop {
         let rest = &text[end..];
@@ -22,7 +22,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Raw>, Error> {
             None => return Ok(documents),
             Some(Err(error)) => {
                 let (line, column) = (error.line().max(1), error.column().max(1));
-                let place = Place { line, column, ..place };
+                let place = Location { line, column, ..place };
                 return Err(Error::Syntax { place, message: message(&error) });
             }
             Some(Ok(IgnoredAny)) => {
@@ -36,8 +36,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Raw>, Error> {
     }
 }
 
-/// Moves a place to the end of the text that starts there.
-fn advance(place: &mut Place, text: &str) {
+/// Moves `place` to the end of `text`, which starts there.
+fn advance(place: &mut Location, text: &str) {
     let lines = text.bytes().filter(|byte| *byte == b'\n').count();
     if lines > 0 {
         place.line += lines;
@@ -54,7 +54,7 @@ fn message(error: &serde_json::Error) -> String {
     text.strip_suffix(&place).unwrap_or(&text).to_owned()
 }
 
-fn read(text: &str, start: Place) -> Result<Value, Error> {
+fn read(text: &str, start: Location) -> Result<Value, Error> {
     let mut fault = None;
     let seed = Node { depth: 1, fault: &mut fault };
     let mut parser = serde_json::Deserializer::from_str(text);
@@ -68,17 +68,17 @@ fn read(text: &str, start: Place) -> Result<Value, Error> {
         1 => start.column + error.column().max(1) - 1,
         _ => error.column().max(1),
     };
-    let place = Place { document: start.document, line: start.line + line - 1, column };
+    let place = Location { document: start.document, line: start.line + line - 1, column };
     Err(match fault {
-        Some(Fault::TwiceSeen(key)) => Error::DuplicateKey { place, key, first: None },
+        Some(Fault::DuplicateKey(key)) => Error::DuplicateKey { place, key, first: None },
         Some(Fault::Depth) => Error::TooDeep { place },
         None => Error::Syntax { place, message: message(&error) },
     })
 }
 
-/// What the seed refuses and `serde_json` would not.
+/// The problems that the seed rejects but `serde_json` would accept.
 enum Fault {
-    TwiceSeen(String),
+    DuplicateKey(String),
     Depth,
 }
 
@@ -157,7 +157,7 @@ impl<'de> Visitor<'de> for Node<'_> {
         let mut entries = Map::new();
         while let Some(key) = source.next_key::<String>()? {
             if entries.contains_key(&key) {
-                *self.fault = Some(Fault::TwiceSeen(key));
+                *self.fault = Some(Fault::DuplicateKey(key));
                 return Err(serde::de::Error::custom("duplicate key"));
             }
             let value =

@@ -4,12 +4,12 @@
 
 use serde_json::{Number, Value};
 
-/// A scalar that has no counterpart in JSON, or not the type that its tag names.
+/// The error for a scalar that has no JSON equivalent or does not match its tag.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unfit(pub(super) String);
+pub(super) struct InvalidScalar(pub(super) String);
 
-/// The meaning of a plain scalar without a tag.
-pub(super) fn resolve(text: &str) -> Result<Value, Unfit> {
+/// Resolves a plain scalar without a tag.
+pub(super) fn resolve(text: &str) -> Result<Value, InvalidScalar> {
     Ok(match text {
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
@@ -20,7 +20,7 @@ pub(super) fn resolve(text: &str) -> Result<Value, Unfit> {
         }
         ".nan" | ".NaN" | ".NAN" | ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF"
         | "-.inf" | "-.Inf" | "-.INF" => {
-            return Err(Unfit(format!(
+            return Err(InvalidScalar(format!(
                 "{text} has no counterpart in JSON; put it in quotes if it is meant as a string"
             )));
         }
@@ -28,13 +28,13 @@ pub(super) fn resolve(text: &str) -> Result<Value, Unfit> {
     })
 }
 
-/// The meaning of a scalar with a tag of the YAML core schema, such as `int` for `!!int`.
-pub(super) fn resolve_tagged(tag: &str, text: &str) -> Result<Value, Unfit> {
+/// Resolves a scalar with a tag of the YAML core schema, such as `int` for `!!int`.
+pub(super) fn resolve_tagged(tag: &str, text: &str) -> Result<Value, InvalidScalar> {
     if matches!(tag, "str" | "timestamp" | "merge") {
         return Ok(text.into());
     }
     if tag == "binary" {
-        return Err(Unfit(
+        return Err(InvalidScalar(
             "!!binary has no counterpart in JSON; write the base64 text without the tag".into(),
         ));
     }
@@ -46,23 +46,27 @@ pub(super) fn resolve_tagged(tag: &str, text: &str) -> Result<Value, Unfit> {
         "float" => value.is_number(),
         _ => return Ok(text.into()),
     };
-    if fits { Ok(value) } else { Err(Unfit(format!("{text:?} is no value for the tag !!{tag}"))) }
+    if fits {
+        Ok(value)
+    } else {
+        Err(InvalidScalar(format!("{text:?} is not a valid value for the tag !!{tag}")))
+    }
 }
 
-/// A mapping key as the text that JSON wants.
-pub(super) fn key(value: &Value) -> Result<String, Unfit> {
+/// Converts a mapping key to the string that JSON requires.
+pub(super) fn key(value: &Value) -> Result<String, InvalidScalar> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(flag) => Ok(flag.to_string()),
         Value::Number(number) => Ok(match number.as_f64() {
-            Some(float) if number.is_f64() => show_float(float),
+            Some(float) if number.is_f64() => format_float(float),
             _ => number.to_string(),
         }),
-        Value::Null => {
-            Err(Unfit("an empty key (null) has no counterpart in JSON; put it in quotes".into()))
-        }
+        Value::Null => Err(InvalidScalar(
+            "an empty key (null) has no counterpart in JSON; put it in quotes".into(),
+        )),
         Value::Array(_) | Value::Object(_) => {
-            Err(Unfit("a key must be a string, found a list or an object".into()))
+            Err(InvalidScalar("a key must be a string, found a list or an object".into()))
         }
     }
 }
@@ -125,17 +129,17 @@ fn is_decimal(text: &str) -> bool {
 
 /// A float as Go writes it into JSON, where `1.0` is `1`.
 fn float(text: &str) -> Option<Number> {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
     let value: f64 = text.parse().ok()?;
-    if value.fract() == 0.0 && value.abs() <= EXACT {
+    if value.fract() == 0.0 && value.abs() <= MAX_EXACT_INTEGER {
         return Some(Number::from(value as i64));
     }
-    // `None` when it is infinite: then it is a text, as for Go.
+    // `None` if the value is infinite. It then stays a string, as in Go.
     Number::from_f64(value)
 }
 
 /// A float key as Go's `strconv.FormatFloat(x, 'g', -1, 32)` writes it.
-fn show_float(value: f64) -> String {
+fn format_float(value: f64) -> String {
     let narrow = value as f32;
     let text = format!("{narrow:e}");
     let Some((mantissa, exponent)) = text.split_once('e') else {

@@ -134,10 +134,10 @@ fn json_documents_follow_each_other() {
 
 #[test]
 fn a_key_that_stands_twice_is_refused_with_both_places() {
-    insta::assert_snapshot!(error("a: 1\nb:\n  c: 1\n  d: 2\n  c: 3\n"), @r#"document 1, line 5, column 3: the key "c" stands here for the second time (first in line 3); remove one of the two"#);
-    insta::assert_snapshot!(error("{\"a\": 1,\n\"b\": {\"c\": 1, \"c\": 2}}"), @r#"document 1, line 2, column 17: the key "c" stands here for the second time; remove one of the two"#);
+    insta::assert_snapshot!(error("a: 1\nb:\n  c: 1\n  d: 2\n  c: 3\n"), @r#"document 1, line 5, column 3: the key "c" appears twice (first in line 3); remove one of the two"#);
+    insta::assert_snapshot!(error("{\"a\": 1,\n\"b\": {\"c\": 1, \"c\": 2}}"), @r#"document 1, line 2, column 17: the key "c" appears twice; remove one of the two"#);
     // As texts, these keys are equal.
-    insta::assert_snapshot!(error("1: a\n'1': b\n"), @r#"document 1, line 2, column 1: the key "1" stands here for the second time (first in line 1); remove one of the two"#);
+    insta::assert_snapshot!(error("1: a\n'1': b\n"), @r#"document 1, line 2, column 1: the key "1" appears twice (first in line 1); remove one of the two"#);
 }
 
 #[test]
@@ -162,7 +162,7 @@ quoted: {'<<': 1}
         })]
     );
     insta::assert_snapshot!(error("<<: 1"), @"document 1, line 1, column 5: the merge key << needs a mapping, an alias of one, or a list of those");
-    insta::assert_snapshot!(error("a: &a [*a]"), @"document 1, line 1, column 8: the alias stands inside of what it stands for");
+    insta::assert_snapshot!(error("a: &a [*a]"), @"document 1, line 1, column 8: the alias refers to a node that contains it");
     insta::assert_snapshot!(error("a: *b"), @"document 1, line 1, column 4: while parsing node, found unknown anchor");
 }
 
@@ -178,8 +178,8 @@ fn alias_bombs_end_at_the_limit() {
         let before = format!("*a{}, ", level - 1).repeat(10);
         laughs.push_str(&format!("a{level}: &a{level} [{before}]\n"));
     }
-    assert!(matches!(parse_documents(laughs.as_bytes()), Err(Error::Expands { .. })));
-    // A long line of anchors in anchors would remember the rest of the text again and again.
+    assert!(matches!(parse_documents(laughs.as_bytes()), Err(Error::AliasExpansion { .. })));
+    // Deeply nested anchors would each keep a copy of the rest of the text.
     let nested = format!("a: {}{}", "[&x ".repeat(90), "x, ".repeat(20_000) + &"]".repeat(90));
     assert!(matches!(parse_documents(nested.as_bytes()), Err(Error::TooManyCopies { .. })));
     // Each alias one level deeper than the one before.
@@ -230,7 +230,7 @@ fn size_and_encoding_are_checked_first() {
     let mut utf16: Vec<u8> = "\u{feff}a: ü\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(parse_documents(&utf16).unwrap()[0].value, json!({"a": "ü"}));
     utf16.push(0);
-    insta::assert_snapshot!(parse_documents(&utf16).unwrap_err(), @"the text begins with the mark of UTF-16 and is damaged; save the file as UTF-8");
+    insta::assert_snapshot!(parse_documents(&utf16).unwrap_err(), @"the text has a UTF-16 byte order mark but is not valid UTF-16; save the file as UTF-8");
     let limit = format!("a: {}", "x".repeat(MAX_BYTES - 3));
     assert_eq!(values(&limit)[0]["a"].as_str().map(str::len), Some(MAX_BYTES - 3));
 }
@@ -239,14 +239,14 @@ fn size_and_encoding_are_checked_first() {
 fn syntax_errors_name_the_place() {
     insta::assert_snapshot!(error("a: 1\n---\nb: [1, 2\nc: 3\n"), @"document 2, line 4, column 2: illegal placement of ':' indicator");
     insta::assert_snapshot!(error("a: 1\n\tb: 2\n"), @"document 1, line 2, column 1: YAML does not take tabs as indentation; use spaces");
-    insta::assert_snapshot!(error("a:\n  b:\u{a0}1\n  c: 2\n"), @"document 1, line 2, column 5: a no-break space is no space to YAML; type an ordinary one");
+    insta::assert_snapshot!(error("a:\n  b:\u{a0}1\n  c: 2\n"), @"document 1, line 2, column 5: YAML does not treat a no-break space as a space; type an ordinary one");
     insta::assert_snapshot!(error("a: b: c"), @"document 1, line 1, column 5: mapping values are not allowed in this context");
     insta::assert_snapshot!(error("just words"), @"document 1, line 1, column 1: a manifest must be an object with apiVersion, kind, metadata and spec; found a string");
     insta::assert_snapshot!(error("- a\n- b\n"), @"document 1, line 1, column 1: a manifest must be an object with apiVersion, kind, metadata and spec; found a list");
     insta::assert_snapshot!(error("[1, 2]"), @"document 1, line 1, column 1: a manifest must be an object with apiVersion, kind, metadata and spec; found a list");
     insta::assert_snapshot!(error("a: .nan"), @"document 1, line 1, column 4: .nan has no counterpart in JSON; put it in quotes if it is meant as a string");
     insta::assert_snapshot!(error("a: !!binary aGk="), @"document 1, line 1, column 13: !!binary has no counterpart in JSON; write the base64 text without the tag");
-    insta::assert_snapshot!(error("a: !!int x"), @r#"document 1, line 1, column 10: "x" is no value for the tag !!int"#);
+    insta::assert_snapshot!(error("a: !!int x"), @r#"document 1, line 1, column 10: "x" is not a valid value for the tag !!int"#);
 }
 
 proptest! {

@@ -12,18 +12,18 @@ use serde_saphyr::granit_parser::{
 };
 
 use super::budget::CopyBudget;
-use super::scalar::{self, Unfit};
-use super::{Dialect, Error, MAX_BYTES, MAX_DEPTH, Place, Raw};
+use super::scalar::{self, InvalidScalar};
+use super::{Dialect, Error, Location, MAX_BYTES, MAX_DEPTH, RawDocument};
 
 /// Reads every document of a text; an empty one is null.
 pub(super) fn parse(
     text: &str,
     dialect: Dialect,
     budget: &mut CopyBudget,
-) -> Result<Vec<Raw>, Error> {
+) -> Result<Vec<RawDocument>, Error> {
     let options = granit_parser::options! {
         emit_comments: false,
-        // As libyaml, which the upstream tools use.
+        // Match libyaml, which the upstream tools use.
         block_scalar_eof_without_line_feed: true,
         // Deeper than the composer goes, so that its own error comes first.
         flow_nesting_limit: MAX_DEPTH + 10,
@@ -37,34 +37,37 @@ pub(super) fn parse(
         added: 0,
         budget,
     };
-    composer.stream().map_err(|error| with_cause(text, error))
+    composer.stream().map_err(|error| explain_bad_whitespace(text, error))
 }
 
-/// Names the space that is none as the cause, in its own line: the scanner stops next to it.
-fn with_cause(text: &str, error: Error) -> Error {
-    const NO_BREAK: char = '\u{a0}';
+/// Replaces a syntax error with a clearer one if a tab or no-break space is nearby. The scanner may
+/// stop on an adjacent line.
+fn explain_bad_whitespace(text: &str, error: Error) -> Error {
+    const NO_BREAK_SPACE: char = '\u{a0}';
     let Error::Syntax { place, .. } = &error else { return error };
     let near = text.lines().enumerate().skip(place.line.saturating_sub(2)).take(3);
-    let mut odd = near.flat_map(|(index, line)| {
-        let indentation = line.chars().take_while(|one| one.is_whitespace()).count();
-        let is_odd = move |(column, one): &(usize, char)| {
-            *one == NO_BREAK || (*one == '\t' && *column < indentation)
+    let mut suspect = near.flat_map(|(index, line)| {
+        let indentation = line.chars().take_while(|c| c.is_whitespace()).count();
+        let is_suspect = move |(column, c): &(usize, char)| {
+            *c == NO_BREAK_SPACE || (*c == '\t' && *column < indentation)
         };
-        let found = line.chars().enumerate().find(is_odd);
-        found.filter(|_| !line.trim().is_empty()).map(|(column, odd)| (index + 1, column + 1, odd))
+        let found = line.chars().enumerate().find(is_suspect);
+        found
+            .filter(|_| !line.trim().is_empty())
+            .map(|(column, suspect)| (index + 1, column + 1, suspect))
     });
-    let Some((line, column, odd)) = odd.next() else { return error };
-    let message = match odd {
-        NO_BREAK => "a no-break space is no space to YAML; type an ordinary one",
+    let Some((line, column, suspect)) = suspect.next() else { return error };
+    let message = match suspect {
+        NO_BREAK_SPACE => "YAML does not treat a no-break space as a space; type an ordinary one",
         _ => "YAML does not take tabs as indentation; use spaces",
     };
-    Error::Syntax { place: Place { line, column, ..*place }, message: message.into() }
+    Error::Syntax { place: Location { line, column, ..*place }, message: message.into() }
 }
 
 /// A composed node.
 struct Node {
     value: Value,
-    /// About how many bytes it has as JSON.
+    /// The approximate size as JSON, in bytes.
     size: usize,
     /// How many levels it nests, 0 for a scalar.
     height: usize,
@@ -75,15 +78,15 @@ struct Composer<'t> {
     dialect: Dialect,
     /// The number of the document that is being read.
     number: usize,
-    /// What each anchor of this document stands for; `None` while its node is being read.
+    /// The node of each anchor in this document; `None` while the node is being read.
     anchors: BTreeMap<usize, Option<Node>>,
-    /// The size of what its aliases have added so far.
+    /// The bytes that aliases have added to this document.
     added: usize,
     budget: &'t mut CopyBudget,
 }
 
 impl<'t> Composer<'t> {
-    fn stream(&mut self) -> Result<Vec<Raw>, Error> {
+    fn stream(&mut self) -> Result<Vec<RawDocument>, Error> {
         let mut documents = Vec::new();
         loop {
             let (event, span) = self.next()?;
@@ -144,19 +147,19 @@ impl<'t> Composer<'t> {
         tag: Option<Cow<'t, Tag>>,
         span: &Span,
     ) -> Result<Node, Error> {
-        const CORE: &str = "tag:yaml.org,2002:";
+        const CORE_TAG_PREFIX: &str = "tag:yaml.org,2002:";
         let value = match tag {
             None if self.dialect == Dialect::Python && ["y", "Y", "n", "N"].contains(&text) => {
                 Ok(text.into())
             }
             None if style == ScalarStyle::Plain => scalar::resolve(text),
             None => Ok(text.into()),
-            Some(tag) => match tag.suffix_in_namespace(CORE) {
+            Some(tag) => match tag.suffix_in_namespace(CORE_TAG_PREFIX) {
                 Some(core) => scalar::resolve_tagged(&core, text),
                 None => Ok(text.into()),
             },
         };
-        let value = value.map_err(|unfit| self.no_json(unfit, span))?;
+        let value = value.map_err(|error| self.no_json(error, span))?;
         let size = match &value {
             Value::String(text) => text.len() + 3,
             _ => 5,
@@ -196,10 +199,10 @@ impl<'t> Composer<'t> {
             size += key.size + value.size;
             mapping.height = mapping.height.max(value.height);
             if merges {
-                mapping.merge(value.value).map_err(|unfit| self.no_json(unfit, &value_span))?;
+                mapping.merge(value.value).map_err(|error| self.no_json(error, &value_span))?;
                 continue;
             }
-            let key = scalar::key(&key.value).map_err(|unfit| self.no_json(unfit, &span))?;
+            let key = scalar::key(&key.value).map_err(|error| self.no_json(error, &span))?;
             if let Err(first) = mapping.insert(&key, value.value, span.start.line()) {
                 return Err(Error::DuplicateKey {
                     place: self.place(&span),
@@ -216,14 +219,14 @@ impl<'t> Composer<'t> {
         let Some(Some(node)) = self.anchors.get(&id) else {
             return Err(Error::Syntax {
                 place: self.place(span),
-                message: "the alias stands inside of what it stands for".into(),
+                message: "the alias refers to a node that contains it".into(),
             });
         };
         let place = self.place(span);
         self.check_depth(depth + node.height, span)?;
         self.added += node.size;
         if self.added > MAX_BYTES {
-            return Err(Error::Expands { place });
+            return Err(Error::AliasExpansion { place });
         }
         Ok(Node { value: self.budget.copy(&node.value, place)?, ..*node })
     }
@@ -235,22 +238,22 @@ impl<'t> Composer<'t> {
         Ok(())
     }
 
-    fn place(&self, span: &Span) -> Place {
-        Place {
+    fn place(&self, span: &Span) -> Location {
+        Location {
             document: self.number,
             line: span.start.line().max(1),
             column: span.start.col() + 1,
         }
     }
 
-    fn no_json(&self, unfit: Unfit, span: &Span) -> Error {
-        Error::NoJson { place: self.place(span), what: unfit.0 }
+    fn no_json(&self, error: InvalidScalar, span: &Span) -> Error {
+        Error::NoJson { place: self.place(span), message: error.0 }
     }
 
     fn syntax(&self, error: &ScanError) -> Error {
         let mark = error.marker();
         Error::Syntax {
-            place: Place {
+            place: Location {
                 document: self.number,
                 line: mark.line().max(1),
                 column: mark.col() + 1,
@@ -280,7 +283,7 @@ struct Mapping {
 }
 
 impl Mapping {
-    /// Adds an entry, or answers with the line where its key stands already.
+    /// Adds an entry. If the key exists, returns the line of its first occurrence.
     fn insert(&mut self, key: &str, value: Value, line: usize) -> Result<(), usize> {
         if self.entries.contains_key(key) {
             let index = self.entries.keys().position(|known| known == key);
@@ -291,7 +294,7 @@ impl Mapping {
         Ok(())
     }
 
-    fn merge(&mut self, value: Value) -> Result<(), Unfit> {
+    fn merge(&mut self, value: Value) -> Result<(), InvalidScalar> {
         match value {
             Value::Object(entries) => self.merged.push(entries),
             Value::Array(items) if items.iter().all(Value::is_object) => {
@@ -300,7 +303,7 @@ impl Mapping {
                 }
             }
             _ => {
-                return Err(Unfit(
+                return Err(InvalidScalar(
                     "the merge key << needs a mapping, an alias of one, or a list of those".into(),
                 ));
             }
@@ -308,7 +311,7 @@ impl Mapping {
         Ok(())
     }
 
-    /// Own keys win over merged ones, earlier merged ones over later ones.
+    /// The mapping's own keys override merged keys, and earlier merges override later ones.
     fn finish(mut self) -> Map<String, Value> {
         for (key, value) in self.merged.into_iter().flatten() {
             if !self.entries.contains_key(&key) {

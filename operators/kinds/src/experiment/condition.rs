@@ -6,26 +6,28 @@ use std::panic::catch_unwind;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The longest path that is evaluated. What is longer matches nothing: it could nest deeper than the stack.
-pub(crate) const LONGEST: usize = 512;
+/// Maximum length of a path. A longer path matches nothing, because its nesting could overflow
+/// the stack.
+pub(crate) const MAX_PATH_BYTES: usize = 512;
 
-/// What a condition has found. Conditions of jobs say why they hold.
+/// The job condition that a path matched.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Match {
-    /// A word.
+    /// The condition's machine-readable reason.
     pub reason: String,
-    /// A sentence.
+    /// The condition's human-readable message.
     pub message: String,
 }
 
-/// What a path finds in an object: an object, or the first item of a list. Anything else is no match.
+/// Evaluates `path` on a JSON object. Only an object, or the first item of a list, counts as
+/// a match.
 #[must_use]
 pub fn find_match(object: &str, path: &str) -> Option<Match> {
-    if path.is_empty() || path.len() > LONGEST {
+    if path.is_empty() || path.len() > MAX_PATH_BYTES {
         return None;
     }
-    // The path is somebody's own, and the leader must not fall over it.
+    // The path is user input and must not crash the leader.
     let found = catch_unwind(|| gjson::get(object, path).json().to_owned()).ok()?;
     let found: Value = serde_json::from_str(&found).ok()?;
     let first = match found {

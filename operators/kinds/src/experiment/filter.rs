@@ -1,34 +1,36 @@
-//! Katib's filters are regular expressions of RE2, which takes some characters literally that Rust's want escaped.
+//! Translates Katib's metric filters, which are RE2 expressions. RE2 treats some characters as
+//! literals that Rust's `regex` requires to be escaped.
 
-/// The same expression for Rust's `regex`: a brace that does not repeat anything, and a bracket in a class, stand for themselves.
+/// Converts an RE2 expression for Rust's `regex`: escapes braces that are not repetitions, and `[`
+/// inside a class.
 #[must_use]
 pub fn filter(re2: &str) -> String {
-    let (mut done, mut in_class, mut rest) = (String::new(), false, re2);
+    let (mut output, mut in_class, mut rest) = (String::new(), false, re2);
     while let Some(next) = rest.chars().next() {
-        let mut taken = next.len_utf8();
+        let mut token_len = next.len_utf8();
         match next {
-            '\\' => taken += rest[1..].chars().next().map_or(0, char::len_utf8),
-            '[' if in_class && !rest.starts_with("[:") => done.push('\\'),
+            '\\' => token_len += rest[1..].chars().next().map_or(0, char::len_utf8),
+            '[' if in_class && !rest.starts_with("[:") => output.push('\\'),
             '[' if !in_class => {
                 in_class = true;
-                // The first character of a class is in it, also if it is a bracket.
-                taken += usize::from(rest[taken..].starts_with('^'));
-                taken += usize::from(rest[taken..].starts_with(']'));
+                // The first character of a class is a literal, even if it is `]`.
+                token_len += usize::from(rest[token_len..].starts_with('^'));
+                token_len += usize::from(rest[token_len..].starts_with(']'));
             }
-            // The end of a name such as [:alpha:].
-            '[' => taken = rest.find(":]").map_or(taken, |end| end + 2),
+            // Skip to the end of a class name such as [:alpha:].
+            '[' => token_len = rest.find(":]").map_or(token_len, |end| end + 2),
             ']' => in_class = false,
-            '{' if !in_class && (done.is_empty() || !repeats(rest)) => done.push('\\'),
+            '{' if !in_class && (output.is_empty() || !is_repetition(rest)) => output.push('\\'),
             _ => {}
         }
-        done.push_str(&rest[..taken]);
-        rest = &rest[taken..];
+        output.push_str(&rest[..token_len]);
+        rest = &rest[token_len..];
     }
-    done
+    output
 }
 
 /// Whether a text begins with `{2}`, `{2,}` or `{2,3}`.
-fn repeats(text: &str) -> bool {
+fn is_repetition(text: &str) -> bool {
     let inner = text[1..].split_once('}').map(|(inner, _)| inner);
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     inner.is_some_and(|inner| match inner.split_once(',') {

@@ -1,4 +1,4 @@
-//! An experiment as the search for its parameters sees it.
+//! Converts an experiment's spec into the search description of `muster-tuning`.
 
 use muster_tuning::{
     Architecture, Description, Distribution, Goal, Kind, Operation, Parameter, Setting,
@@ -9,19 +9,21 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn all(list: &Value) -> impl Iterator<Item = &Value> {
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// The value that counts of a metric that a trial has told.
+/// Returns the value of an observed metric that the objective's strategy selects.
 #[must_use]
-pub fn counted<'o>(objective: &Value, observed: &'o Value) -> Option<&'o str> {
-    let strategy = all(&objective["metricStrategies"]).find(|one| one["name"] == observed["name"]);
-    let strategy = strategy.and_then(|one| one["value"].as_str());
+pub fn metric_value<'o>(objective: &Value, observed: &'o Value) -> Option<&'o str> {
+    let strategy =
+        items(&objective["metricStrategies"]).find(|strategy| strategy["name"] == observed["name"]);
+    let strategy = strategy.and_then(|strategy| strategy["value"].as_str());
     observed[strategy.unwrap_or("latest")].as_str()
 }
 
-/// What is searched, from the `spec` of an experiment. What is missing or wrong there reads as not set.
+/// Builds the search description from an experiment's `spec`. Missing or invalid fields read
+/// as unset.
 #[must_use]
 pub fn description(spec: &Value) -> Description {
     let goal = match spec["objective"]["type"].as_str() {
@@ -29,24 +31,24 @@ pub fn description(spec: &Value) -> Description {
         _ => Goal::Minimize,
     };
     let nas = &spec["nasConfig"];
-    let operation = |one: &Value| Operation {
-        kind: text(&one["operationType"]),
-        parameters: all(&one["parameters"]).map(parameter).collect(),
+    let operation = |operation: &Value| Operation {
+        kind: text(&operation["operationType"]),
+        parameters: items(&operation["parameters"]).map(parameter).collect(),
     };
     let graph = &nas["graphConfig"];
     let number =
         |value: &Value| u32::try_from(value.as_u64().unwrap_or_default()).unwrap_or(u32::MAX);
     let architecture = nas.is_object().then(|| Architecture {
         layers: number(&graph["numLayers"]),
-        input_sizes: all(&graph["inputSizes"]).map(number).collect(),
-        output_sizes: all(&graph["outputSizes"]).map(number).collect(),
-        operations: all(&nas["operations"]).map(operation).collect(),
+        input_sizes: items(&graph["inputSizes"]).map(number).collect(),
+        output_sizes: items(&graph["outputSizes"]).map(number).collect(),
+        operations: items(&nas["operations"]).map(operation).collect(),
     });
     Description {
         algorithm: text(&spec["algorithm"]["algorithmName"]),
         settings: settings(&spec["algorithm"]),
         goal,
-        parameters: all(&spec["parameters"]).map(parameter).collect(),
+        parameters: items(&spec["parameters"]).map(parameter).collect(),
         architecture,
         max_trials: spec["maxTrialCount"].as_u64(),
     }
@@ -55,8 +57,8 @@ pub fn description(spec: &Value) -> Description {
 /// The settings of `algorithm` or `earlyStopping`.
 #[must_use]
 pub fn settings(algorithm: &Value) -> Vec<Setting> {
-    let all = all(&algorithm["algorithmSettings"]);
-    all.map(|one| Setting::new(text(&one["name"]), text(&one["value"]))).collect()
+    let items = items(&algorithm["algorithmSettings"]);
+    items.map(|setting| Setting::new(text(&setting["name"]), text(&setting["value"]))).collect()
 }
 
 fn parameter(parameter: &Value) -> Parameter {
@@ -72,7 +74,7 @@ fn parameter(parameter: &Value) -> Parameter {
         min: text(&space["min"]),
         max: text(&space["max"]),
         step: text(&space["step"]),
-        list: all(&space["list"]).map(text).collect(),
+        list: items(&space["list"]).map(text).collect(),
         distribution: match space["distribution"].as_str() {
             Some("logUniform") => Distribution::LogUniform,
             Some("normal") => Distribution::Normal,

@@ -1,27 +1,28 @@
-//! The specifications of an experiment and of a trial, as they are stored: checked, and with defaults.
+//! The specs of experiments and trials as stored: validated, with defaults filled in.
 
 use muster_model::annotations::ExperimentOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// `spec` of an Experiment, but for what is searched: see [`super::description`].
+/// The `spec` of an Experiment, except for the search space: see [`super::description`].
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ExperimentSpec {
-    /// What is to be reached.
+    /// The metric to optimize.
     pub objective: Objective,
-    /// Who suggests what to try.
+    /// The algorithm that suggests parameters.
     pub algorithm: Algorithm,
-    /// Who stops what is hopeless.
+    /// The algorithm that stops unpromising trials.
     pub early_stopping: Option<Algorithm>,
     /// How many trials run at a time.
-    #[serde(default = "three")]
+    #[serde(default = "default_parallel_trial_count")]
     pub parallel_trial_count: u32,
-    /// After how many trials it ends; none: when the goal is reached, or nothing is left to try.
+    /// The maximum number of trials. Without it, the experiment runs until the goal is reached or
+    /// the search space is exhausted.
     pub max_trial_count: Option<u32>,
-    /// After how many failures it fails.
+    /// The number of failed trials at which the experiment fails.
     pub max_failed_trial_count: Option<u32>,
-    /// What can be done after its end.
+    /// Whether the experiment can be resumed after it has finished.
     #[serde(default)]
     pub resume_policy: ResumePolicy,
     /// Where the metrics come from.
@@ -31,7 +32,7 @@ pub struct ExperimentSpec {
     pub trial_template: TrialTemplate,
 }
 
-fn three() -> u32 {
+fn default_parallel_trial_count() -> u32 {
     3
 }
 
@@ -39,49 +40,49 @@ fn three() -> u32 {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Objective {
-    /// Which way is better.
+    /// Whether to minimize or maximize the metric.
     pub r#type: ObjectiveType,
-    /// What is good enough.
+    /// The value at which the experiment succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<f64>,
-    /// The metric that counts.
+    /// The name of the metric to optimize.
     pub objective_metric_name: String,
-    /// Other metrics that are kept.
+    /// Other metrics to record.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub additional_metric_names: Vec<String>,
-    /// Which of its values stands for a metric.
+    /// How each metric's reported values are reduced to one.
     #[serde(default)]
     pub metric_strategies: Vec<Strategy>,
 }
 
-/// Which way is better.
+/// The direction of optimization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ObjectiveType {
-    /// Less is.
+    /// Lower values are better.
     Minimize,
-    /// More is.
+    /// Higher values are better.
     Maximize,
 }
 
-/// Which of its values stands for a metric.
+/// How one metric's reported values are reduced to one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Strategy {
-    /// The metric.
+    /// The name of the metric.
     pub name: String,
-    /// The value.
+    /// Which reported value to use.
     pub value: StrategyKind,
 }
 
-/// See [`Strategy`].
+/// Which of a metric's reported values to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StrategyKind {
-    /// The least.
+    /// The smallest value.
     Min,
-    /// The greatest.
+    /// The largest value.
     Max,
-    /// The last.
+    /// The most recent value.
     Latest,
 }
 
@@ -89,58 +90,58 @@ pub enum StrategyKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Algorithm {
-    /// Its name.
+    /// The name of the algorithm.
     pub algorithm_name: String,
-    /// Its settings.
+    /// The settings of the algorithm.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub algorithm_settings: Vec<Setting>,
 }
 
-/// What an early stopping service says: a trial is stopped when all of its rules hold.
+/// A rule from an early stopping service. A trial is stopped when all of its rules hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoppingRule {
-    /// The metric.
+    /// The name of the metric.
     pub name: String,
-    /// What that is compared with.
+    /// The threshold to compare the metric with.
     pub value: String,
-    /// How.
+    /// The comparison that must hold.
     pub comparison: Comparison,
-    /// From which report on.
+    /// The number of the first report to which the rule applies.
     pub start_step: u64,
 }
 
-/// What a metric is, beside the value of a rule that holds.
+/// How a stopping rule compares the metric with its threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Comparison {
-    /// Less.
+    /// The metric is below the threshold.
     Less,
-    /// The same.
+    /// The metric equals the threshold.
     Equal,
-    /// Greater.
+    /// The metric is above the threshold.
     Greater,
 }
 
 /// A setting of an algorithm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
-    /// Its name.
+    /// The name of the setting.
     pub name: String,
-    /// Its value.
+    /// The value of the setting.
     #[serde(default)]
     pub value: String,
 }
 
-/// What can be done with an experiment that has ended because it has used up its trials.
+/// Whether an experiment that reached `maxTrialCount` can be resumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ResumePolicy {
-    /// Nothing.
+    /// The experiment cannot be resumed.
     #[default]
     Never,
-    /// It goes on when it may have more.
+    /// The experiment resumes when `maxTrialCount` is raised.
     LongRunning,
-    /// Likewise.
+    /// Behaves like `LongRunning`.
     FromVolume,
 }
 
@@ -148,24 +149,24 @@ pub enum ResumePolicy {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TrialTemplate {
-    /// Whether the job of a trial stays after its end.
+    /// Whether to keep a trial's job after it has finished.
     #[serde(default)]
     pub retain: bool,
-    /// The job.
+    /// The inline job template.
     pub trial_spec: Option<Value>,
-    /// Where the job is described instead.
+    /// The ConfigMap entry that holds the template, if it is not inline.
     pub config_map: Option<ConfigMapSource>,
-    /// What is filled in.
+    /// The parameters to substitute into the template.
     #[serde(default)]
     pub trial_parameters: Vec<TrialParameter>,
     /// The container that reports metrics.
     pub primary_container_name: String,
-    /// The labels of the pod that it is in.
+    /// The labels of the pod that has the primary container.
     #[serde(default)]
     pub primary_pod_labels: Value,
-    /// When the job has succeeded, as a GJSON path.
+    /// The GJSON path that matches when the job has succeeded.
     pub success_condition: String,
-    /// When it has failed, likewise.
+    /// The GJSON path that matches when the job has failed.
     pub failure_condition: String,
 }
 
@@ -173,29 +174,29 @@ pub struct TrialTemplate {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigMapSource {
-    /// Its name.
+    /// The name of the ConfigMap.
     pub config_map_name: String,
-    /// Its namespace.
+    /// The namespace of the ConfigMap.
     pub config_map_namespace: String,
     /// The entry's key.
     pub template_path: String,
 }
 
-/// What takes the place of `${trialParameters.NAME}` in a template.
+/// Defines the value of `${trialParameters.NAME}` in a template.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct TrialParameter {
-    /// Its name in the template.
+    /// The `NAME` in the placeholder.
     pub name: String,
-    /// A parameter of the experiment, or something of the trial, such as `${trialSpec.Name}`.
+    /// A parameter of the experiment, or trial metadata such as `${trialSpec.Name}`.
     pub reference: String,
 }
 
-/// What a trial tries.
+/// The value of one parameter in a trial.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The parameter.
+    /// The name of the parameter.
     pub name: String,
-    /// Its value.
+    /// The value that the trial uses.
     pub value: String,
 }
 
@@ -205,9 +206,9 @@ pub struct Assignment {
 pub struct TrialSpec {
     /// See [`ExperimentSpec::objective`].
     pub objective: Objective,
-    /// What it tries.
+    /// The parameter values of this trial.
     pub parameter_assignments: Vec<Assignment>,
-    /// Its job.
+    /// The manifest of the trial's job.
     pub run_spec: Value,
     /// See [`TrialTemplate::retain`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -228,11 +229,11 @@ pub struct TrialSpec {
 }
 
 impl Objective {
-    /// Which of its values stands for a metric.
+    /// Returns the strategy for a metric.
     #[must_use]
     pub fn strategy(&self, metric: &str) -> StrategyKind {
-        let said = self.metric_strategies.iter().find(|one| one.name == metric);
-        said.map_or_else(|| self.r#type.strategy(), |one| one.value)
+        let explicit = self.metric_strategies.iter().find(|strategy| strategy.name == metric);
+        explicit.map_or_else(|| self.r#type.strategy(), |strategy| strategy.value)
     }
 
     /// Whether a value is better than another.
@@ -244,7 +245,7 @@ impl Objective {
         }
     }
 
-    /// Whether a value is good enough.
+    /// Whether a value reaches the goal.
     #[must_use]
     pub fn is_reached(&self, value: f64) -> bool {
         self.goal.is_some_and(|goal| !value.is_nan() && !self.is_better(goal, value))
@@ -252,7 +253,7 @@ impl Objective {
 }
 
 impl ObjectiveType {
-    /// The value of a metric that counts, unless somebody says otherwise.
+    /// Returns the default strategy for this direction.
     #[must_use]
     pub fn strategy(self) -> StrategyKind {
         match self {
@@ -262,16 +263,16 @@ impl ObjectiveType {
     }
 }
 
-/// The metrics that an experiment wants less or more of besides its objective, as its annotations name them.
+/// Returns the additional objectives that an experiment's annotations declare.
 #[must_use]
-pub fn further_objectives(experiment: &Value) -> Vec<Objective> {
+pub fn additional_objectives(experiment: &Value) -> Vec<Objective> {
     let ExperimentOptions { minimize, maximize, .. } = ExperimentOptions::of(experiment);
-    let ways = [(minimize, ObjectiveType::Minimize), (maximize, ObjectiveType::Maximize)];
+    let directions = [(minimize, ObjectiveType::Minimize), (maximize, ObjectiveType::Maximize)];
     let objective = &experiment["spec"]["objective"];
-    let named = ways.into_iter().flat_map(|(names, way)| {
+    let named = directions.into_iter().flat_map(|(names, direction)| {
         names.into_iter().filter(|name| objective["objectiveMetricName"] != *name).map(
             move |name| Objective {
-                r#type: way,
+                r#type: direction,
                 goal: None,
                 objective_metric_name: name.to_owned(),
                 additional_metric_names: Vec::new(),

@@ -1,4 +1,4 @@
-//! From the template of an experiment to the job of a trial.
+//! Renders an experiment's trial template into the job of a trial.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,56 +8,56 @@ use thiserror::Error;
 use super::spec::{Assignment, TrialParameter};
 use crate::document::parse_documents;
 
-/// What stands before the name of a parameter in a template, and what behind it.
-const OPEN: &str = "${trialParameters.";
-const CLOSE: char = '}';
-/// What a parameter can refer to beside those of the experiment.
-pub(crate) const META: &str = "${trialSpec.Name}, ${trialSpec.Namespace}, ${trialSpec.Kind}, ${trialSpec.APIVersion}, \
+/// The delimiters of a placeholder.
+const PLACEHOLDER_OPEN: &str = "${trialParameters.";
+const PLACEHOLDER_CLOSE: char = '}';
+/// The trial metadata that a parameter can refer to, for messages.
+pub(crate) const METADATA_REFERENCES: &str = "${trialSpec.Name}, ${trialSpec.Namespace}, ${trialSpec.Kind}, ${trialSpec.APIVersion}, \
                                ${trialSpec.Annotations[KEY]} or ${trialSpec.Labels[KEY]}";
 
-/// Where a template is written.
+/// A trial template, by source.
 #[derive(Debug, Clone, Copy)]
 pub enum TemplateText<'t> {
-    /// In the experiment: what is filled in stays text.
+    /// Inline in the experiment. Substituted values stay strings.
     Inline(&'t Value),
-    /// In a ConfigMap, as YAML: what is filled in can become a number.
+    /// YAML text from a ConfigMap. Substituted values may be parsed as numbers.
     Yaml(&'t str),
 }
 
 /// The name of a trial.
 #[derive(Debug, Clone, Copy)]
 pub struct TrialName<'t> {
-    /// Its namespace.
+    /// The namespace of the trial.
     pub namespace: &'t str,
-    /// Its name.
+    /// The name within the namespace.
     pub name: &'t str,
 }
 
-/// Why a template gives no job.
+/// Why a template cannot be rendered.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TemplateError {
     /// A parameter refers to something that the template does not have.
     #[error("{reference} refers to nothing in the template's own metadata")]
     NoMeta {
-        /// The reference.
+        /// The unresolved reference.
         reference: String,
     },
-    /// Nothing was suggested for a parameter.
+    /// The trial has no value for a parameter.
     #[error("unable to find parameter {reference} in the assignments of the trial")]
     NotAssigned {
-        /// The reference.
+        /// The name of the parameter.
         reference: String,
     },
-    /// It is no manifest.
-    #[error("the template is no manifest of one object: {why}")]
+    /// The rendered text is not a manifest of one object.
+    #[error("the template is not a manifest of one object: {reason}")]
     NoManifest {
-        /// Why.
-        why: String,
+        /// What is wrong with the text.
+        reason: String,
     },
 }
 
 impl TemplateText<'_> {
-    /// The names of the parameters that are to be filled in.
+    /// Returns the names of the template's placeholders.
     pub(crate) fn names(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         let mut note = |name: &str| {
@@ -65,13 +65,13 @@ impl TemplateText<'_> {
             None
         };
         match self {
-            Self::Inline(template) => drop(filled(template, &mut note)),
-            Self::Yaml(text) => drop(replaced(text, &mut note)),
+            Self::Inline(template) => drop(substitute_value(template, &mut note)),
+            Self::Yaml(text) => drop(substitute_text(text, &mut note)),
         }
         names
     }
 
-    /// The job of a trial.
+    /// Renders the job of a trial.
     ///
     /// # Errors
     /// See [`TemplateError`].
@@ -81,22 +81,23 @@ impl TemplateText<'_> {
         assignments: &[Assignment],
         trial: TrialName<'_>,
     ) -> Result<Value, TemplateError> {
-        let own = match self {
+        let unrendered = match self {
             Self::Inline(template) => (*template).clone(),
-            // Its own metadata, wherever placeholders stand: not every one of them is YAML.
+            // Only the metadata is needed here. Use a dummy value, because a placeholder is not
+            // valid YAML in every position.
             Self::Yaml(text) => {
-                parse(&replaced(text, &mut |_| Some("x".into()))).unwrap_or_default()
+                parse(&substitute_text(text, &mut |_| Some("x".into()))).unwrap_or_default()
             }
         };
         let mut values = BTreeMap::new();
         for parameter in parameters {
             let reference = &*parameter.reference;
-            let value = match meta(reference, &own, trial) {
+            let value = match resolve_metadata(reference, &unrendered, trial) {
                 Some(found) => found
                     .ok_or_else(|| TemplateError::NoMeta { reference: reference.to_owned() })?,
                 None => {
-                    let found = assignments.iter().find(|one| one.name == reference);
-                    let found = found.map(|one| one.value.clone());
+                    let found = assignments.iter().find(|assignment| assignment.name == reference);
+                    let found = found.map(|assignment| assignment.value.clone());
                     found.ok_or_else(|| TemplateError::NotAssigned {
                         reference: reference.to_owned(),
                     })?
@@ -106,11 +107,11 @@ impl TemplateText<'_> {
         }
         let mut value_of = |name: &str| values.get(name).cloned();
         let mut job = match self {
-            Self::Inline(template) => filled(template, &mut value_of),
-            Self::Yaml(text) => parse(&replaced(text, &mut value_of))?,
+            Self::Inline(template) => substitute_value(template, &mut value_of),
+            Self::Yaml(text) => parse(&substitute_text(text, &mut value_of))?,
         };
         if !job.is_object() {
-            return Err(TemplateError::NoManifest { why: "it has no fields".into() });
+            return Err(TemplateError::NoManifest { reason: "it has no fields".into() });
         }
         if !job["metadata"].is_object() {
             job["metadata"] = Value::Object(Map::new());
@@ -122,26 +123,31 @@ impl TemplateText<'_> {
 }
 
 fn parse(text: &str) -> Result<Value, TemplateError> {
-    let no_manifest = |why: String| TemplateError::NoManifest { why };
+    let no_manifest = |reason: String| TemplateError::NoManifest { reason };
     let documents =
         parse_documents(text.as_bytes()).map_err(|error| no_manifest(error.to_string()))?;
     let count = documents.len();
     let mut documents = documents.into_iter().map(|document| document.value);
     match (documents.next(), count) {
-        (Some(one), 1) => Ok(one),
+        (Some(document), 1) => Ok(document),
         _ => Err(no_manifest(format!("it has {count} documents"))),
     }
 }
 
-/// Whether a reference is one to the trial and not to a parameter.
-pub(crate) fn is_meta(reference: &str) -> bool {
+/// Whether a reference is to trial metadata rather than to a parameter.
+pub(crate) fn is_metadata_reference(reference: &str) -> bool {
     let name = TrialName { namespace: "", name: "" };
-    meta(reference, &Value::Null, name).is_some()
+    resolve_metadata(reference, &Value::Null, name).is_some()
 }
 
-/// What a reference to the trial means: `Some(None)` if the template does not have it. `None`: it is another reference.
-fn meta(reference: &str, template: &Value, trial: TrialName<'_>) -> Option<Option<String>> {
-    let key = reference.strip_prefix("${trialSpec.")?.strip_suffix(CLOSE)?;
+/// Resolves a reference to trial metadata. Returns `Some(None)` if the template lacks the field,
+/// and `None` if the reference is not to metadata.
+fn resolve_metadata(
+    reference: &str,
+    template: &Value,
+    trial: TrialName<'_>,
+) -> Option<Option<String>> {
+    let key = reference.strip_prefix("${trialSpec.")?.strip_suffix(PLACEHOLDER_CLOSE)?;
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let entry = |field: &str, map: &str| {
         let key = key.strip_prefix(field)?.strip_prefix('[')?.strip_suffix(']')?;
@@ -156,37 +162,37 @@ fn meta(reference: &str, template: &Value, trial: TrialName<'_>) -> Option<Optio
     }
 }
 
-/// A value with every placeholder in its texts and keys replaced.
-fn filled(value: &Value, value_of: &mut dyn FnMut(&str) -> Option<String>) -> Value {
+/// Replaces the placeholders in all strings and keys of a value.
+fn substitute_value(value: &Value, value_of: &mut dyn FnMut(&str) -> Option<String>) -> Value {
     match value {
-        Value::String(text) => replaced(text, value_of).into(),
-        Value::Array(items) => items.iter().map(|item| filled(item, value_of)).collect(),
+        Value::String(text) => substitute_text(text, value_of).into(),
+        Value::Array(items) => items.iter().map(|item| substitute_value(item, value_of)).collect(),
         Value::Object(fields) => {
-            let filled = fields.iter().map(|(key, value)| {
-                let key = replaced(key, value_of);
-                (key, filled(value, value_of))
+            let entries = fields.iter().map(|(key, value)| {
+                let key = substitute_text(key, value_of);
+                (key, substitute_value(value, value_of))
             });
-            Value::Object(filled.collect())
+            Value::Object(entries.collect())
         }
         other => other.clone(),
     }
 }
 
-/// A text with placeholders replaced. One without a value stays.
-fn replaced(text: &str, value_of: &mut dyn FnMut(&str) -> Option<String>) -> String {
-    let (mut done, mut rest) = (String::new(), text);
-    while let Some((before, after)) = rest.split_once(OPEN) {
-        done.push_str(before);
-        let Some((name, behind)) = after.split_once(CLOSE) else {
-            done.push_str(OPEN);
+/// Replaces the placeholders in a text, keeping those that have no value.
+fn substitute_text(text: &str, value_of: &mut dyn FnMut(&str) -> Option<String>) -> String {
+    let (mut output, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once(PLACEHOLDER_OPEN) {
+        output.push_str(before);
+        let Some((name, remainder)) = after.split_once(PLACEHOLDER_CLOSE) else {
+            output.push_str(PLACEHOLDER_OPEN);
             rest = after;
             break;
         };
         match value_of(name) {
-            Some(value) => done.push_str(&value),
-            None => done.extend([OPEN, name, "}"]),
+            Some(value) => output.push_str(&value),
+            None => output.extend([PLACEHOLDER_OPEN, name, "}"]),
         }
-        rest = behind;
+        rest = remainder;
     }
-    done + rest
+    output + rest
 }

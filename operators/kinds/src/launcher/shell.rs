@@ -45,7 +45,7 @@ struct Scanner<'s> {
     words: Vec<String>,
     /// The word that is being read.
     word: Option<String>,
-    /// The end marks of the here-documents that start after this line.
+    /// The delimiters of the here-documents that start after this line.
     here_documents: Vec<String>,
 }
 
@@ -138,7 +138,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Passes over everything up to a mark; the mark itself stays when `keep` is set.
+    /// Skips to just after `mark`, or to just before it if `keep` is set.
     fn skip_past(&mut self, mark: &str, keep: bool) {
         let end = match self.rest.find(mark) {
             Some(at) if keep => at,
@@ -148,7 +148,7 @@ impl Scanner<'_> {
         self.rest = &self.rest[end..];
     }
 
-    /// Reads the end mark behind `<<`.
+    /// Reads the delimiter after `<<`.
     fn here_document(&mut self) {
         self.end_word();
         self.rest = self.rest.strip_prefix('-').unwrap_or(self.rest);

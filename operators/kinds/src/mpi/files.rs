@@ -1,42 +1,42 @@
-//! The files below `/etc/mpi`: who the hosts are, and how to run something on one of them.
+//! The files in `/etc/mpi`: the host lists and the remote shell.
 
 use muster_model::{Part, PeerPart, RoleIndex, Template};
 
 use super::WORKER;
 use crate::injection::{Injection, peers};
 use crate::kind::Job;
-use crate::roles::{self, Replicas};
+use crate::roles::{self, ReplicaSpec};
 
 pub(crate) const HOSTFILE: &str = "/etc/mpi/hostfile";
-pub(super) const DISCOVER: &str = "/etc/mpi/discover_hosts.sh";
-/// The remote shell: host and command are its arguments. The name is upstream's of v1.
+pub(super) const DISCOVER_SCRIPT: &str = "/etc/mpi/discover_hosts.sh";
+/// The remote shell, which takes a host and a command. The name comes from upstream's v1.
 pub(crate) const RSH: &str = "/etc/mpi/kubexec.sh";
 
 /// The hosts on which ranks may run, in their order.
 pub(super) struct Hosts {
     pub(super) job: String,
     pub(super) worker: Option<RoleIndex>,
-    /// What follows a replica's name: empty, or beginning with a dot.
+    /// The suffix of host names: empty, or starting with a dot.
     pub(super) domain: String,
     /// Whether the Launcher is the first host.
     pub(super) launcher: bool,
-    /// Whether it is the first that [`DISCOVER`] prints.
+    /// Whether the Launcher is the first host that [`DISCOVER`] prints.
     pub(super) launcher_is_discovered: bool,
 }
 
 impl Hosts {
-    /// The Workers.
-    pub(super) fn new(job: &Job<'_>, all: &[Replicas<'_>]) -> Self {
+    /// Lists only the Workers.
+    pub(super) fn new(job: &Job<'_>, replica_specs: &[ReplicaSpec<'_>]) -> Self {
         Self {
             job: job.name.to_owned(),
-            worker: roles::index_of(all, WORKER),
+            worker: roles::index_of(replica_specs, WORKER),
             domain: String::new(),
             launcher: false,
             launcher_is_discovered: false,
         }
     }
 
-    /// Every host between two texts.
+    /// Renders every host between `before` and `after`.
     fn list(&self, launcher: bool, before: &str, after: &str) -> Vec<Part> {
         let Self { job, domain, .. } = self;
         let mut parts = Vec::new();
@@ -54,17 +54,17 @@ impl Hosts {
         parts
     }
 
-    /// The list of hosts, each followed by `after`; and the script that prints them for Horovod, each followed by
-    /// `slots`.
-    pub(super) fn put_into(&self, launcher: &mut Injection, after: &str, slots: &str) {
+    /// Adds the hostfile, with `after` after each host, and Horovod's discovery script, with
+    /// `slots` after each host.
+    pub(super) fn apply_to(&self, launcher: &mut Injection, after: &str, slots: &str) {
         let hostfile = Template(self.list(self.launcher, "", &format!("{after}\n")));
         let mut script = vec![Part::Text("#!/bin/sh\n".to_owned())];
         script.extend(self.list(self.launcher_is_discovered, "echo ", &format!("{slots}\n")));
-        launcher.file(HOSTFILE, 0o444, hostfile).file(DISCOVER, 0o555, Template(script));
+        launcher.file(HOSTFILE, 0o444, hostfile).file(DISCOVER_SCRIPT, 0o555, Template(script));
     }
 }
 
-/// The remote shell. `container` names the container that it enters; the main one where it is not given.
+/// Returns the remote shell script. It enters `container`, or the main container by default.
 pub(crate) fn remote_shell(container: Option<&str>) -> Template {
     let container = match container {
         Some(name) => format!(" --container '{}'", name.replace('\'', r"'\''")),

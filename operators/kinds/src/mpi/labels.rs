@@ -1,16 +1,17 @@
-//! Labels, which differ between the versions. What does not depend on the replica is put into the templates at
-//! admission, so that a replica's labels tell which version its job is of.
+//! Replica labels, which differ between the MPIJob versions. Labels that are the same for all
+//! replicas of a role are added to the templates at admission, so they also record the job's
+//! version.
 
 use std::collections::BTreeMap;
 
 use super::{LAUNCHER, WORKER};
-use crate::kind::{Facts, Job};
+use crate::kind::{Job, KindInfo};
 use crate::replica::{Replica, set_label};
-use crate::roles::Replicas;
+use crate::roles::ReplicaSpec;
 
 const INDEX: &str = "training.kubeflow.org/replica-index";
 
-/// What a Launcher carries.
+/// The label settings of the Launcher.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Launcher {
     pub(super) job_role: &'static str,
@@ -19,13 +20,18 @@ pub(super) struct Launcher {
 }
 
 /// Puts the labels of a version into the templates.
-pub(super) fn put_into(all: &mut [Replicas<'_>], job: &Job<'_>, facts: &Facts, launcher: Launcher) {
-    for one in all {
-        let is_launcher = one.role == LAUNCHER;
-        let labels = &mut one.pod.labels;
+pub(super) fn apply_to(
+    replica_specs: &mut [ReplicaSpec<'_>],
+    job: &Job<'_>,
+    kind_info: &KindInfo,
+    launcher: Launcher,
+) {
+    for replica_spec in replica_specs {
+        let is_launcher = replica_spec.role == LAUNCHER;
+        let labels = &mut replica_spec.pod.labels;
         labels.remove(INDEX);
         set_label(labels, "job-name", job.name);
-        set_label(labels, "operator-name", facts.operator_name);
+        set_label(labels, "operator-name", kind_info.operator_name);
         if is_launcher {
             set_label(labels, "job-role", launcher.job_role);
         }
@@ -35,7 +41,7 @@ pub(super) fn put_into(all: &mut [Replicas<'_>], job: &Job<'_>, facts: &Facts, l
     }
 }
 
-/// The index of a Worker. A Launcher that is the first of them is counted.
+/// Sets a Worker's index label, shifted by one if the Launcher counts as the first Worker.
 pub(super) fn index(replica: Replica<'_>, labels: &mut BTreeMap<String, String>) {
     let gang = replica.gang;
     if gang.role(replica.role).name.0 != WORKER {

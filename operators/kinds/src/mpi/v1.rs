@@ -12,10 +12,10 @@ use super::labels::{self, Launcher};
 use super::{LAUNCHER, SPECS, WORKER};
 use crate::findings::Findings;
 use crate::injection::{Injection, path_of, text};
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::node::Node;
 use crate::replica::{Replica, set_label};
-use crate::roles::{self, Replicas};
+use crate::roles::{self, ReplicaSpec};
 use crate::run_policy::{self, Policies};
 use crate::schema::{
     Object, Type,
@@ -23,10 +23,9 @@ use crate::schema::{
     used,
 };
 
-/// The kind.
 pub(crate) struct MpiJobV1;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v1",
     kind: "MPIJob",
     plural: "mpijobs",
@@ -48,47 +47,58 @@ static SPEC: Object = Object {
 };
 
 impl Kind for MpiJobV1 {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, to: &mut Findings) -> Policies {
-        run_policy::read_with_older(spec, to)
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+        run_policy::read_with_legacy_fields(spec, findings)
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
-        let mut all = super::read(job, to);
-        roles::check_counts(&job.spec.field(SPECS), &all, to);
-        let slots = super::slots(job, to);
-        let container = main_container(job, &all, to);
-        labels::put_into(&mut all, job, &FACTS, Launcher { job_role: "master", is_worker: false });
-        for one in &mut all {
-            set_label(&mut one.pod.labels, "replica-type", &one.role.to_ascii_lowercase());
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
+        let mut replica_specs = super::read(job, findings);
+        roles::check_counts(&job.spec.field(SPECS), &replica_specs, findings);
+        let slots = super::slots(job, findings);
+        let container = main_container(job, &replica_specs, findings);
+        labels::apply_to(
+            &mut replica_specs,
+            job,
+            &KIND_INFO,
+            Launcher { job_role: "master", is_worker: false },
+        );
+        for replica_spec in &mut replica_specs {
+            set_label(
+                &mut replica_spec.pod.labels,
+                "replica-type",
+                &replica_spec.role.to_ascii_lowercase(),
+            );
         }
-        let has_gpus = all.iter().any(|one| one.role == LAUNCHER && limits_gpus(one));
-        let hosts = Hosts { launcher: has_gpus, ..Hosts::new(job, &all) };
-        let injection = |one: &Replicas<'_>| {
+        let has_gpus = replica_specs
+            .iter()
+            .any(|replica_spec| replica_spec.role == LAUNCHER && limits_gpus(replica_spec));
+        let hosts = Hosts { launcher: has_gpus, ..Hosts::new(job, &replica_specs) };
+        let injection = |replica_spec: &ReplicaSpec<'_>| {
             let mut injection = Injection::new();
             injection.file(files::RSH, 0o555, files::remote_shell(container));
-            if one.role == LAUNCHER {
+            if replica_spec.role == LAUNCHER {
                 let (after, rsh_slots) = (format!(" slots={slots}"), format!(":{slots}"));
-                hosts.put_into(&mut injection, &after, &rsh_slots);
-                super::offer_remote_shell(&mut injection);
+                hosts.apply_to(&mut injection, &after, &rsh_slots);
+                super::add_remote_shell_defaults(&mut injection);
                 injection
-                    .offer_in_main("OMPI_MCA_orte_default_hostfile", path_of(files::HOSTFILE))
-                    .offer_in_main("I_MPI_HYDRA_BOOTSTRAP", text("rsh"))
-                    .offer_in_main("I_MPI_HYDRA_BOOTSTRAP_EXEC", path_of(files::RSH));
+                    .set_default_in_main("OMPI_MCA_orte_default_hostfile", path_of(files::HOSTFILE))
+                    .set_default_in_main("I_MPI_HYDRA_BOOTSTRAP", text("rsh"))
+                    .set_default_in_main("I_MPI_HYDRA_BOOTSTRAP_EXEC", path_of(files::RSH));
                 if !has_gpus {
                     super::hide_gpus(&mut injection);
                 }
             }
             injection
         };
-        super::assemble(job, all, injection, to)
+        super::assemble(job, replica_specs, injection, findings)
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, _: u32) -> bool {
@@ -101,20 +111,25 @@ impl Kind for MpiJobV1 {
 }
 
 /// The container of the Workers in which ranks start, if the job names one.
-fn main_container<'m>(job: &Job<'m>, all: &[Replicas<'_>], to: &mut Findings) -> Option<&'m str> {
+fn main_container<'m>(
+    job: &Job<'m>,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
+) -> Option<&'m str> {
     let field = job.spec.field("mainContainer");
     let name = field.nonempty()?;
-    let worker = all.iter().find(|one| one.role == WORKER)?;
+    let worker = replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER)?;
     if worker.pod.containers.iter().all(|container| container.name != name) {
         let known: Vec<&str> =
             worker.pod.containers.iter().map(|container| container.name.as_str()).collect();
-        to.not_supported(field.path(), name, &known);
+        findings.not_supported(field.path(), name, &known);
     }
     Some(name)
 }
 
-/// Whether a container's limits name GPUs: then the Launcher is a host of ranks, too.
-fn limits_gpus(one: &Replicas<'_>) -> bool {
-    let mut limits = one.pod.containers.iter().flat_map(|container| container.limits.iter());
+/// Whether any container has a GPU limit. A Launcher with one also hosts ranks.
+fn limits_gpus(replica_spec: &ReplicaSpec<'_>) -> bool {
+    let mut limits =
+        replica_spec.pod.containers.iter().flat_map(|container| container.limits.iter());
     limits.any(|(name, _)| name.0.contains("gpu"))
 }

@@ -12,27 +12,26 @@ use super::labels::{self, Launcher};
 use super::{LAUNCHER, SPECS, SSH_ARGS, WORKER};
 use crate::findings::Findings;
 use crate::injection::{Injection, path_of, text};
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::node::Node;
 use crate::replica::{Replica, set_label};
-use crate::roles::Replicas;
-use crate::run_policy::{self, MULTI_KUEUE, Places, Policies};
+use crate::roles::ReplicaSpec;
+use crate::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::schema::{
-    Object, Type, quiet,
+    Object, Type, ignored_silently,
     training::{REPLICA_SPEC, RUN_POLICY},
     used,
 };
 
-/// Who may manage a job.
+/// The accepted values of `managedBy`.
 const MANAGERS: [&str; 2] = ["kubeflow.org/mpi-operator", MULTI_KUEUE];
 const OPEN_MPI: &str = "OpenMPI";
 const INTEL: &str = "Intel";
 const MPICH: &str = "MPICH";
 
-/// The kind.
 pub(crate) struct MpiJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "kubeflow.org/v2beta1",
     kind: "MPIJob",
     plural: "mpijobs",
@@ -51,124 +50,130 @@ static SPEC: Object = Object {
         used("runLauncherAsWorker", Type::Flag),
         used("runPolicy", Type::Object(&RUN_POLICY)),
         used("slotsPerWorker", Type::Int32),
-        // There is no ssh.
-        quiet("sshAuthMountPath", Type::Text),
+        // Muster does not use ssh.
+        ignored_silently("sshAuthMountPath", Type::Text),
     ],
 };
 
 impl Kind for MpiJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, to: &mut Findings) -> Policies {
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
         let policy = &spec.field("runPolicy");
-        run_policy::read(&Places { policy, older: None, managers: &MANAGERS }, to)
+        run_policy::read(&PolicyFields { policy, older: None, managers: &MANAGERS }, findings)
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
-        let mut all = super::read(job, to);
-        check_workers(&all, to);
-        set_restart_policies(&mut all, to);
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
+        let mut replica_specs = super::read(job, findings);
+        check_workers(&replica_specs, findings);
+        set_restart_policies(&mut replica_specs, findings);
         let spec = &job.spec;
-        let slots = super::slots(job, to);
+        let slots = super::slots(job, findings);
         let implementation =
-            super::one_of(&spec.field("mpiImplementation"), &[OPEN_MPI, INTEL, MPICH], to);
-        // All replicas of a gang start together, whichever it is.
+            super::one_of(&spec.field("mpiImplementation"), &[OPEN_MPI, INTEL, MPICH], findings);
+        // Either policy has the same effect, because all replicas of a gang start together.
         let creation = ["AtStartup", "WaitForWorkersReady"];
-        super::one_of(&spec.field("launcherCreationPolicy"), &creation, to);
-        let launcher_works = spec.field("runLauncherAsWorker").flag();
-        for one in &mut all {
-            set_command(one, to);
+        super::one_of(&spec.field("launcherCreationPolicy"), &creation, findings);
+        let launcher_is_worker = spec.field("runLauncherAsWorker").flag();
+        for replica_spec in &mut replica_specs {
+            set_command(replica_spec, findings);
         }
-        let launcher = Launcher { job_role: "launcher", is_worker: launcher_works };
-        labels::put_into(&mut all, job, &FACTS, launcher);
-        for one in all.iter_mut().filter(|one| one.role == WORKER) {
-            set_label(&mut one.pod.labels, "job-role", "worker");
+        let launcher = Launcher { job_role: "launcher", is_worker: launcher_is_worker };
+        labels::apply_to(&mut replica_specs, job, &KIND_INFO, launcher);
+        for replica_spec in
+            replica_specs.iter_mut().filter(|replica_spec| replica_spec.role == WORKER)
+        {
+            set_label(&mut replica_spec.pod.labels, "job-role", "worker");
         }
         let hosts = Hosts {
             domain: format!(".{}.{}.svc", job.name, job.namespace),
-            launcher: launcher_works,
-            launcher_is_discovered: launcher_works,
-            ..Hosts::new(job, &all)
+            launcher: launcher_is_worker,
+            launcher_is_discovered: launcher_is_worker,
+            ..Hosts::new(job, &replica_specs)
         };
-        let injection = |one: &Replicas<'_>| {
+        let injection = |replica_spec: &ReplicaSpec<'_>| {
             let mut injection = Injection::new();
-            injection.set_in_main("K_MPI_JOB_ROLE", text(one.role.to_ascii_lowercase()));
-            if one.role == LAUNCHER {
+            injection.set_in_main("K_MPI_JOB_ROLE", text(replica_spec.role.to_ascii_lowercase()));
+            if replica_spec.role == LAUNCHER {
                 let after = match implementation {
                     OPEN_MPI => format!(" slots={slots}"),
                     _ => format!(":{slots}"),
                 };
-                hosts.put_into(&mut injection, &after, "");
+                hosts.apply_to(&mut injection, &after, "");
                 injection.file(files::RSH, 0o555, files::remote_shell(None));
                 set_implementation(&mut injection, implementation, slots);
-                if !launcher_works {
+                if !launcher_is_worker {
                     super::hide_gpus(&mut injection);
                 }
             }
             injection
         };
-        super::assemble(job, all, injection, to)
+        super::assemble(job, replica_specs, injection, findings)
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, _: u32) -> bool {
         gang.role(role).name.0 == LAUNCHER
     }
 
-    /// For both versions.
+    /// Labels the replicas of both versions.
     fn label(&self, _: &JobKey, replica: Replica<'_>, labels: &mut BTreeMap<String, String>) {
         labels::index(replica, labels);
     }
 }
 
-fn check_workers(all: &[Replicas<'_>], to: &mut Findings) {
-    for worker in all.iter().filter(|one| one.role == WORKER) {
+fn check_workers(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
+    for worker in replica_specs.iter().filter(|replica_spec| replica_spec.role == WORKER) {
         let field = worker.node.field("replicas");
-        match worker.given {
+        match worker.declared_count {
             Some(count) if count < 1 && field.is_set() => {
-                to.invalid(field.path(), count, "must be at least 1");
+                findings.invalid(field.path(), count, "must be at least 1");
             }
-            Some(0) => to.required(field.path(), "write how many Workers there are"),
+            Some(0) => findings.required(field.path(), "write how many Workers there are"),
             _ => {}
         }
     }
 }
 
-/// The Launcher is started again by default. What the end of a Worker means is decided by the Launcher, whose ranks
-/// end with it.
-fn set_restart_policies(all: &mut [Replicas<'_>], to: &mut Findings) {
+/// The Launcher defaults to `OnFailure`. Workers inherit its policy, because a Worker's exit also
+/// ends the Launcher's ranks.
+fn set_restart_policies(replica_specs: &mut [ReplicaSpec<'_>], findings: &mut Findings) {
     let allowed = [RestartPolicy::Never, RestartPolicy::OnFailure];
-    for one in all.iter_mut() {
-        let field = one.node.field("restartPolicy");
-        if !allowed.contains(&one.restart) {
-            to.not_supported(
+    for replica_spec in replica_specs.iter_mut() {
+        let field = replica_spec.node.field("restartPolicy");
+        if !allowed.contains(&replica_spec.restart) {
+            findings.not_supported(
                 field.path(),
-                one.restart.as_str(),
+                replica_spec.restart.as_str(),
                 &allowed.map(RestartPolicy::as_str),
             );
         }
-        if one.role == LAUNCHER && field.nonempty().is_none() {
-            one.restart = RestartPolicy::OnFailure;
+        if replica_spec.role == LAUNCHER && field.nonempty().is_none() {
+            replica_spec.restart = RestartPolicy::OnFailure;
         }
     }
-    let launcher = all.iter().find(|one| one.role == LAUNCHER).map(|one| one.restart);
-    for one in all.iter_mut().filter(|one| one.role == WORKER) {
-        one.restart = launcher.unwrap_or(one.restart);
+    let launcher = replica_specs
+        .iter()
+        .find(|replica_spec| replica_spec.role == LAUNCHER)
+        .map(|replica_spec| replica_spec.restart);
+    for replica_spec in replica_specs.iter_mut().filter(|replica_spec| replica_spec.role == WORKER)
+    {
+        replica_spec.restart = launcher.unwrap_or(replica_spec.restart);
     }
 }
 
-/// The entry points of the operator's Intel and MPICH images wait until names resolve and then run their arguments, so
-/// that a job without a command means them.
-fn set_command(one: &mut Replicas<'_>, to: &mut Findings) {
-    if one.role == WORKER {
-        super::wait_for_ranks(one, to);
+/// Uses the arguments as the command if there is none. The entry points of the operator's Intel and
+/// MPICH images do the same once host names resolve.
+fn set_command(replica_spec: &mut ReplicaSpec<'_>, findings: &mut Findings) {
+    if replica_spec.role == WORKER {
+        super::replace_sshd_with_idle(replica_spec, findings);
     }
-    if let Some(main) = one.pod.containers.get_mut(one.pod.main)
+    if let Some(main) = replica_spec.pod.containers.get_mut(replica_spec.pod.main)
         && main.command.is_empty()
     {
         main.command = std::mem::take(&mut main.args);
@@ -181,20 +186,20 @@ fn set_implementation(launcher: &mut Injection, implementation: &str, slots: i64
             .set_in_main("I_MPI_HYDRA_HOST_FILE", path_of(files::HOSTFILE))
             .set_in_main("I_MPI_HYDRA_BOOTSTRAP_EXEC_EXTRA_ARGS", text(SSH_ARGS))
             .set_in_main("I_MPI_PERHOST", text(slots))
-            .offer_in_main("I_MPI_HYDRA_BOOTSTRAP", text("ssh"))
-            .offer_in_main("I_MPI_HYDRA_BOOTSTRAP_EXEC", path_of(files::RSH)),
+            .set_default_in_main("I_MPI_HYDRA_BOOTSTRAP", text("ssh"))
+            .set_default_in_main("I_MPI_HYDRA_BOOTSTRAP_EXEC", path_of(files::RSH)),
         MPICH => launcher
             .set_in_main("HYDRA_HOST_FILE", path_of(files::HOSTFILE))
             .set_in_main("HYDRA_LAUNCH_EXTRA_ARGS", text(SSH_ARGS))
-            .offer_in_main("HYDRA_LAUNCHER", text("ssh"))
-            .offer_in_main("HYDRA_LAUNCHER_EXEC", path_of(files::RSH)),
+            .set_default_in_main("HYDRA_LAUNCHER", text("ssh"))
+            .set_default_in_main("HYDRA_LAUNCHER_EXEC", path_of(files::RSH)),
         _ => {
             launcher
                 .set_in_main("OMPI_MCA_orte_keep_fqdn_hostnames", text(true))
                 .set_in_main("OMPI_MCA_orte_default_hostfile", path_of(files::HOSTFILE))
                 .set_in_main("OMPI_MCA_plm_rsh_args", text(SSH_ARGS))
                 .set_in_main("OMPI_MCA_orte_set_default_slots", text(slots));
-            super::offer_remote_shell(launcher);
+            super::add_remote_shell_defaults(launcher);
             launcher
         }
     };

@@ -1,16 +1,16 @@
-//! `MX_CONFIG`, the cluster as a text: every replica with address and port, a label for each type, and which
-//! replica is meant (`pkg/controller.v1/mxnet/mxnet.go` at v1.8.1).
+//! Builds `MX_CONFIG`: the address and port of every replica, a label for each type, and the
+//! current task (`pkg/controller.v1/mxnet/mxnet.go` at v1.8.1).
 
 use muster_model::{Part, PeerPart, RoleIndex, RoleName, Template, Variable};
 
 use crate::injection::peers;
-use crate::roles::{self, Replicas};
+use crate::roles::{self, ReplicaSpec};
 
-/// The annotation of a pod template whose value stands for its type in `labels`.
+/// The pod template annotation that provides a type's value in `labels`.
 const LABEL: &str = "tuner-server-key";
 
-/// One type with replicas.
-struct Listed {
+/// A replica type that has replicas.
+struct ReplicaType {
     /// Its name in lower case.
     name: String,
     role: RoleIndex,
@@ -19,29 +19,29 @@ struct Listed {
 
 /// All replicas.
 pub(super) struct Cluster {
-    /// By name.
-    types: Vec<Listed>,
+    /// Sorted by name.
+    types: Vec<ReplicaType>,
 }
 
 impl Cluster {
-    pub(super) fn of(all: &[Replicas<'_>]) -> Self {
-        let listed = all.iter().filter_map(|one| {
-            Some(Listed {
-                name: RoleName(one.role.to_owned()).lower(),
-                role: roles::index_of(all, one.role)?,
-                label: one.pod.annotations.get(LABEL).cloned().unwrap_or_default(),
+    pub(super) fn of(replica_specs: &[ReplicaSpec<'_>]) -> Self {
+        let listed = replica_specs.iter().filter_map(|replica_spec| {
+            Some(ReplicaType {
+                name: RoleName(replica_spec.role.to_owned()).lower(),
+                role: roles::index_of(replica_specs, replica_spec.role)?,
+                label: replica_spec.pod.annotations.get(LABEL).cloned().unwrap_or_default(),
             })
         });
-        let mut types: Vec<Listed> = listed.collect();
-        types.sort_by(|one, other| one.name.cmp(&other.name));
+        let mut types: Vec<ReplicaType> = listed.collect();
+        types.sort_by(|a, b| a.name.cmp(&b.name));
         Self { types }
     }
 
-    /// The text for the replicas of a type, which is named in lower case.
+    /// Returns `MX_CONFIG` for a replica type, given in lower case.
     pub(super) fn config_of(&self, role: &str) -> Template {
         let mut parts = vec![text("{\"cluster\":{".to_owned())];
-        for (place, listed) in self.types.iter().enumerate() {
-            let comma = if place == 0 { "" } else { "," };
+        for (index, listed) in self.types.iter().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
             parts.push(text(format!("{comma}\"{}\":[", listed.name)));
             parts.push(peers(listed.role, &address_and_port(), ","));
             parts.push(text("]".to_owned()));

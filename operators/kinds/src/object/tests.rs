@@ -105,9 +105,12 @@ fn each_rule_names_its_field_and_no_message_shows_what_a_secret_holds() {
         (with(binding(), &[("metadata.name", json!("a/b"))]), "metadata.name: invalid"),
     ] {
         let problems = problems(&object);
-        assert!(problems.iter().any(|one| one.starts_with(expected)), "{expected}: {problems:?}");
-        let all = problems.concat();
-        assert!(!all.contains("hunter2") && !all.contains("112358"), "{all}");
+        assert!(
+            problems.iter().any(|problem| problem.starts_with(expected)),
+            "{expected}: {problems:?}"
+        );
+        let text = problems.concat();
+        assert!(!text.contains("hunter2") && !text.contains("112358"), "{text}");
     }
     for good in [claim(), binding(), quota(json!({"pods": 3, "cpu": "2", "memory": "1Gi"}))] {
         assert_eq!(problems(&good), [""; 0]);
@@ -157,8 +160,8 @@ fn a_quota_says_what_it_limits_and_shows_what_is_used() {
     let stored = stored(&quota(hard));
     let resource = Resource::of_manifest(&stored).unwrap();
     let limits = resource.limits(&stored).unwrap();
-    assert!(limits.contains(&(Limited::Requests(ResourceName::cpu()), 2000)), "{limits:?}");
-    assert!(limits.contains(&(Limited::Jobs(JobKind("PyTorchJob".into())), 1)));
+    assert!(limits.contains(&(QuotaResource::Requests(ResourceName::cpu()), 2000)), "{limits:?}");
+    assert!(limits.contains(&(QuotaResource::Jobs(JobKind("PyTorchJob".into())), 1)));
     let view = ObjectView {
         manifest: &stored,
         uid: &Uid("u".into()),
@@ -166,7 +169,7 @@ fn a_quota_says_what_it_limits_and_shows_what_is_used() {
         deleting: None,
         generation: 1,
         status: None,
-        used: &|limited| if matches!(limited, Limited::Requests(_)) { 500 } else { 1 },
+        used: &|limited| if matches!(limited, QuotaResource::Requests(_)) { 500 } else { 1 },
         owned_by: &|_| Vec::new(),
     };
     let shown = view.show(resource);

@@ -1,16 +1,16 @@
-//! What the compiler of the KFP SDK writes.
+//! Pipeline packages, the output of the KFP SDK's compiler.
 
 use serde_json::Value;
 use thiserror::Error;
 
 use crate::document::{self, Dialect, read};
 
-/// A pipeline, and perhaps what it says of its platform.
+/// A compiled pipeline and its optional platform spec.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Package {
-    /// The pipeline.
+    /// The pipeline spec.
     pub pipeline: Value,
-    /// Null if there is nothing.
+    /// The platform spec, or null.
     pub platform: Value,
 }
 
@@ -18,18 +18,18 @@ pub struct Package {
 #[derive(Debug, Error)]
 pub enum PackageError {
     /// It is neither YAML nor JSON.
-    #[error("this is no compiled pipeline: {0}")]
+    #[error("this is not a compiled pipeline: {0}")]
     Syntax(#[from] document::Error),
     /// A document is neither a pipeline nor a platform spec.
     #[error(
-        "this is no compiled pipeline: a document has neither pipelineInfo nor platforms; compile it with kfp 2"
+        "this is not a compiled pipeline: a document has neither pipelineInfo nor platforms; compile it with kfp 2"
     )]
     UnknownDocument,
     /// It has two pipelines, or two platform specs.
-    #[error("this is no compiled pipeline: there are two documents for the {0}")]
+    #[error("this is not a compiled pipeline: there are two documents for the {0}")]
     Duplicate(&'static str),
     /// It has no pipeline.
-    #[error("this is no compiled pipeline: there is no document with pipelineInfo")]
+    #[error("this is not a compiled pipeline: there is no document with pipelineInfo")]
     NoPipeline,
 }
 
@@ -49,17 +49,17 @@ impl Package {
         let mut package = Self { pipeline: Value::Null, platform: Value::Null };
         for document in documents {
             let value = document.value;
-            let (place, what) = if Self::is_pipeline(&value) {
+            let (slot, name) = if Self::is_pipeline(&value) {
                 (&mut package.pipeline, "pipeline")
             } else if value["platforms"].is_object() {
                 (&mut package.platform, "platform")
             } else {
                 return Err(PackageError::UnknownDocument);
             };
-            if !place.is_null() {
-                return Err(PackageError::Duplicate(what));
+            if !slot.is_null() {
+                return Err(PackageError::Duplicate(name));
             }
-            *place = value;
+            *slot = value;
         }
         if package.pipeline.is_null() {
             return Err(PackageError::NoPipeline);

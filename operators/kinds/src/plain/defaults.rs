@@ -1,17 +1,18 @@
-//! What an API server of Kubernetes writes into the spec of a pod by itself (`k8s.io/kubernetes/pkg/apis/core/v1/defaults.go`).
-//! Here it is only shown: a manifest is stored as it was submitted.
+//! The defaults that a Kubernetes API server adds to a pod spec
+//! (`k8s.io/kubernetes/pkg/apis/core/v1/defaults.go`). Muster only displays them; manifests are
+//! stored as submitted.
 
 use muster_model::PullPolicy;
 use serde_json::{Map, Value, json};
 
-/// Sets a field that is not there.
+/// Sets a field if it is absent or null.
 pub(super) fn default(object: &mut Map<String, Value>, name: &str, value: impl Into<Value>) {
     if object.get(name).is_none_or(Value::is_null) {
         object.insert(name.to_owned(), value.into());
     }
 }
 
-/// Shows a pod's spec with its defaults.
+/// Adds the defaults to a pod spec.
 pub(super) fn pod(spec: &mut Map<String, Value>) {
     default(spec, "restartPolicy", "Always");
     default(spec, "terminationGracePeriodSeconds", 30);
@@ -42,9 +43,9 @@ fn container(container: &mut Map<String, Value>) {
         && let Some(limits) = resources.get("limits").cloned()
     {
         let mut requests = limits;
-        let asked = resources.get("requests").and_then(Value::as_object);
+        let explicit = resources.get("requests").and_then(Value::as_object);
         if let Some(requests) = requests.as_object_mut() {
-            requests.extend(asked.cloned().unwrap_or_default());
+            requests.extend(explicit.cloned().unwrap_or_default());
         }
         resources.insert("requests".into(), requests);
     }

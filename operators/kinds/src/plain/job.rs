@@ -1,7 +1,8 @@
-//! Job (`batch/v1`): so many completions of one pod template.
+//! Job (`batch/v1`): a number of completions of one pod template.
 //!
-//! The contract is that of `k8s.io/api/batch/v1` and of its validation; where Muster differs, `docs/divergences.md`
-//! says why. `parallelism` of the completions run at a time; what has not completed starts again together.
+//! The contract is that of `k8s.io/api/batch/v1` and its validation; `docs/divergences.md` explains
+//! the differences. Up to `parallelism` pods run at a time, and all unfinished completions restart
+//! together.
 
 mod columns;
 #[cfg(test)]
@@ -18,34 +19,33 @@ use serde_json::{Map, Value, json};
 
 use crate::findings::Findings;
 use crate::injection::Injection;
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::node::Node;
 use crate::plain::defaults;
 use crate::pod::{self, PodRules};
 use crate::replica::Replica;
 use crate::rfc3339::rfc3339;
-use crate::roles::{self, MAX_REPLICAS, Plan, Replicas};
-use crate::run_policy::{self, MULTI_KUEUE, Places, Policies};
+use crate::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
+use crate::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::schema::{
     Object,
     Type::{Any, Flag, Int32, Int64, Object as Obj, Text},
     core::POD_TEMPLATE,
-    ignored, instead, quiet, used,
+    ignored, ignored_silently, ignored_with_advice, used,
 };
-use crate::status::{JobView, put_conditions, put_times, truth};
+use crate::status::{JobView, condition_status, insert_conditions, insert_times};
 
-/// Who may manage a job.
+/// The accepted values of `managedBy`.
 const MANAGERS: [&str; 2] = ["kubernetes.io/job-controller", MULTI_KUEUE];
-/// How often failed pods are replaced when the job does not say.
-const BACKOFF_LIMIT: u32 = 6;
+/// The default of `backoffLimit`.
+const DEFAULT_BACKOFF_LIMIT: u32 = 6;
 const ROLE: &str = "Pod";
 const INDEXED: &str = "Indexed";
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-/// The kind.
 pub(crate) struct BatchJob;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "batch/v1",
     kind: "Job",
     plural: "jobs",
@@ -55,7 +55,7 @@ static FACTS: Facts = Facts {
     selector_in_status: false,
 };
 
-const TOGETHER: &str = "Muster starts all completions again together";
+const RESTART_TOGETHER_ADVICE: &str = "Muster starts all completions again together";
 
 pub(crate) static SPEC: Object = Object {
     name: "JobSpec",
@@ -69,61 +69,61 @@ pub(crate) static SPEC: Object = Object {
         used("ttlSecondsAfterFinished", Int32),
         used("suspend", Flag),
         used("managedBy", Text),
-        instead("backoffLimitPerIndex", Int32, TOGETHER),
-        instead("maxFailedIndexes", Int32, TOGETHER),
-        instead("podFailurePolicy", Any, "use backoffLimit"),
+        ignored_with_advice("backoffLimitPerIndex", Int32, RESTART_TOGETHER_ADVICE),
+        ignored_with_advice("maxFailedIndexes", Int32, RESTART_TOGETHER_ADVICE),
+        ignored_with_advice("podFailurePolicy", Any, "use backoffLimit"),
         ignored("successPolicy", Any),
-        quiet("manualSelector", Flag),
-        quiet("podReplacementPolicy", Text),
-        quiet("selector", Any),
+        ignored_silently("manualSelector", Flag),
+        ignored_silently("podReplacementPolicy", Text),
+        ignored_silently("selector", Any),
     ],
 };
 
 impl Kind for BatchJob {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, to: &mut Findings) -> Policies {
-        let places = Places { policy: spec, older: None, managers: &MANAGERS };
-        let mut policies = run_policy::read(&places, to);
-        policies.run.backoff_limit.get_or_insert(BACKOFF_LIMIT);
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+        let places = PolicyFields { policy: spec, older: None, managers: &MANAGERS };
+        let mut policies = run_policy::read(&places, findings);
+        policies.run.backoff_limit.get_or_insert(DEFAULT_BACKOFF_LIMIT);
         policies
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         let spec = &job.spec;
         let mode = spec.field("completionMode");
         if let Some(other) = mode.nonempty().filter(|mode| ![INDEXED, "NonIndexed"].contains(mode))
         {
-            to.not_supported(mode.path(), other, &[INDEXED, "NonIndexed"]);
+            findings.not_supported(mode.path(), other, &[INDEXED, "NonIndexed"]);
         }
         let is_indexed = mode.text() == Some(INDEXED);
-        let (count, at_a_time) = completions(spec, is_indexed, to);
+        let (count, at_a_time) = completions(spec, is_indexed, findings);
         let template = spec.field("template");
         if !template.is_set() {
-            to.required(template.path(), "describe the pod");
+            findings.required(template.path(), "describe the pod");
             return None;
         }
-        check_restart_policy(&template.field("spec").field("restartPolicy"), to);
-        let mut one = Replicas {
+        check_restart_policy(&template.field("spec").field("restartPolicy"), findings);
+        let mut replica_spec = ReplicaSpec {
             role: ROLE,
-            given: Some(i64::from(count)),
+            declared_count: Some(i64::from(count)),
             // A failed pod is run again, in place or as a new one.
             restart: RestartPolicy::OnFailure,
-            pod: pod::read(&template, PodRules::PLAIN, to),
+            pod: pod::read(&template, PodRules::PLAIN, findings),
             priority_class: roles::priority_class(&template.field("spec")),
             node: spec.clone(),
         };
         if is_indexed {
-            // An index of 0 is replaced by that of each pod.
-            one.pod.labels.insert(COMPLETION_INDEX.to_owned(), "0".to_owned());
+            // This placeholder is replaced with each pod's index.
+            replica_spec.pod.labels.insert(COMPLETION_INDEX.to_owned(), "0".to_owned());
         }
-        let injection = |_: &Replicas<'_>| {
+        let injection = |_: &ReplicaSpec<'_>| {
             let mut injection = Injection { naming: Naming::Index, ..Injection::new() };
             if is_indexed {
                 injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
@@ -132,7 +132,7 @@ impl Kind for BatchJob {
         };
         let success = Some(SuccessRule::All(RoleIndex(0)));
         let plan = Plan { rendezvous: Rendezvous::None, success, injection };
-        let gang = roles::assemble(job, vec![one], plan, to)?;
+        let gang = roles::assemble(job, vec![replica_spec], plan, findings)?;
         Some(GangSpec { at_a_time, ..gang })
     }
 
@@ -182,14 +182,14 @@ impl Kind for BatchJob {
     }
 }
 
-/// How many pods there are, and how many run at a time if not all of them: the completions, or as many as run at a time where
-/// any of them may be the one that completes.
-fn completions(spec: &Node<'_>, is_indexed: bool, to: &mut Findings) -> (u32, Option<u32>) {
+/// Returns the number of pods, and the parallelism if it is lower. Without `completions`, there are
+/// `parallelism` pods.
+fn completions(spec: &Node<'_>, is_indexed: bool, findings: &mut Findings) -> (u32, Option<u32>) {
     let mut number = |name: &str| {
         let field = spec.field(name);
         let given = field.int()?;
         if !(1..=i64::from(MAX_REPLICAS)).contains(&given) {
-            to.invalid(field.path(), given, format!("must be between 1 and {MAX_REPLICAS}"));
+            findings.invalid(field.path(), given, format!("must be between 1 and {MAX_REPLICAS}"));
         }
         let clamped = given.clamp(1, i64::from(MAX_REPLICAS));
         Some(u32::try_from(clamped).expect("was clamped into the range"))
@@ -197,28 +197,28 @@ fn completions(spec: &Node<'_>, is_indexed: bool, to: &mut Findings) -> (u32, Op
     let (completions, parallelism) = (number("completions"), number("parallelism"));
     let field = spec.field("completions");
     if is_indexed && completions.is_none() && !field.is_set() {
-        to.required(field.path(), "an Indexed job says how many indices it has");
+        findings.required(field.path(), "an Indexed job says how many indices it has");
     }
     let at_a_time = parallelism.unwrap_or(1);
     let is_less = completions.is_some_and(|count| count > at_a_time);
     (completions.or(parallelism).unwrap_or(1), is_less.then_some(at_a_time))
 }
 
-fn check_restart_policy(policy: &Node<'_>, to: &mut Findings) {
+fn check_restart_policy(policy: &Node<'_>, findings: &mut Findings) {
     match policy.nonempty() {
         Some("Never" | "OnFailure") => {}
-        Some(other) => to.not_supported(policy.path(), other, &["OnFailure", "Never"]),
-        None => to.required(policy.path(), "write OnFailure or Never"),
+        Some(other) => findings.not_supported(policy.path(), other, &["OnFailure", "Never"]),
+        None => findings.required(policy.path(), "write OnFailure or Never"),
     }
 }
 
-/// `JobStatus`.
+/// Builds the `JobStatus`, and adds displayed defaults to `spec`.
 fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value> {
     if !spec.contains_key("parallelism") {
         defaults::default(spec, "completions", 1);
     }
     defaults::default(spec, "parallelism", 1);
-    defaults::default(spec, "backoffLimit", BACKOFF_LIMIT);
+    defaults::default(spec, "backoffLimit", DEFAULT_BACKOFF_LIMIT);
     defaults::default(spec, "completionMode", "NonIndexed");
     defaults::default(spec, "suspend", false);
     defaults::default(spec, "podReplacementPolicy", "TerminatingOrFailed");
@@ -227,7 +227,7 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
         defaults::pod(pod);
     }
     let mut status = Map::new();
-    put_conditions(&mut status, job, condition);
+    insert_conditions(&mut status, job, condition);
     let sum = |count: fn(&crate::RoleCounts) -> u32| job.roles.iter().map(count).sum::<u32>();
     for (name, count) in [
         ("active", sum(|role| role.pending + role.active)),
@@ -241,11 +241,11 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
     }
     // Upstream has a completion time for successes only.
     let completed = job.completed.filter(|_| job.conditions.holds(ConditionType::Succeeded));
-    put_times(&mut status, [("startTime", job.started), ("completionTime", completed)]);
+    insert_times(&mut status, [("startTime", job.started), ("completionTime", completed)]);
     status
 }
 
-/// There is none for a job that was accepted, runs or restarts.
+/// Converts a condition. Created, Running and Restarting have no equivalent.
 fn condition(condition: &Condition) -> Option<Value> {
     let (kind, reason) = match condition.kind {
         ConditionType::Succeeded => ("Complete", "CompletionsReached"),
@@ -257,7 +257,7 @@ fn condition(condition: &Condition) -> Option<Value> {
     };
     Some(json!({
         "type": kind,
-        "status": truth(condition),
+        "status": condition_status(condition),
         "reason": reason,
         "message": condition.message,
         "lastProbeTime": rfc3339(condition.updated),

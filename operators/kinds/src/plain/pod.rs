@@ -1,6 +1,7 @@
-//! Pod (`v1`) that is no part of a job: a job of one replica, which has its name.
+//! A bare Pod (`v1`), run as a job with one replica of the same name.
 //!
-//! Restart policies are those of `k8s.io/api/core/v1`, but what ends well is done, see `docs/divergences.md`.
+//! Restart policies follow `k8s.io/api/core/v1`, except that a pod that succeeds is not restarted;
+//! see `docs/divergences.md`.
 
 mod columns;
 #[cfg(test)]
@@ -18,21 +19,20 @@ use serde_json::{Map, Value, json};
 
 use crate::findings::Findings;
 use crate::injection::Injection;
-use crate::kind::{Facts, Job, Kind};
+use crate::kind::{Job, Kind, KindInfo};
 use crate::node::Node;
 use crate::plain::defaults;
 use crate::pod::{self, PodRules};
 use crate::replica::Replica;
 use crate::resource::Source;
-use crate::roles::{self, Plan, Replicas};
+use crate::roles::{self, Plan, ReplicaSpec};
 use crate::run_policy::Policies;
 use crate::schema::{Object, core::BARE_POD};
-use crate::status::{JobView, put_times};
+use crate::status::{JobView, insert_times};
 
-/// The kind.
 pub(crate) struct BarePod;
 
-static FACTS: Facts = Facts {
+static KIND_INFO: KindInfo = KindInfo {
     api_version: "v1",
     kind: "Pod",
     plural: "pods",
@@ -68,19 +68,19 @@ static SUBRESOURCES: &[Subresource] = &[
 ];
 
 impl Kind for BarePod {
-    fn facts(&self) -> &'static Facts {
-        &FACTS
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
     }
 
     fn spec(&self) -> &'static Object {
         &BARE_POD
     }
 
-    fn policies(&self, spec: &Node<'_>, to: &mut Findings) -> Policies {
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
         let field = spec.field("activeDeadlineSeconds");
         let seconds = field.int();
         if let Some(given) = seconds.filter(|seconds| *seconds < 1) {
-            to.invalid(field.path(), given, "must be at least 1");
+            findings.invalid(field.path(), given, "must be at least 1");
         }
         let active_deadline =
             seconds.and_then(|seconds| u64::try_from(seconds).ok()).map(Millis::from_secs);
@@ -91,8 +91,8 @@ impl Kind for BarePod {
         }
     }
 
-    fn expand(&self, job: &Job<'_>, to: &mut Findings) -> Option<GangSpec> {
-        // What a template says about metadata stands in that of the pod itself, which is checked already.
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
+        // The template needs no metadata: the pod's own has already been validated.
         let template = json!({"spec": job.spec.value()?});
         let template = Node::root(&template);
         let policy = job.spec.field("restartPolicy");
@@ -101,17 +101,17 @@ impl Kind for BarePod {
             Some("OnFailure") => RestartPolicy::OnFailure,
             Some("Never") => RestartPolicy::Never,
             Some(other) => {
-                to.not_supported(policy.path(), other, &["Always", "OnFailure", "Never"]);
+                findings.not_supported(policy.path(), other, &["Always", "OnFailure", "Never"]);
                 RestartPolicy::Never
             }
         };
-        let mut pod = pod::read(&template, PodRules::PLAIN, to);
+        let mut pod = pod::read(&template, PodRules::PLAIN, findings);
         pod.labels = job.metadata.field("labels").text_map();
         pod.annotations = canonical(job.metadata.field("annotations").text_map());
-        let one = Replicas {
+        let replica_spec = ReplicaSpec {
             role: "Pod",
             node: template,
-            given: Some(1),
+            declared_count: Some(1),
             restart,
             pod,
             priority_class: roles::priority_class(&job.spec),
@@ -121,7 +121,7 @@ impl Kind for BarePod {
             success: Some(SuccessRule::All(RoleIndex(0))),
             injection: |_: &_| Injection { naming: Naming::Job, ..Injection::new() },
         };
-        roles::assemble(job, vec![one], plan, to)
+        roles::assemble(job, vec![replica_spec], plan, findings)
     }
 
     fn is_master(&self, _: &GangSpec, _: RoleIndex, _: u32) -> bool {
@@ -165,7 +165,7 @@ impl Kind for BarePod {
     }
 }
 
-/// `PodStatus`.
+/// Builds the `PodStatus`.
 fn status(job: &JobView<'_>) -> Map<String, Value> {
     let holds = |kind| job.conditions.holds(kind);
     let phase = match () {
@@ -176,15 +176,18 @@ fn status(job: &JobView<'_>) -> Map<String, Value> {
     };
     let mut status = Map::new();
     status.insert("phase".into(), phase.into());
-    let failed = job.conditions.iter().find(|one| one.kind == ConditionType::Failed && one.status);
+    let failed = job
+        .conditions
+        .iter()
+        .find(|condition| condition.kind == ConditionType::Failed && condition.status);
     if let Some(failed) = failed {
         status.insert("message".into(), failed.message.as_str().into());
     }
-    put_times(&mut status, [("startTime", job.started)]);
+    insert_times(&mut status, [("startTime", job.started)]);
     if let Some(ready) = job.ready {
-        let truth = if ready { "True" } else { "False" };
-        let conditions =
-            ["ContainersReady", "Ready"].map(|kind| json!({"type": kind, "status": truth}));
+        let condition_status = if ready { "True" } else { "False" };
+        let conditions = ["ContainersReady", "Ready"]
+            .map(|kind| json!({"type": kind, "status": condition_status}));
         status.insert("conditions".into(), conditions.to_vec().into());
     }
     status

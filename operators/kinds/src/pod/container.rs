@@ -9,75 +9,76 @@ use crate::findings::Findings;
 use crate::node::Node;
 use crate::syntax::{DNS_LABEL, PORT_NAME, is_dns_label, is_port_name};
 
-/// Reads a container of the pod `spec`, whose volumes have the names `known`.
+/// Reads a container of the pod `spec`, whose volumes have the names `volume_names`.
 pub(super) fn read(
     node: &Node<'_>,
     spec: &Node<'_>,
-    known: &BTreeSet<&str>,
-    to: &mut Findings,
+    volume_names: &BTreeSet<&str>,
+    findings: &mut Findings,
 ) -> ContainerSpec {
     let name = node.field("name");
     match name.nonempty() {
         None if name.is_set() && name.text().is_none() => {}
-        None => to.required(name.path(), "give the container a name"),
-        Some(text) if !is_dns_label(text) => to.invalid(name.path(), text, DNS_LABEL),
+        None => findings.required(name.path(), "give the container a name"),
+        Some(text) if !is_dns_label(text) => findings.invalid(name.path(), text, DNS_LABEL),
         Some(_) => {}
     }
     let image = node.field("image");
     if image.nonempty().is_none() && (image.text().is_some() || !image.is_set()) {
-        to.required(image.path(), "name an image; the process runtime maps it to an environment");
+        findings
+            .required(image.path(), "name an image; the process runtime maps it to an environment");
     }
-    let amounts = resources::read(&node.field("resources"), to);
+    let amounts = resources::read(&node.field("resources"), findings);
     ContainerSpec {
         name: name.text().unwrap_or_default().to_owned(),
         image: image.text().unwrap_or_default().to_owned(),
         command: node.field("command").texts(),
         args: node.field("args").texts(),
         working_dir: node.field("workingDir").nonempty().map(str::to_owned),
-        env_from: env::read_from(&node.field("envFrom"), to),
-        env: env::read(node, spec, to),
+        env_from: env::read_from(&node.field("envFrom"), findings),
+        env: env::read(node, spec, findings),
         requests: amounts.requests,
         limits: amounts.limits,
-        mounts: volumes::read_mounts(&node.field("volumeMounts"), known, to),
-        ports: ports(&node.field("ports"), to),
-        // Read with the whole pod.
+        mounts: volumes::read_mounts(&node.field("volumeMounts"), volume_names, findings),
+        ports: ports(&node.field("ports"), findings),
+        // The caller fills this in from the whole pod.
         probes: Probes::default(),
-        pull: pull_policy(&node.field("imagePullPolicy"), to),
-        // This, too.
+        pull: pull_policy(&node.field("imagePullPolicy"), findings),
+        // The caller fills this in, too.
         security: SecurityContext::default(),
         message_path: node.field("terminationMessagePath").nonempty().map(str::to_owned),
     }
 }
 
-fn pull_policy(node: &Node<'_>, to: &mut Findings) -> Option<PullPolicy> {
+fn pull_policy(node: &Node<'_>, findings: &mut Findings) -> Option<PullPolicy> {
     match node.nonempty()? {
         "Always" => Some(PullPolicy::Always),
         "IfNotPresent" => Some(PullPolicy::IfNotPresent),
         "Never" => Some(PullPolicy::Never),
         other => {
-            to.not_supported(node.path(), other, &["Always", "IfNotPresent", "Never"]);
+            findings.not_supported(node.path(), other, &["Always", "IfNotPresent", "Never"]);
             None
         }
     }
 }
 
-fn ports(list: &Node<'_>, to: &mut Findings) -> Vec<PortSpec> {
+fn ports(list: &Node<'_>, findings: &mut Findings) -> Vec<PortSpec> {
     let mut names = BTreeSet::new();
     let mut ports = Vec::new();
     for port in list.items() {
         let name = port.field("name");
         if let Some(text) = name.nonempty() {
             if !is_port_name(text) {
-                to.invalid(name.path(), text, PORT_NAME);
+                findings.invalid(name.path(), text, PORT_NAME);
             }
             if !names.insert(text) {
-                to.duplicate(name.path(), text, "port names are unique in a container");
+                findings.duplicate(name.path(), text, "port names are unique in a container");
             }
         }
         let protocol = port.field("protocol");
-        let known = ["TCP", "UDP", "SCTP"];
-        if let Some(text) = protocol.nonempty().filter(|text| !known.contains(text)) {
-            to.not_supported(protocol.path(), text, &known);
+        let protocols = ["TCP", "UDP", "SCTP"];
+        if let Some(text) = protocol.nonempty().filter(|text| !protocols.contains(text)) {
+            findings.not_supported(protocol.path(), text, &protocols);
         }
         let number = port.field("containerPort");
         match number.int() {
@@ -86,9 +87,9 @@ fn ports(list: &Node<'_>, to: &mut Findings) -> Vec<PortSpec> {
                 // The match arm is within u16.
                 port: value as u16,
             }),
-            Some(value) => to.invalid(number.path(), value, "a port is between 1 and 65535"),
+            Some(value) => findings.invalid(number.path(), value, "a port is between 1 and 65535"),
             None if number.is_set() => {}
-            None => to.required(number.path(), "name the port's number"),
+            None => findings.required(number.path(), "name the port's number"),
         }
     }
     ports

@@ -24,20 +24,20 @@ const FIELDS: [&str; 11] = [
     "status.podIPs",
 ];
 
-/// What every node has some of.
-const OF_NODES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+/// The resources that every node has.
+const NODE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
 /// Reads `env` of a container of the pod `spec`.
-pub(super) fn read(container: &Node<'_>, spec: &Node<'_>, to: &mut Findings) -> Vec<EnvVar> {
+pub(super) fn read(container: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Vec<EnvVar> {
     let list = container.field("env");
     let mut variables = Vec::new();
     for node in list.items() {
         let name = node.field("name");
         match name.nonempty() {
             None if name.is_set() && name.text().is_none() => {}
-            None => to.required(name.path(), "give the variable a name"),
+            None => findings.required(name.path(), "give the variable a name"),
             Some(text) if !is_env_name(text) => {
-                to.invalid(name.path(), text, "use printable ASCII characters without '='");
+                findings.invalid(name.path(), text, "use printable ASCII characters without '='");
             }
             Some(_) => {}
         }
@@ -47,9 +47,9 @@ pub(super) fn read(container: &Node<'_>, spec: &Node<'_>, to: &mut Findings) -> 
         {
             let advice = "replicas use the network of their node, which may have no eth0; leave the variable out, and the \
                           agent names the interface";
-            to.note(value.path(), advice);
+            findings.note(value.path(), advice);
         }
-        if let Some(source) = source(&node, container, spec, to) {
+        if let Some(source) = source(&node, container, spec, findings) {
             let name = name.text().unwrap_or_default().to_owned();
             variables.push(EnvVar { name, source });
         }
@@ -62,7 +62,7 @@ fn source(
     node: &Node<'_>,
     container: &Node<'_>,
     spec: &Node<'_>,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) -> Option<EnvSource> {
     let (value, from) = (node.field("value"), node.field("valueFrom"));
     if !from.is_set() {
@@ -70,36 +70,39 @@ fn source(
         return Some(EnvSource::Value(value.text().unwrap_or_default().to_owned()));
     }
     if value.nonempty().is_some() {
-        to.forbidden(from.path(), "a variable with a value has no other source");
+        findings.forbidden(from.path(), "a variable with a value has no other source");
         return None;
     }
     let mut sources = from.entries();
     let Some((kind, source)) = sources.next() else {
-        to.required(from.path(), "name one source, such as fieldRef");
+        findings.required(from.path(), "name one source, such as fieldRef");
         return None;
     };
     for (_, second) in sources {
-        to.forbidden(second.path(), format!("a variable has one source, and this one has {kind}"));
+        findings.forbidden(
+            second.path(),
+            format!("a variable has one source, and this one has {kind}"),
+        );
     }
     match kind {
-        "fieldRef" => match field(&source.field("fieldPath"), to)? {
+        "fieldRef" => match field(&source.field("fieldPath"), findings)? {
             EnvSource::Field(path) if path == "spec.serviceAccountName" => {
-                Some(EnvSource::Value(account(spec)))
+                Some(EnvSource::Value(service_account(spec)))
             }
             other => Some(other),
         },
-        "resourceFieldRef" => resource(&source, container, spec, to),
+        "resourceFieldRef" => resource(&source, container, spec, findings),
         "configMapKeyRef" | "secretKeyRef" => {
-            let sort = match kind {
+            let source_kind = match kind {
                 "secretKeyRef" => SourceKind::Secret,
                 _ => SourceKind::ConfigMap,
             };
             let key = source.field("key");
             if key.nonempty().is_none() {
-                to.required(key.path(), "name the key");
+                findings.required(key.path(), "name the key");
             }
             Some(EnvSource::Key {
-                source: projected::object(sort, &source.field("name"), to),
+                source: projected::object(source_kind, &source.field("name"), findings),
                 key: key.text().unwrap_or_default().to_owned(),
                 optional: source.field("optional").flag(),
             })
@@ -110,15 +113,15 @@ fn source(
 }
 
 /// The service account that a pod names, by the newer or the older field.
-fn account(spec: &Node<'_>) -> String {
+fn service_account(spec: &Node<'_>) -> String {
     let named = ["serviceAccountName", "serviceAccount"].map(|name| spec.field(name));
     let named = named.iter().find_map(Node::nonempty);
     named.unwrap_or("default").to_owned()
 }
 
-pub(super) fn field(path: &Node<'_>, to: &mut Findings) -> Option<EnvSource> {
+pub(super) fn field(path: &Node<'_>, findings: &mut Findings) -> Option<EnvSource> {
     let Some(text) = path.nonempty() else {
-        to.required(path.path(), "name a field, such as metadata.name");
+        findings.required(path.path(), "name a field, such as metadata.name");
         return None;
     };
     let keyed = ["metadata.labels['", "metadata.annotations['"]
@@ -129,22 +132,22 @@ pub(super) fn field(path: &Node<'_>, to: &mut Findings) -> Option<EnvSource> {
         None => FIELDS.contains(&text),
     };
     if !known {
-        to.not_supported(path.path(), text, &FIELDS);
+        findings.not_supported(path.path(), text, &FIELDS);
     }
     known.then(|| EnvSource::Field(text.to_owned()))
 }
 
-/// What a `resourceFieldRef` stands for: an amount in the manifest, or, for a limit that is not set, the size of the
-/// node.
+/// Resolves a `resourceFieldRef` to an amount from the manifest or, for an unset limit, to the
+/// node's capacity.
 pub(super) fn resource(
     source: &Node<'_>,
     container: &Node<'_>,
     spec: &Node<'_>,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) -> Option<EnvSource> {
     let field = source.field("resource");
     let Some(text) = field.nonempty() else {
-        to.required(field.path(), "name a resource, such as limits.cpu");
+        findings.required(field.path(), "name a resource, such as limits.cpu");
         return None;
     };
     let container = match source.field("containerName").nonempty() {
@@ -157,41 +160,41 @@ pub(super) fn resource(
     };
     let Some(container) = container else {
         let path = source.field("containerName");
-        to.invalid(
+        findings.invalid(
             path.path(),
             path.text().unwrap_or_default(),
             "the pod has no container of that name",
         );
         return None;
     };
-    // Its own errors are found where the container is read.
+    // Discard the findings: they are reported when the container itself is read.
     let amounts = resources::read(&container.field("resources"), &mut Findings::default());
     let (set, name, is_limit) = match text.split_once('.') {
         Some(("limits", name)) => (&amounts.limits, name, true),
         Some(("requests", name)) => (&amounts.requests, name, false),
         _ => {
-            to.invalid(field.path(), text, "write limits.<name> or requests.<name>");
+            findings.invalid(field.path(), text, "write limits.<name> or requests.<name>");
             return None;
         }
     };
     let name = ResourceName(name.to_owned());
     let amount = set.get(&name);
-    let is_everywhere = OF_NODES.contains(&name.0.as_str());
-    if amount == 0 && !is_everywhere {
+    let is_node_resource = NODE_RESOURCES.contains(&name.0.as_str());
+    if amount == 0 && !is_node_resource {
         let advice = "the container does not set it; add it to its resources";
-        to.invalid(field.path(), text, advice);
+        findings.invalid(field.path(), text, advice);
         return None;
     }
     let divisor = source.field("divisor");
-    let one = "1".parse().expect("1 is a quantity");
-    let per = divisor.value().map_or(Some(one), |value| quantity(value).ok())?;
+    let default_divisor = "1".parse().expect("1 is a quantity");
+    let per = divisor.value().map_or(Some(default_divisor), |value| quantity(value).ok())?;
     let per = match name.amount(per) {
         // API servers print an absent divisor as 0.
-        Some(0) => name.amount(one),
+        Some(0) => name.amount(default_divisor),
         Some(per) => Some(per),
         None => {
             let value = divisor.value().cloned().unwrap_or_default();
-            to.invalid(divisor.path(), value, "must be an amount of the resource");
+            findings.invalid(divisor.path(), value, "must be an amount of the resource");
             None
         }
     }?;
@@ -202,28 +205,28 @@ pub(super) fn resource(
 }
 
 /// Reads `envFrom`.
-pub(super) fn read_from(list: &Node<'_>, to: &mut Findings) -> Vec<EnvFrom> {
-    let mut all = Vec::new();
+pub(super) fn read_from(list: &Node<'_>, findings: &mut Findings) -> Vec<EnvFrom> {
+    let mut entries = Vec::new();
     for node in list.items() {
         let prefix = node.field("prefix");
         if let Some(text) = prefix.nonempty().filter(|text| !is_env_name(text)) {
-            to.invalid(prefix.path(), text, "use printable ASCII characters without '='");
+            findings.invalid(prefix.path(), text, "use printable ASCII characters without '='");
         }
         let kinds = [("configMapRef", SourceKind::ConfigMap), ("secretRef", SourceKind::Secret)];
         let sources = kinds.map(|(field, kind)| (node.field(field), kind)).into_iter();
         let mut sources = sources.filter(|(source, _)| source.is_set());
         let Some((source, kind)) = sources.next() else {
-            to.required(node.path(), "name a source: configMapRef or secretRef");
+            findings.required(node.path(), "name a source: configMapRef or secretRef");
             continue;
         };
         if let Some((second, _)) = sources.next() {
-            to.forbidden(second.path(), "an item has one source");
+            findings.forbidden(second.path(), "an item has one source");
         }
-        all.push(EnvFrom {
-            source: projected::object(kind, &source.field("name"), to),
+        entries.push(EnvFrom {
+            source: projected::object(kind, &source.field("name"), findings),
             prefix: prefix.text().unwrap_or_default().to_owned(),
             optional: source.field("optional").flag(),
         });
     }
-    all
+    entries
 }

@@ -12,18 +12,18 @@ const FIELDS: [(&str, ProbeKind); 3] = [
     ("livenessProbe", ProbeKind::Liveness),
 ];
 
-/// What is tried, as manifests name it.
+/// The fields that select a probe's handler.
 const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "grpc"];
 
-/// Of HTTPS.
-const ONLY_PORT: &str = "the probe succeeds as soon as the port accepts connections";
+/// The warning for HTTPS probes.
+const HTTPS_WARNING: &str = "the probe succeeds as soon as the port accepts connections";
 
 /// Reads the probes of a container with these ports.
-pub(super) fn read(container: &Node<'_>, ports: &[PortSpec], to: &mut Findings) -> Probes {
+pub(super) fn read(container: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Probes {
     let mut probes = Probes::default();
     for (field, kind) in FIELDS {
         let node = container.field(field);
-        let read = node.is_set().then(|| probe(&node, kind, ports, to)).flatten();
+        let read = node.is_set().then(|| probe(&node, kind, ports, findings)).flatten();
         match kind {
             ProbeKind::Startup => probes.startup = read,
             ProbeKind::Readiness => probes.readiness = read,
@@ -33,25 +33,30 @@ pub(super) fn read(container: &Node<'_>, ports: &[PortSpec], to: &mut Findings) 
     probes
 }
 
-/// An init container runs to its end, so that there is nothing to find out.
-pub(super) fn refuse(init: &Node<'_>, to: &mut Findings) {
+/// Rejects probes on an init container, which simply runs to completion.
+pub(super) fn forbid(init: &Node<'_>, findings: &mut Findings) {
     for (field, _) in FIELDS {
         let node = init.field(field);
         if node.is_set() {
-            to.forbidden(node.path(), "may not be set for init containers");
+            findings.forbidden(node.path(), "may not be set for init containers");
         }
     }
 }
 
-/// One probe; `None` after an error in what it tries.
-fn probe(node: &Node<'_>, kind: ProbeKind, ports: &[PortSpec], to: &mut Findings) -> Option<Probe> {
-    let check = check(node, ports, to);
-    // An API server takes 0 for not set.
+/// Reads one probe. Returns `None` if its handler is invalid.
+fn probe(
+    node: &Node<'_>,
+    kind: ProbeKind,
+    ports: &[PortSpec],
+    findings: &mut Findings,
+) -> Option<Probe> {
+    let check = check(node, ports, findings);
+    // An API server treats 0 as unset.
     let mut number = |field: &str, default: i64| {
         let field = node.field(field);
         let given = field.int().unwrap_or_default();
         if given < 0 {
-            to.invalid(field.path(), given, "must be greater than or equal to 0");
+            findings.invalid(field.path(), given, "must be greater than or equal to 0");
         }
         u32::try_from(if given == 0 { default } else { given }).unwrap_or_default()
     };
@@ -63,17 +68,17 @@ fn probe(node: &Node<'_>, kind: ProbeKind, ports: &[PortSpec], to: &mut Findings
     let failure_threshold = number("failureThreshold", 3);
     if kind != ProbeKind::Readiness && success_threshold > 1 {
         let field = node.field("successThreshold");
-        to.invalid(field.path(), success_threshold, "must be 1");
+        findings.invalid(field.path(), success_threshold, "must be 1");
     }
     let grace = node.field("terminationGracePeriodSeconds");
     let termination_grace = grace.int().and_then(|given| match u64::try_from(given) {
         _ if kind == ProbeKind::Readiness => {
-            to.invalid(grace.path(), given, "must not be set for readinessProbes");
+            findings.invalid(grace.path(), given, "must not be set for readinessProbes");
             None
         }
         Ok(seconds @ 1..) => Some(Millis::from_secs(seconds)),
         _ => {
-            to.invalid(grace.path(), given, "must be greater than 0");
+            findings.invalid(grace.path(), given, "must be greater than 0");
             None
         }
     });
@@ -88,37 +93,38 @@ fn probe(node: &Node<'_>, kind: ProbeKind, ports: &[PortSpec], to: &mut Findings
     })
 }
 
-fn check(node: &Node<'_>, ports: &[PortSpec], to: &mut Findings) -> Option<Check> {
+fn check(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<Check> {
     let mut handlers = HANDLERS.into_iter().filter(|handler| node.field(handler).is_set());
     let Some(kind) = handlers.next() else {
-        to.required(node.path(), "must specify a handler type: exec, httpGet, tcpSocket or grpc");
+        findings
+            .required(node.path(), "must specify a handler type: exec, httpGet, tcpSocket or grpc");
         return None;
     };
     for second in handlers {
-        to.forbidden(node.field(second).path(), "may not specify more than 1 handler type");
+        findings.forbidden(node.field(second).path(), "may not specify more than 1 handler type");
     }
     let handler = node.field(kind);
     if kind == "exec" {
         let command = handler.field("command").texts();
         if command.is_empty() {
-            to.required(handler.field("command").path(), "name the command");
+            findings.required(handler.field("command").path(), "name the command");
             return None;
         }
         return Some(Check::Exec { command });
     }
-    let port = port(&handler.field("port"), ports, to);
+    let port = port(&handler.field("port"), ports, findings);
     let host = handler.field("host").nonempty().map(str::to_owned);
     match kind {
         "httpGet" => {
-            let headers = headers(&handler.field("httpHeaders"), to);
+            let headers = headers(&handler.field("httpHeaders"), findings);
             let scheme = handler.field("scheme");
             match scheme.nonempty().unwrap_or("HTTP") {
                 "HTTP" => {}
                 "HTTPS" => {
-                    to.note(scheme.path(), ONLY_PORT);
+                    findings.note(scheme.path(), HTTPS_WARNING);
                     return Some(Check::Tcp { host, port: port? });
                 }
-                other => to.not_supported(scheme.path(), other, &["HTTP", "HTTPS"]),
+                other => findings.not_supported(scheme.path(), other, &["HTTP", "HTTPS"]),
             }
             let path = handler.field("path").nonempty().unwrap_or_default().trim_start_matches('/');
             Some(Check::Http { host, port: port?, path: format!("/{path}"), headers })
@@ -132,15 +138,15 @@ fn check(node: &Node<'_>, ports: &[PortSpec], to: &mut Findings) -> Option<Check
 }
 
 /// A port by its number or by its name in the container.
-fn port(node: &Node<'_>, ports: &[PortSpec], to: &mut Findings) -> Option<u16> {
+fn port(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<u16> {
     if let Some(name) = node.text() {
         if !is_port_name(name) {
-            to.invalid(node.path(), name, PORT_NAME);
+            findings.invalid(node.path(), name, PORT_NAME);
             return None;
         }
         let known = ports.iter().find(|port| port.name == name);
         if known.is_none() {
-            to.invalid(node.path(), name, "the container has no port of that name");
+            findings.invalid(node.path(), name, "the container has no port of that name");
         }
         return known.map(|port| port.port);
     }
@@ -148,31 +154,31 @@ fn port(node: &Node<'_>, ports: &[PortSpec], to: &mut Findings) -> Option<u16> {
         Some(number) => {
             let port = u16::try_from(number).ok().filter(|port| *port > 0);
             if port.is_none() {
-                to.invalid(node.path(), number, "a port is between 1 and 65535");
+                findings.invalid(node.path(), number, "a port is between 1 and 65535");
             }
             port
         }
         None => {
             if !node.is_set() {
-                to.required(node.path(), "name the port");
+                findings.required(node.path(), "name the port");
             }
             None
         }
     }
 }
 
-fn headers(list: &Node<'_>, to: &mut Findings) -> Vec<(String, String)> {
+fn headers(list: &Node<'_>, findings: &mut Findings) -> Vec<(String, String)> {
     let mut headers = Vec::new();
     for header in list.items() {
         let (name, value) = (header.field("name"), header.field("value"));
         let text = name.text().unwrap_or_default();
         let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '-';
         if text.is_empty() || !text.chars().all(is_valid) {
-            to.invalid(name.path(), text, "use letters, digits or '-'");
+            findings.invalid(name.path(), text, "use letters, digits or '-'");
         }
         let value_text = value.text().unwrap_or_default();
         if value_text.contains(['\r', '\n']) {
-            to.invalid(value.path(), value_text, "must be one line");
+            findings.invalid(value.path(), value_text, "must be one line");
         }
         headers.push((text.to_owned(), value_text.to_owned()));
     }
@@ -218,6 +224,6 @@ mod tests {
         let gang = admitted(&manifest).gang;
         let probes = gang.roles.iter().map(|role| &role.pod.main_container().probes);
         assert_eq!(probes.filter(|probes| **probes == expected).count(), 1);
-        assert!(warnings(&manifest).iter().any(|warning| warning.contains(ONLY_PORT)));
+        assert!(warnings(&manifest).iter().any(|warning| warning.contains(HTTPS_WARNING)));
     }
 }

@@ -1,4 +1,4 @@
-//! What a container asks for and what it may use at most.
+//! The resource requests and limits of a container.
 
 use muster_model::{Quantity, ResourceName, Resources};
 
@@ -24,12 +24,12 @@ struct Entry<'m> {
 }
 
 /// Reads `resources`. A limit without a request counts as a request, as in Kubernetes.
-pub(super) fn read(node: &Node<'_>, to: &mut Findings) -> Amounts {
-    let limits = entries(&node.field("limits"), to);
-    let requests = entries(&node.field("requests"), to);
+pub(super) fn read(node: &Node<'_>, findings: &mut Findings) -> Amounts {
+    let limits = entries(&node.field("limits"), findings);
+    let requests = entries(&node.field("requests"), findings);
     for request in &requests {
         let limit = limits.iter().find(|limit| limit.name == request.name);
-        check_pair(request, limit, node, to);
+        check_pair(request, limit, node, findings);
     }
     let amounts = |entries: &[Entry<'_>]| -> Resources {
         entries.iter().map(|entry| (entry.name.clone(), entry.amount)).collect()
@@ -45,18 +45,18 @@ pub(super) fn read(node: &Node<'_>, to: &mut Findings) -> Amounts {
     Amounts { requests: all_requests, limits: amounts(&limits) }
 }
 
-fn entries<'m>(map: &Node<'m>, to: &mut Findings) -> Vec<Entry<'m>> {
-    map.entries().filter_map(|(name, node)| entry(name, node, to)).collect()
+fn entries<'m>(map: &Node<'m>, findings: &mut Findings) -> Vec<Entry<'m>> {
+    map.entries().filter_map(|(name, node)| entry(name, node, findings)).collect()
 }
 
 /// One entry; `None` after an error.
-fn entry<'m>(name: &str, node: Node<'m>, to: &mut Findings) -> Option<Entry<'m>> {
+fn entry<'m>(name: &str, node: Node<'m>, findings: &mut Findings) -> Option<Entry<'m>> {
     let value = node.value()?;
-    // What is no quantity has its error from the schema.
+    // The schema check has already reported an invalid quantity.
     let quantity = quantity(value).ok()?;
-    let name = known_name(name, &node, to)?;
+    let name = known_name(name, &node, findings)?;
     if quantity.is_negative() {
-        to.invalid(node.path(), value.clone(), "must not be negative");
+        findings.invalid(node.path(), value.clone(), "must not be negative");
         return None;
     }
     let Some(amount) = name.amount(quantity) else {
@@ -65,16 +65,16 @@ fn entry<'m>(name: &str, node: Node<'m>, to: &mut Findings) -> Option<Entry<'m>>
         } else {
             "devices are counted in whole numbers"
         };
-        to.invalid(node.path(), value.clone(), advice);
+        findings.invalid(node.path(), value.clone(), advice);
         return None;
     };
-    // A fraction of a byte is lost unseen in 0.1Gi, but 128m is no memory at all.
+    // A fractional byte count is harmless in 0.1Gi, but 128m is almost certainly a typo.
     let is_large = |text: &str| text.ends_with(|last: char| "ikMGTPE".contains(last));
     if name == ResourceName::memory()
         && !quantity.is_whole()
         && !value.as_str().is_some_and(is_large)
     {
-        to.note(
+        findings.note(
             node.path(),
             format!("{value} is not a whole number of bytes; M or Mi was probably meant"),
         );
@@ -82,27 +82,27 @@ fn entry<'m>(name: &str, node: Node<'m>, to: &mut Findings) -> Option<Entry<'m>>
     Some(Entry { node, name, quantity, amount })
 }
 
-fn known_name(name: &str, node: &Node<'_>, to: &mut Findings) -> Option<ResourceName> {
+fn known_name(name: &str, node: &Node<'_>, findings: &mut Findings) -> Option<ResourceName> {
     const COMMON: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "nvidia.com/gpu"];
     let standard =
         COMMON.contains(&name) || name.strip_prefix("hugepages-").is_some_and(is_label_key);
     if standard || (name.contains('/') && is_label_key(name)) {
         return Some(ResourceName(name.to_owned()));
     }
-    let meant = if name.to_ascii_lowercase().contains("gpu") {
+    let suggestion = if name.to_ascii_lowercase().contains("gpu") {
         Some("nvidia.com/gpu")
     } else {
         nearest(name, COMMON)
     };
-    let advice = match meant {
-        Some(meant) => format!("no known resource; did you mean {meant}?"),
+    let advice = match suggestion {
+        Some(suggestion) => format!("unknown resource; did you mean {suggestion}?"),
         None if is_label_key(name) => {
-            "no known resource; a device's name has a vendor's domain in front, such as nvidia.com/gpu"
+            "unknown resource; a device's name has a vendor's domain in front, such as nvidia.com/gpu"
                 .to_owned()
         }
         None => LABEL_KEY.to_owned(),
     };
-    to.invalid(node.path(), name, advice);
+    findings.invalid(node.path(), name, advice);
     None
 }
 
@@ -115,25 +115,25 @@ fn check_pair(
     request: &Entry<'_>,
     limit: Option<&Entry<'_>>,
     resources: &Node<'_>,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) {
     let name = &request.name;
     let shown = || request.node.value().cloned().unwrap_or_default();
     match limit {
         None if is_exact(name) => {
             let missing = resources.field("limits").field(&name.0);
-            to.required(
+            findings.required(
                 missing.path(),
                 format!("{name} is requested, so it needs a limit of the same amount"),
             );
         }
         Some(limit) if is_exact(name) && request.amount != limit.amount => {
             let advice = format!("must be equal to the limit, {}", limit.quantity);
-            to.invalid(request.node.path(), shown(), advice);
+            findings.invalid(request.node.path(), shown(), advice);
         }
         Some(limit) if request.quantity > limit.quantity => {
             let advice = format!("must be at most the limit, {}", name.show(limit.amount));
-            to.invalid(request.node.path(), shown(), advice);
+            findings.invalid(request.node.path(), shown(), advice);
         }
         _ => {}
     }

@@ -219,7 +219,8 @@ fn a_limit_that_is_not_set_is_the_size_of_the_node() {
             {"name": "REQUEST", "valueFrom": of("requests.memory")},
         ]),
     )]);
-    let sources: Vec<_> = pod.main_container().env.iter().map(|one| one.source.clone()).collect();
+    let sources: Vec<_> =
+        pod.main_container().env.iter().map(|variable| variable.source.clone()).collect();
     let capacity = EnvSource::Capacity { resource: ResourceName::memory(), per: 1 << 20 };
     assert_eq!(sources, [capacity, EnvSource::Value("0".into())]);
 }
@@ -235,8 +236,8 @@ fn an_init_container_that_keeps_running_is_one_of_the_containers() {
         ]),
     )];
     let pod = worker(&changes);
-    let names = |all: &[muster_model::ContainerSpec]| {
-        all.iter().map(|one| one.name.clone()).collect::<Vec<_>>().join(" ")
+    let names = |containers: &[muster_model::ContainerSpec]| {
+        containers.iter().map(|container| container.name.clone()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
         (names(&pod.init_containers), names(&pod.containers)),
@@ -244,8 +245,11 @@ fn an_init_container_that_keeps_running_is_one_of_the_containers() {
     );
     assert_eq!(pod.main, 0);
     assert!(pod.containers[1].probes.startup.is_some());
-    let told = warnings(&with(job(), &changes));
-    assert!(told[0].contains("initContainers[0].restartPolicy: it starts together"), "{told:?}");
+    let messages = warnings(&with(job(), &changes));
+    assert!(
+        messages[0].contains("initContainers[0].restartPolicy: it starts together"),
+        "{messages:?}"
+    );
 }
 
 #[test]
@@ -270,8 +274,14 @@ fn logins_for_images_are_no_reason_to_wait() {
     let pod = worker(&[("W.imagePullSecrets", json!([{"name": "registry"}]))]);
     assert_eq!(pod.pull_secrets, ["registry"]);
     let references = pod.references();
-    assert!(references.iter().any(|one| one.key.as_deref() == Some(".dockerconfigjson")));
-    assert!(references.iter().all(|one| one.optional && one.source.name == "registry"));
+    assert!(
+        references.iter().any(|reference| reference.key.as_deref() == Some(".dockerconfigjson"))
+    );
+    assert!(
+        references
+            .iter()
+            .all(|reference| reference.optional && reference.source.name == "registry")
+    );
 }
 
 #[test]
@@ -348,8 +358,11 @@ fn volumes_of_files_say_what_each_file_is_made_of() {
     Projected { sources: [Object { source: SourceRef { kind: Secret, name: "s" }, items: [], optional: false }, Fields([FieldFile { path: "n", mode: None, source: Field("metadata.name") }])], mode: 420 }
     "#);
     insta::assert_compact_debug_snapshot!(pod.main_container().env_from, @r#"[EnvFrom { source: SourceRef { kind: ConfigMap, name: "m" }, prefix: "P_", optional: false }, EnvFrom { source: SourceRef { kind: Secret, name: "s" }, prefix: "", optional: false }]"#);
-    let names: Vec<String> =
-        pod.references().iter().map(|one| format!("{} {:?}", one.source, one.key)).collect();
+    let names: Vec<String> = pod
+        .references()
+        .iter()
+        .map(|reference| format!("{} {:?}", reference.source, reference.key))
+        .collect();
     let expected =
         "ConfigMap m None, Secret s Some(\"k\"), Secret s None, ConfigMap m None, Secret s None";
     assert_eq!(names.join(", "), expected);

@@ -9,11 +9,11 @@ use serde_json::Value;
 use super::{MASTER, SPECS, WORKER};
 use crate::findings::Findings;
 use crate::node::Node;
-use crate::roles::{self, Replicas};
+use crate::roles::{self, ReplicaSpec};
 use crate::schema::{
     Object,
     Type::{Any, Flag, Int32, List, Object as Obj, Text},
-    instead, used,
+    ignored_with_advice, used,
 };
 
 pub(super) static SCHEMA: Object = Object {
@@ -29,7 +29,11 @@ pub(super) static SCHEMA: Object = Object {
         used("rdzvId", Text),
         used("rdzvPort", Int32),
         used("standalone", Flag),
-        instead("metrics", List(&Any), "the gang grows to Worker.replicas when there is room"),
+        ignored_with_advice(
+            "metrics",
+            List(&Any),
+            "the gang grows to Worker.replicas when there is room",
+        ),
     ],
 };
 
@@ -53,7 +57,7 @@ pub(super) struct Elastic<'m> {
 }
 
 impl Elastic<'_> {
-    /// Whether it says where or how to rendezvous.
+    /// Whether the policy configures the rendezvous.
     pub(super) fn chooses_rendezvous(&self) -> bool {
         self.backend.is_some_and(|backend| backend != "c10d")
             || self.host.is_some()
@@ -61,14 +65,17 @@ impl Elastic<'_> {
             || self.standalone
     }
 
-    /// How many Workers the gang may have, if there is a choice. The policy counts the Master, too.
+    /// Returns the allowed number of Workers, if the gang can be resized. The policy's bounds
+    /// include the Master.
     pub(super) fn sizes(
         &self,
-        all: &[Replicas<'_>],
+        replica_specs: &[ReplicaSpec<'_>],
         variables: BTreeMap<String, u32>,
     ) -> Option<muster_model::Elastic> {
-        let (total, wanted) =
-            (roles::total(all), all.iter().find(|one| one.role == WORKER)?.count());
+        let (total, wanted) = (
+            roles::total(replica_specs),
+            replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER)?.count(),
+        );
         let least = u32::try_from(self.min).ok()?.saturating_sub(total.saturating_sub(wanted));
         (self.min < self.max && (self.min..=self.max).contains(&i64::from(total)))
             .then_some(muster_model::Elastic { least, wanted, variables })
@@ -107,33 +114,33 @@ pub(crate) fn check_scale(stored: &Value, new: &Value) -> Option<FieldError> {
 /// Reads the policy; `None` when the job has none.
 pub(super) fn read<'m>(
     spec: &Node<'m>,
-    all: &[Replicas<'_>],
-    to: &mut Findings,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
 ) -> Option<Elastic<'m>> {
     let node = spec.field("elasticPolicy");
     node.value()?;
-    let worker = all.iter().find(|one| one.role == WORKER);
+    let worker = replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER);
     if worker.is_none() {
-        to.required(
+        findings.required(
             spec.field(SPECS).field(WORKER).path(),
             "must be configured if elasticPolicy is used",
         );
     }
-    let (min, max) = range(&node, all, to);
+    let (min, max) = range(&node, replica_specs, findings);
     if let Some(worker) = worker {
-        warn_of_count(worker, all, min, max, to);
+        warn_about_count(worker, replica_specs, min, max, findings);
     }
     let port = node.field("rdzvPort");
     if let Some(value) = port.int().filter(|value| !(1..=65_535).contains(value)) {
-        to.invalid(port.path(), value, "a port is between 1 and 65535");
+        findings.invalid(port.path(), value, "a port is between 1 and 65535");
     }
     let restarts = node.field("maxRestarts");
     if let Some(value) = restarts.int().filter(|value| *value < 0) {
-        to.invalid(restarts.path(), value, "must not be negative");
+        findings.invalid(restarts.path(), value, "must not be negative");
     }
     let standalone = node.field("standalone");
     if standalone.flag() {
-        to.note(standalone.path(), "every replica trains alone, without the others");
+        findings.note(standalone.path(), "every replica trains alone, without the others");
     }
     Some(Elastic {
         min,
@@ -141,7 +148,7 @@ pub(super) fn read<'m>(
         max_restarts: restarts.int(),
         nproc: node.field("nProcPerNode").int(),
         backend: node.field("rdzvBackend").nonempty(),
-        conf: conf(&node.field("rdzvConf"), to),
+        conf: conf(&node.field("rdzvConf"), findings),
         host: node.field("rdzvHost").nonempty(),
         id: node.field("rdzvId").nonempty(),
         port: port.int(),
@@ -149,59 +156,69 @@ pub(super) fn read<'m>(
     })
 }
 
-/// Minimum and maximum: one stands for the other, and the number of replicas for both.
-fn range(node: &Node<'_>, all: &[Replicas<'_>], to: &mut Findings) -> (i64, i64) {
+/// Returns the minimum and maximum. Each defaults to the other, and both default to the number
+/// of replicas.
+fn range(
+    node: &Node<'_>,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
+) -> (i64, i64) {
     let (low, high) = (node.field("minReplicas"), node.field("maxReplicas"));
     // torchrun counts the Master, too.
-    let total = all.iter().map(|one| i64::from(one.count())).sum::<i64>().max(1);
+    let total = replica_specs
+        .iter()
+        .map(|replica_spec| i64::from(replica_spec.count()))
+        .sum::<i64>()
+        .max(1);
     let min = low.int().or(high.int()).unwrap_or(total);
     let max = high.int().unwrap_or(min);
     if let Some(value) = low.int().filter(|value| *value < 1) {
-        to.invalid(low.path(), value, "must be at least 1");
+        findings.invalid(low.path(), value, "must be at least 1");
     }
     if let Some(value) = high.int().filter(|value| *value < min.max(1)) {
         let advice = format!("must be at least minReplicas, {}", min.max(1));
-        to.invalid(high.path(), value, advice);
+        findings.invalid(high.path(), value, advice);
     }
     (min, max)
 }
 
-/// torchrun waits for the minimum, and lets nodes beyond the maximum wait.
-fn warn_of_count(
-    worker: &Replicas<'_>,
-    all: &[Replicas<'_>],
+/// Warns if the replica count is out of range: torchrun waits for the minimum, and keeps nodes
+/// beyond the maximum waiting.
+fn warn_about_count(
+    worker: &ReplicaSpec<'_>,
+    replica_specs: &[ReplicaSpec<'_>],
     min: i64,
     max: i64,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) {
-    let total: i64 = all.iter().map(|one| i64::from(one.count())).sum();
+    let total: i64 = replica_specs.iter().map(|replica_spec| i64::from(replica_spec.count())).sum();
     if (min..=max).contains(&total) {
         return;
     }
-    let with = match all.iter().any(|one| one.role == MASTER) {
+    let subject = match replica_specs.iter().any(|replica_spec| replica_spec.role == MASTER) {
         true => "the Master and the Workers are",
         false => "the Workers are",
     };
-    to.note(
+    findings.note(
         worker.node.field("replicas").path(),
-        format!("{with} {total} nodes to torchrun, but elasticPolicy allows {min} to {max}"),
+        format!("{subject} {total} nodes to torchrun, but elasticPolicy allows {min} to {max}"),
     );
 }
 
-fn conf<'m>(list: &Node<'m>, to: &mut Findings) -> Vec<(&'m str, &'m str)> {
+fn conf<'m>(list: &Node<'m>, findings: &mut Findings) -> Vec<(&'m str, &'m str)> {
     let mut pairs = Vec::new();
     for entry in list.items() {
         let (key, value) = (entry.field("key"), entry.field("value"));
         let Some(name) = key.nonempty() else {
             if key.text().is_some() || !key.is_set() {
-                to.required(key.path(), "name the setting");
+                findings.required(key.path(), "name the setting");
             }
             continue;
         };
         let text = value.text().unwrap_or_default();
-        for (node, part, marks) in [(&key, name, [',', '=']), (&value, text, [',', ','])] {
-            if part.contains(marks) {
-                to.invalid(
+        for (node, part, separators) in [(&key, name, [',', '=']), (&value, text, [',', ','])] {
+            if part.contains(separators) {
+                findings.invalid(
                     node.path(),
                     part,
                     "torchrun splits its settings at ',' and '=', so they cannot be part of one",

@@ -1,4 +1,4 @@
-//! The variables that every container of a PyTorchJob is given.
+//! The environment variables of every container of a PyTorchJob.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::elastic::Elastic;
 use super::launch::{Launch, Nproc};
 use super::rendezvous::{Plan, injected};
 
-/// All that the variables depend on.
+/// The inputs from which the variables are computed.
 pub(super) struct EnvPlan<'p> {
     /// How many replicas the gang has.
     pub(super) total: u32,
@@ -22,12 +22,12 @@ pub(super) struct EnvPlan<'p> {
     pub(super) has_lighthouse: bool,
 }
 
-/// The variables, the same for every role: what differs between ranks is a hole.
+/// Returns the variables. They are the same for every role; per-rank values are template holes.
 pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate> {
     let hole = Template::hole;
     let text = |value: &dyn ToString| Template::text(value.to_string());
     let is_launcher = matches!(plan.launch, Launch::Launcher { .. });
-    // A program that is the whole gang may start ranks of its own, which meet as they like.
+    // A single-process gang may spawn its own ranks and rendezvous however it likes.
     let is_alone = plan.total == 1
         && !plan.has_lighthouse
         && plan.launch.processes() == 1
@@ -46,7 +46,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         Some(elastic) => format!("{}:{}", elastic.min, elastic.max),
         None => plan.total.to_string(),
     };
-    let mut all = vec![
+    let mut env = vec![
         ("PYTHONUNBUFFERED", text(&1)),
         ("MASTER_PORT", hole(port)),
         ("PET_MASTER_PORT", hole(port)),
@@ -58,73 +58,78 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         ("PET_NPROC_PER_NODE", text(&plan.nproc.text)),
         ("PET_NNODES", Template::text(nodes)),
     ];
-    let meets_in_our_store = matches!(rendezvous, Plan::Store { .. });
-    all.extend(rendezvous.variables());
+    let uses_gang_store = matches!(rendezvous, Plan::Store { .. });
+    env.extend(rendezvous.variables());
     if let Some(elastic) = plan.elastic {
-        all.extend(elastic.max_restarts.map(|limit| ("PET_MAX_RESTARTS", text(&limit))));
+        env.extend(elastic.max_restarts.map(|limit| ("PET_MAX_RESTARTS", text(&limit))));
         if elastic.standalone {
-            all.push(("PET_STANDALONE", text(&1)));
+            env.push(("PET_STANDALONE", text(&1)));
         }
     }
     if !is_launcher {
         if !is_alone {
-            all.push(("TORCHELASTIC_USE_AGENT_STORE", text(&"True")));
+            env.push(("TORCHELASTIC_USE_AGENT_STORE", text(&"True")));
         }
-        all.push(("NODE_RANK", hole(Variable::Rank)));
-        all.push(("TORCHELASTIC_RESTART_COUNT", hole(Variable::RestartCount)));
+        env.push(("NODE_RANK", hole(Variable::Rank)));
+        env.push(("TORCHELASTIC_RESTART_COUNT", hole(Variable::RestartCount)));
     }
     if let Launch::Agent { processes } = plan.launch {
-        all.extend(of_torchrun(plan, processes, world));
+        env.extend(torchrun_variables(plan, processes, world));
     }
     if matches!(plan.launch, Launch::Script { .. }) {
-        all.push(("GROUP_RANK", hole(Variable::Rank)));
-        // One process for several GPUs starts the others itself, as Lightning does, unless it is told that it has a local rank.
+        env.push(("GROUP_RANK", hole(Variable::Rank)));
+        // Without `LOCAL_RANK`, a process with several GPUs spawns the other ranks itself, as
+        // Lightning does.
         if plan.gpus <= 1 {
-            all.extend([("LOCAL_RANK", text(&0)), ("LOCAL_WORLD_SIZE", text(&1))]);
+            env.extend([("LOCAL_RANK", text(&0)), ("LOCAL_WORLD_SIZE", text(&1))]);
         }
     }
-    let mut all: Vec<EnvTemplate> =
-        all.into_iter().map(|(name, value)| injected(name, value)).collect();
-    // torchrun otherwise asks the resolver for its machine's full name (`socket.getfqdn`), which can take
-    // long, and tells the other nodes a name that they may not know. `--local-addr` wins over it.
-    all.push(EnvTemplate {
+    let mut env: Vec<EnvTemplate> =
+        env.into_iter().map(|(name, value)| injected(name, value)).collect();
+    // Otherwise torchrun looks up the machine's full name (`socket.getfqdn`), which can be slow and
+    // may not resolve on other nodes. `--local-addr` overrides this.
+    env.push(EnvTemplate {
         name: "PET_LOCAL_ADDR".to_owned(),
         value: hole(Variable::NodeAddress),
         user_wins: true,
     });
-    // After a restart of its own, torchrun would lead the new ranks to what the old ones left in the store that it shares
-    // with them (pytorch/pytorch issue 135712).
-    if is_launcher && plan.elastic.is_some() && meets_in_our_store {
-        all.push(EnvTemplate {
+    // After its own restart, torchrun would let the new ranks see stale keys in the store that it
+    // shares with them (pytorch/pytorch issue 135712).
+    if is_launcher && plan.elastic.is_some() && uses_gang_store {
+        env.push(EnvTemplate {
             name: "TORCH_DISABLE_SHARE_RDZV_TCP_STORE".to_owned(),
             value: text(&1),
             user_wins: true,
         });
     }
-    // The processes of a launcher share the replica's cores, and torchrun divides them itself (into
-    // one each) unless it is told otherwise.
+    // A launcher's processes share the replica's cores, and torchrun gives each one thread unless
+    // this variable is set.
     if !is_launcher || plan.nproc.text == "1" {
-        all.push(EnvTemplate {
+        env.push(EnvTemplate {
             name: "OMP_NUM_THREADS".to_owned(),
             value: hole(Variable::Threads),
             user_wins: true,
         });
     }
-    all
+    env
 }
 
-/// The variables that follow the size of an elastic gang, each as a multiple of it. torchrun is told the exact number of
-/// nodes then, or it would wait 30 s for more.
-pub(super) fn multiples(launch: Launch) -> BTreeMap<String, u32> {
+/// Returns the variables that scale with an elastic gang, each with its factor per replica.
+/// torchrun gets the exact node count, or it would wait 30 s for more nodes.
+pub(super) fn size_dependent_variables(launch: Launch) -> BTreeMap<String, u32> {
     let ranks = launch.ranks_per_replica();
     [("WORLD_SIZE", ranks), ("ROLE_WORLD_SIZE", ranks), ("GROUP_WORLD_SIZE", 1), ("PET_NNODES", 1)]
         .map(|(name, factor)| (name.to_owned(), factor))
         .into()
 }
 
-/// What torchrun tells each process that it starts (`torch/distributed/elastic/agent/server`), for
-/// processes that the agent starts in its place.
-fn of_torchrun(plan: &EnvPlan<'_>, processes: u32, world: u64) -> Vec<(&'static str, Template)> {
+/// Returns the variables that torchrun sets for each process
+/// (`torch/distributed/elastic/agent/server`), for processes that the agent starts instead.
+fn torchrun_variables(
+    plan: &EnvPlan<'_>,
+    processes: u32,
+    world: u64,
+) -> Vec<(&'static str, Template)> {
     let hole = Template::hole;
     let number = |value: u64| Template::text(value.to_string());
     let restarts = match (plan.backoff_limit, plan.elastic) {

@@ -1,7 +1,8 @@
-//! Who starts the processes of a replica, and how many there are.
+//! Decides what starts the processes of a replica, and how many there are.
 //!
-//! Upstream starts the command once per replica, whatever `nprocPerNode` says: only a launcher in the
-//! command, such as torchrun, starts more. The annotation [`LAUNCHER`] lets Muster do it instead.
+//! Upstream starts the command once per replica regardless of `nprocPerNode`; only a launcher in
+//! the command, such as torchrun, starts more. The annotation [`LAUNCHER`] makes Muster start them
+//! instead.
 
 use muster_model::ResourceName;
 use muster_model::annotations::{LAUNCHER, LauncherChoice};
@@ -13,7 +14,7 @@ use crate::findings::Findings;
 use crate::kind::Job;
 use crate::launcher::Launcher;
 use crate::node::Node;
-use crate::roles::Replicas;
+use crate::roles::ReplicaSpec;
 
 /// The most processes that one replica may have.
 const MAX_PROCESSES: i64 = 4096;
@@ -21,7 +22,7 @@ const MAX_PROCESSES: i64 = 4096;
 /// `nprocPerNode` as it was given.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Nproc {
-    /// What torchrun is told.
+    /// The value that is passed to torchrun.
     pub(super) text: String,
     count: Count,
     /// Whether the count is a factor of the world size. Upstream leaves the deprecated
@@ -31,7 +32,7 @@ pub(super) struct Nproc {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Count {
-    /// This many.
+    /// A fixed number.
     Number(u32),
     /// One per GPU.
     Gpus,
@@ -40,7 +41,7 @@ enum Count {
 }
 
 impl Nproc {
-    /// By how much the world is larger than the number of replicas.
+    /// Returns the ratio of the world size to the number of replicas.
     fn world_factor(&self) -> u32 {
         match self.count {
             Count::Number(number) if self.factor => number,
@@ -49,19 +50,19 @@ impl Nproc {
     }
 }
 
-/// Who starts the ranks.
+/// What starts the ranks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Launch {
-    /// The command is one rank, `world_factor` of which it counts for in the world size.
+    /// The command is a single rank, but counts as `world_factor` ranks in the world size.
     Script { world_factor: u32 },
     /// The command starts the ranks of its replica.
     Launcher { world_factor: u32 },
-    /// The agent starts the command so many times per replica.
+    /// The agent starts the command `processes` times per replica.
     Agent { processes: u32 },
 }
 
 impl Launch {
-    /// How often an agent starts the command in each replica.
+    /// Returns how many times an agent starts the command in each replica.
     pub(super) fn processes(self) -> u32 {
         match self {
             Self::Agent { processes } => processes,
@@ -82,35 +83,35 @@ impl Launch {
 pub(super) fn read_nproc(
     spec: &Node<'_>,
     elastic: Option<&Elastic<'_>>,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) -> Nproc {
-    const WORDS: [&str; 5] = ["auto", "cpu", "gpu", "xpu", "<a number>"];
+    const ACCEPTED_VALUES: [&str; 5] = ["auto", "cpu", "gpu", "xpu", "<a number>"];
     let node = spec.field("nprocPerNode");
-    let old = spec.field("elasticPolicy").field("nProcPerNode");
-    if old.is_set() {
+    let deprecated = spec.field("elasticPolicy").field("nProcPerNode");
+    if deprecated.is_set() {
         if node.is_set() {
             let advice = format!("must not be used with {}", node.path());
-            to.forbidden(old.path(), advice);
+            findings.forbidden(deprecated.path(), advice);
         } else {
             let advice = format!("deprecated, use {} instead", node.path());
-            to.note(old.path(), advice);
+            findings.note(deprecated.path(), advice);
         }
     }
     if let (Some(number), false) = (elastic.and_then(|elastic| elastic.nproc), node.is_set()) {
         return Nproc {
             text: number.to_string(),
-            count: number_of(number, &old, to),
+            count: number_of(number, &deprecated, findings),
             factor: false,
         };
     }
     let text = node.text().unwrap_or("auto");
     let count = match text.parse() {
-        Ok(number) => number_of(number, &node, to),
+        Ok(number) => number_of(number, &node, findings),
         Err(_) => match text {
             "auto" | "gpu" | "xpu" => Count::Gpus,
             "cpu" => Count::Cores,
             other => {
-                to.not_supported(node.path(), other, &WORDS);
+                findings.not_supported(node.path(), other, &ACCEPTED_VALUES);
                 Count::Gpus
             }
         },
@@ -118,10 +119,10 @@ pub(super) fn read_nproc(
     Nproc { text: text.to_owned(), count, factor: true }
 }
 
-fn number_of(number: i64, node: &Node<'_>, to: &mut Findings) -> Count {
+fn number_of(number: i64, node: &Node<'_>, findings: &mut Findings) -> Count {
     if !(1..=MAX_PROCESSES).contains(&number) {
         let value = node.value().cloned().unwrap_or(Value::Null);
-        to.invalid(node.path(), value, format!("must be between 1 and {MAX_PROCESSES}"));
+        findings.invalid(node.path(), value, format!("must be between 1 and {MAX_PROCESSES}"));
     }
     let clamped = number.clamp(1, MAX_PROCESSES);
     Count::Number(u32::try_from(clamped).expect("was clamped into the range"))
@@ -131,28 +132,28 @@ fn number_of(number: i64, node: &Node<'_>, to: &mut Findings) -> Count {
 pub(super) fn decide(
     job: &Job<'_>,
     nproc: &Nproc,
-    all: &[Replicas<'_>],
-    to: &mut Findings,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
 ) -> Launch {
     let world_factor = nproc.world_factor();
-    let started = inspect(all).find(|found| found.launcher.is_some());
+    let started = inspect(replica_specs).find(|found| found.launcher.is_some());
     if started.is_some_and(|found| found.launcher == Some(Launcher::DeepSpeed) && !found.own_port) {
-        to.note(
+        findings.note(
             job.spec.path(),
             "deepspeed listens on port 29500 unless it is told another one, so only one such job can run on a node; add --master_port=$(MASTER_PORT)",
         );
     }
     let launcher = started.and_then(|found| found.launcher);
-    let Some((wish, node)) = wish(job, all, to) else {
+    let Some((choice, node)) = requested_launcher(job, replica_specs, findings) else {
         return match launcher {
             Some(_) => Launch::Launcher { world_factor },
             None => Launch::Script { world_factor },
         };
     };
-    match (wish, launcher) {
+    match (choice, launcher) {
         (LauncherChoice::Command, _) => Launch::Launcher { world_factor },
         (LauncherChoice::Agent, Some(launcher)) => {
-            to.invalid(
+            findings.invalid(
                 node.path(),
                 "agent",
                 format!(
@@ -163,10 +164,11 @@ pub(super) fn decide(
             Launch::Launcher { world_factor }
         }
         (LauncherChoice::Agent, None) => {
-            let mut counts = all.iter().map(|one| processes(nproc, one));
+            let mut counts =
+                replica_specs.iter().map(|replica_spec| processes(nproc, replica_spec));
             let first = counts.next().unwrap_or(1);
             if let Some(other) = counts.find(|count| *count != first) {
-                to.invalid(
+                findings.invalid(
                     node.path(),
                     "agent",
                     format!(
@@ -179,28 +181,30 @@ pub(super) fn decide(
     }
 }
 
-/// What the annotation asks for, and where it stands.
-fn wish<'m>(
+/// Returns the value of the launcher annotation, and its first occurrence.
+fn requested_launcher<'m>(
     job: &Job<'m>,
-    all: &[Replicas<'m>],
-    to: &mut Findings,
+    replica_specs: &[ReplicaSpec<'m>],
+    findings: &mut Findings,
 ) -> Option<(LauncherChoice, Node<'m>)> {
     let mut found: Option<(LauncherChoice, Node<'m>)> = None;
-    let templates = all.iter().map(|one| one.node.field("template").field("metadata"));
+    let templates = replica_specs
+        .iter()
+        .map(|replica_spec| replica_spec.node.field("template").field("metadata"));
     for metadata in std::iter::once(job.metadata.clone()).chain(templates) {
         let node = metadata.field("annotations").field(LAUNCHER);
         let Some(text) = node.text() else { continue };
-        let Ok(wish) = text.parse::<LauncherChoice>() else {
-            to.not_supported(node.path(), text, LauncherChoice::NAMES);
+        let Ok(choice) = text.parse::<LauncherChoice>() else {
+            findings.not_supported(node.path(), text, LauncherChoice::NAMES);
             continue;
         };
         match &found {
-            Some((first, place)) if *first != wish => {
-                let advice = format!("must be the same as in {}", place.path());
-                to.invalid(node.path(), text, advice);
+            Some((first, first_node)) if *first != choice => {
+                let advice = format!("must be the same as in {}", first_node.path());
+                findings.invalid(node.path(), text, advice);
             }
             Some(_) => {}
-            None => found = Some((wish, node)),
+            None => found = Some((choice, node)),
         }
     }
     found
@@ -208,39 +212,40 @@ fn wish<'m>(
 
 /// How many processes a replica has when the agent starts them: the number given; for `auto`, `gpu` and `xpu`
 /// the GPUs that the main container asks for; for `cpu` its whole cores; at least one.
-fn processes(nproc: &Nproc, one: &Replicas<'_>) -> u32 {
+fn processes(nproc: &Nproc, replica_spec: &ReplicaSpec<'_>) -> u32 {
     let amount = match nproc.count {
         Count::Number(number) => return number,
-        Count::Gpus => requested(one, |name| name.0.contains("gpu")),
-        Count::Cores => requested(one, |name| *name == ResourceName::cpu()) / 1000,
+        Count::Gpus => requested(replica_spec, |name| name.0.contains("gpu")),
+        Count::Cores => requested(replica_spec, |name| *name == ResourceName::cpu()) / 1000,
     };
     u32::try_from(amount).unwrap_or(u32::MAX).clamp(1, MAX_PROCESSES as u32)
 }
 
-fn requested(one: &Replicas<'_>, which: impl Fn(&ResourceName) -> bool) -> u64 {
-    let main = one.pod.containers.get(one.pod.main);
+fn requested(replica_spec: &ReplicaSpec<'_>, matches_name: impl Fn(&ResourceName) -> bool) -> u64 {
+    let main = replica_spec.pod.containers.get(replica_spec.pod.main);
     main.map_or(0, |main| {
-        let amounts = main.requests.iter().filter(|(name, _)| which(name));
+        let amounts = main.requests.iter().filter(|(name, _)| matches_name(name));
         amounts.fold(0u64, |sum, (_, amount)| sum.saturating_add(amount))
     })
 }
 
-/// Upstream's contract lets a job hang that asks for several processes and brings no launcher.
-pub(super) fn warn_of_missing_processes(
+/// Warns about a job that requests several processes but has no launcher. Under upstream's contract
+/// such a job hangs.
+pub(super) fn warn_about_missing_processes(
     job: &Job<'_>,
     nproc: &Nproc,
     launch: Launch,
     total: u32,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) {
     if let Launch::Script { world_factor } = launch
         && world_factor > 1
     {
         let world = u64::from(total) * u64::from(world_factor);
-        to.note(
+        findings.note(
             job.spec.field("nprocPerNode").path(),
             format!(
-                "the command is no launcher such as torchrun, so each of the {total} replicas runs one process, while WORLD_SIZE is {world}; set the annotation {LAUNCHER}: agent to let Muster start {} processes per replica",
+                "the command is not a launcher such as torchrun, so each of the {total} replicas runs one process, while WORLD_SIZE is {world}; set the annotation {LAUNCHER}: agent to let Muster start {} processes per replica",
                 nproc.text
             ),
         );

@@ -9,41 +9,41 @@ use super::elastic::Elastic;
 use super::{MASTER, PORT, WORKER, inspect};
 use crate::findings::Findings;
 use crate::kind::Job;
-use crate::roles::Replicas;
+use crate::roles::ReplicaSpec;
 
-/// What torchrun is told.
+/// The rendezvous settings for torchrun.
 #[derive(Debug)]
 pub(super) enum Plan {
-    /// The gang's store, with these further settings and this id if they are given.
+    /// Use the gang's store, with extra settings and an optional rendezvous id.
     Store { conf: Vec<(String, String)>, id: Option<String> },
-    /// What upstream derives from the elastic policy.
+    /// Use the settings that upstream derives from the elastic policy.
     Upstream {
         backend: String,
         endpoint: Template,
         conf: Vec<(String, String)>,
         id: Option<String>,
     },
-    /// Nothing: the command or the container's environment says it.
-    Nothing,
+    /// Set nothing, because the command or its environment configures the rendezvous.
+    UserDefined,
 }
 
-/// Decides for the whole gang.
+/// Chooses the rendezvous for the whole gang.
 pub(super) fn plan(
     job: &Job<'_>,
     elastic: Option<&Elastic<'_>>,
-    all: &[Replicas<'_>],
-    to: &mut Findings,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
 ) -> Plan {
     let id = elastic.and_then(|elastic| elastic.id).map(str::to_owned);
     let own = |pair: &(&str, &str)| (pair.0.to_owned(), pair.1.to_owned());
     let mut conf: Vec<_> =
         elastic.map_or(&[][..], |elastic| &elastic.conf).iter().map(own).collect();
-    let chosen = inspect(all).any(|found| found.own_rendezvous);
+    let chosen = inspect(replica_specs).any(|found| found.own_rendezvous);
     match elastic {
-        None if chosen => Plan::Nothing,
+        None if chosen => Plan::UserDefined,
         Some(elastic) if chosen || elastic.chooses_rendezvous() => Plan::Upstream {
             backend: elastic.backend.unwrap_or("c10d").to_owned(),
-            endpoint: endpoint(job, elastic, all),
+            endpoint: endpoint(job, elastic, replica_specs),
             conf,
             id,
         },
@@ -51,7 +51,7 @@ pub(super) fn plan(
             let before = conf.len();
             conf.retain(|(key, _)| key != "is_host");
             if conf.len() < before {
-                to.note(
+                findings.note(
                     job.spec.field("elasticPolicy").field("rdzvConf").path(),
                     "is_host is false for all: Muster hosts the rendezvous",
                 );
@@ -61,12 +61,13 @@ pub(super) fn plan(
     }
 }
 
-/// `<rdzvHost or <job>-worker-0>:<rdzvPort or the Worker's port>`. The name of rank 0's replica stands for its address.
-fn endpoint(job: &Job<'_>, elastic: &Elastic<'_>, all: &[Replicas<'_>]) -> Template {
-    let worker = all.iter().find(|one| one.role == WORKER);
+/// Returns `<rdzvHost or <job>-worker-0>:<rdzvPort or the Worker's port>`. The name of rank 0's
+/// replica is replaced with its address.
+fn endpoint(job: &Job<'_>, elastic: &Elastic<'_>, replica_specs: &[ReplicaSpec<'_>]) -> Template {
+    let worker = replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER);
     let declared = worker.map_or(PORT.number, |worker| worker.declared_port(PORT));
     let port = elastic.port.unwrap_or(i64::from(declared));
-    let leader = match all.first() {
+    let leader = match replica_specs.first() {
         Some(first) if first.role == MASTER => MASTER,
         _ => WORKER,
     };
@@ -88,7 +89,7 @@ impl Plan {
     /// The variables that torchrun reads.
     pub(super) fn variables(self) -> Vec<(&'static str, Template)> {
         let (backend, endpoint, mut conf, id) = match self {
-            Self::Nothing => return Vec::new(),
+            Self::UserDefined => return Vec::new(),
             Self::Upstream { backend, endpoint, conf, id } => {
                 (backend, endpoint, conf, id.map(Template::text))
             }
@@ -121,7 +122,7 @@ impl Plan {
     }
 }
 
-/// A variable that wins over the manifest's.
+/// Returns a variable that overrides the manifest's.
 pub(super) fn injected(name: &str, value: Template) -> EnvTemplate {
     EnvTemplate { name: name.to_owned(), value, user_wins: false }
 }

@@ -34,7 +34,7 @@ fn env(manifest: &Value) -> String {
     lists[0].join("\n")
 }
 
-/// What differs from the variables of another job.
+/// Returns the variables that differ from those of another job.
 fn changed(manifest: &Value, base: &Value) -> String {
     let (mine, other) = (env(manifest), env(base));
     let only = |mine: &str, other: &str, sign: char| -> Vec<String> {
@@ -83,7 +83,7 @@ fn one_process_may_start_ranks_of_its_own() {
     let alone = with(workers(), &[("spec.pytorchReplicaSpecs.Worker.replicas", json!(1))]);
     let text = env(&alone);
     assert!(text.contains("MASTER_PORT=<FreePort>") && !text.contains("AGENT_STORE"), "{text}");
-    // Lightning starts one for each GPU, unless a local rank says that somebody else has.
+    // Lightning starts a process per GPU, unless a local rank shows that a launcher already has.
     for (gpus, is_told) in [(1, true), (4, false)] {
         let limits = json!({"nvidia.com/gpu": gpus});
         let text = env(&with(job(), &[("C.resources.limits", limits)]));
@@ -104,7 +104,8 @@ fn torchrun_is_told_its_own_address_unless_the_job_names_another() {
     for manifest in [torchrun(job()), torchrun(workers()), job()] {
         assert!(env(&manifest).contains("PET_LOCAL_ADDR?=<NodeAddress>"));
     }
-    // A variable of the manifest stays, without a word; an option is torchrun's own affair, which lets it win.
+    // The manifest's variable is kept without a warning; torchrun itself prefers a command-line
+    // option.
     let own = json!([{"name": "PET_LOCAL_ADDR", "value": "192.0.2.9"}]);
     let in_env = with(torchrun(job()), &[("C.env", own)]);
     assert_eq!(warnings(&in_env), Vec::<String>::new());
@@ -141,8 +142,8 @@ fn a_launcher_gets_a_free_port_and_the_store_as_rendezvous() {
     + PET_MASTER_PORT=<FreePort>
     ");
     // One role that starts a launcher decides for all: ranks must agree on the port.
-    let one = with(job(), &[("C.command", json!(["sh", "-c", "torchrun train.py"]))]);
-    assert_eq!(env(&one), env(&torchrun(job())));
+    let one_launcher = with(job(), &[("C.command", json!(["sh", "-c", "torchrun train.py"]))]);
+    assert_eq!(env(&one_launcher), env(&torchrun(job())));
     // So does the annotation, for commands that hide a launcher.
     let hidden = with(job(), &[(AGENT.0, json!("command"))]);
     assert_eq!(env(&hidden), env(&torchrun(job())));
@@ -172,7 +173,7 @@ fn the_number_of_processes_scales_the_world_only_when_it_is_a_number() {
 #[test]
 fn several_processes_without_a_launcher_are_warned_of() {
     let manifest = with(job(), &[(NPROC, json!("4"))]);
-    insta::assert_snapshot!(warnings(&manifest).join("\n"), @"spec.nprocPerNode: the command is no launcher such as torchrun, so each of the 3 replicas runs one process, while WORLD_SIZE is 12; set the annotation muster.dev/launcher: agent to let Muster start 4 processes per replica");
+    insta::assert_snapshot!(warnings(&manifest).join("\n"), @"spec.nprocPerNode: the command is not a launcher such as torchrun, so each of the 3 replicas runs one process, while WORLD_SIZE is 12; set the annotation muster.dev/launcher: agent to let Muster start 4 processes per replica");
     assert!(warnings(&torchrun(manifest)).is_empty());
     assert!(warnings(&with(job(), &[(NPROC, json!("1"))])).is_empty());
 }
@@ -182,8 +183,8 @@ fn a_deepspeed_that_listens_where_all_do_is_warned_of() {
     let command = |words| with(job(), &[("C.command", words)]);
     let found = warnings(&command(json!(["deepspeed", "train.py"]))).join("\n");
     assert!(found.contains("29500") && found.contains("--master_port=$(MASTER_PORT)"), "{found}");
-    let told = command(json!(["deepspeed", "--master_port=$(MASTER_PORT)", "train.py"]));
-    assert_eq!(warnings(&told), Vec::<String>::new());
+    let with_port = command(json!(["deepspeed", "--master_port=$(MASTER_PORT)", "train.py"]));
+    assert_eq!(warnings(&with_port), Vec::<String>::new());
 }
 
 #[test]
@@ -216,7 +217,7 @@ fn the_agent_as_launcher_sets_what_torchrun_sets() {
         "spec.pytorchReplicaSpecs.Worker.template.metadata.annotations.muster!dev/launcher";
     let on_template = with(job(), &[(NPROC, json!("4")), (template, json!("agent"))]);
     assert_eq!(admitted(&on_template).gang.roles[0].env, gang.roles[0].env);
-    // How often Muster restarts is what the processes are told.
+    // The processes get Muster's restart limit.
     let limited = with(manifest.clone(), &[("spec.runPolicy.backoffLimit", json!(7))]);
     insta::assert_snapshot!(changed(&limited, &manifest), @"
     - TORCHELASTIC_MAX_RESTARTS=0
@@ -267,7 +268,7 @@ fn an_elastic_job_adds_its_range_and_meets_in_the_store() {
     + TORCH_DISABLE_SHARE_RDZV_TCP_STORE?=1
     ");
     insta::assert_snapshot!(warnings(&full).join("\n"), @"spec.elasticPolicy.rdzvConf: is_host is false for all: Muster hosts the rendezvous");
-    // Minimum and maximum stand for each other, and the number of workers for both.
+    // Minimum and maximum default to each other, and both to the number of workers.
     for (policy, nodes) in [
         (json!({}), "2:2"),
         (json!({"minReplicas": 2}), "2:2"),
@@ -348,7 +349,7 @@ fn a_rendezvous_of_its_own_is_left_to_the_job() {
         with(base.clone(), &[("C.env", json!([{"name": "PET_RDZV_ENDPOINT", "value": "a:1"}]))]);
     assert_eq!(env(&in_env), env(&plain));
     assert_eq!(warnings(&in_env), Vec::<String>::new());
-    // The backend alone names no place.
+    // The backend alone does not choose an endpoint.
     let backend =
         json!(["python", "-m", "torch.distributed.run", "--rdzv_backend=c10d", "./echo.py"]);
     assert_eq!(env(&with(workers(), &[("C.command", backend)])), env(&base));
@@ -414,7 +415,7 @@ fn the_gang_says_what_runs_and_when_it_is_done() {
     assert_eq!(admitted(&with_master).gang.success, SuccessRule::All(RoleIndex(0)));
     let ports = &gang.roles[0].pod.main_container().ports;
     assert_eq!((ports[0].name.as_str(), ports[0].port), ("pytorchjob-port", 23_456));
-    // Roles stand in the order of ranks, whatever the order of the manifest.
+    // Roles are in rank order, whatever the order of the manifest.
     let mut turned = workers();
     turned["spec"]["pytorchReplicaSpecs"]["Master"] =
         job()["spec"]["pytorchReplicaSpecs"]["Master"].clone();

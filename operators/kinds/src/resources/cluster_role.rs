@@ -1,4 +1,5 @@
-//! ClusterRole (`rbac.authorization.k8s.io/v1`): what may be done everywhere, or wherever it is bound.
+//! ClusterRole (`rbac.authorization.k8s.io/v1`): permissions that can be bound cluster-wide or in a
+//! namespace.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ impl Definition for ClusterRole {
     }
 
     fn access(&self) -> Access {
-        Access::Granting
+        Access::AdminOnly
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -46,8 +47,8 @@ impl Definition for ClusterRole {
         role::check_name(name)
     }
 
-    fn check(&self, cluster_role: &Node<'_>, to: &mut Findings) {
-        role::check_rules(cluster_role, to);
+    fn check(&self, cluster_role: &Node<'_>, findings: &mut Findings) {
+        role::check_rules(cluster_role, findings);
     }
 
     fn keeps_shipped(&self) -> bool {
@@ -55,8 +56,8 @@ impl Definition for ClusterRole {
     }
 
     fn shipped(&self) -> Vec<Value> {
-        let readable = Resource::all().filter(|one| one.access() != Access::Confidential);
-        let readable: BTreeSet<&str> = readable.map(|one| one.info().plural).collect();
+        let readable = Resource::all().filter(|resource| resource.access() != Access::Confidential);
+        let readable: BTreeSet<&str> = readable.map(|resource| resource.info().plural).collect();
         let role = |name: &str, resources: Value, verbs: &[&str]| {
             json!({
                 "apiVersion": format!("{}/v1", role::GROUP),

@@ -1,4 +1,4 @@
-//! ClusterRoleBinding (`rbac.authorization.k8s.io/v1`): who has a role everywhere.
+//! ClusterRoleBinding (`rbac.authorization.k8s.io/v1`): grants a role in all namespaces.
 
 use muster_apimachinery::{Column, ResourceInfo};
 use serde_json::Value;
@@ -24,7 +24,7 @@ impl Definition for ClusterRoleBinding {
     }
 
     fn access(&self) -> Access {
-        Access::Granting
+        Access::AdminOnly
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -39,12 +39,12 @@ impl Definition for ClusterRoleBinding {
         role::check_name(name)
     }
 
-    fn check(&self, binding: &Node<'_>, to: &mut Findings) {
-        role_binding::check(binding, &["ClusterRole"], to);
+    fn check(&self, binding: &Node<'_>, findings: &mut Findings) {
+        role_binding::check(binding, &["ClusterRole"], findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
-        role_binding::check_change(old, new, to);
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        role_binding::check_change(old, new, findings);
     }
 
     fn show(&self, binding: &mut Value, _: &ObjectView<'_>) {

@@ -28,8 +28,8 @@ impl Definition for ClusterTrainingRuntime {
         training_runtime::FIELDS
     }
 
-    fn check(&self, runtime: &Node<'_>, to: &mut Findings) {
-        training_runtime::check(runtime, to);
+    fn check(&self, runtime: &Node<'_>, findings: &mut Findings) {
+        training_runtime::check(runtime, findings);
     }
 
     fn shipped(&self) -> Vec<Value> {

@@ -33,19 +33,19 @@ impl Definition for ConfigMap {
         const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] }
     }
 
-    fn check(&self, map: &Node<'_>, to: &mut Findings) {
+    fn check(&self, map: &Node<'_>, findings: &mut Findings) {
         let (data, binary) = (map.field("data"), map.field("binaryData"));
-        let texts = entries::check_entries(&data, Encoding::Text, to);
-        let bytes = entries::check_entries(&binary, Encoding::Base64, to);
-        entries::check_size(&data, texts + bytes, to);
+        let texts = entries::check_entries(&data, Encoding::Text, findings);
+        let bytes = entries::check_entries(&binary, Encoding::Base64, findings);
+        entries::check_size(&data, texts + bytes, findings);
         for (key, value) in binary.entries() {
             if data.field(key).is_set() {
-                to.duplicate(value.path(), key, "data has it, too");
+                findings.duplicate(value.path(), key, "the key is also in data");
             }
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
-        entries::check_immutable(old, new, to);
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        entries::check_immutable(old, new, findings);
     }
 }

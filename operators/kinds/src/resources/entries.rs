@@ -9,9 +9,9 @@ use crate::document::type_name;
 use crate::findings::Findings;
 use crate::node::Node;
 
-/// The most that one of these objects may hold, in bytes.
-const MOST: usize = 1 << 20;
-const LONGEST_KEY: usize = 253;
+/// Maximum size of the data in one object.
+const MAX_DATA_BYTES: usize = 1 << 20;
+const MAX_KEY_LEN: usize = 253;
 
 /// How the values of a field are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,31 +20,36 @@ pub(super) enum Encoding {
     Base64,
 }
 
-/// Bytes from base64, in which lines may be broken.
+/// Decodes base64 that may contain line breaks.
 pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text.replace(['\r', '\n'], "")).ok()
 }
 
-/// Checks the entries of a field and says how many bytes they hold. No message shows a value: it may be a secret.
-pub(super) fn check_entries(field: &Node<'_>, encoding: Encoding, to: &mut Findings) -> usize {
-    let wrong_type = |node: &Node<'_>, expected: &str, advice: &str, to: &mut Findings| {
+/// Validates the entries of a field and returns their total size in bytes. Messages never show a
+/// value, because it may be secret.
+pub(super) fn check_entries(
+    field: &Node<'_>,
+    encoding: Encoding,
+    findings: &mut Findings,
+) -> usize {
+    let wrong_type = |node: &Node<'_>, expected: &str, advice: &str, findings: &mut Findings| {
         let found = node.value().map_or("nothing", type_name).to_owned();
         let problem = Problem::WrongType { expected: expected.to_owned(), found };
-        to.error(node.path(), problem, advice);
+        findings.error(node.path(), problem, advice);
     };
     if field.value().is_some_and(|value| !value.is_object()) {
-        wrong_type(field, "an object of texts", "", to);
+        wrong_type(field, "an object of texts", "", findings);
     }
     let mut bytes = 0;
     for (key, value) in field.entries() {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-        let is_key = (1..=LONGEST_KEY).contains(&key.len()) && key.chars().all(is_plain);
+        let is_key = (1..=MAX_KEY_LEN).contains(&key.len()) && key.chars().all(is_plain);
         if !is_key || key == "." || key.starts_with("..") {
             let advice = "a key has up to 253 letters, digits, '-', '_' and '.', and does not begin with '..'";
-            to.invalid(value.path(), key, advice);
+            findings.invalid(value.path(), key, advice);
         }
         let Some(text) = value.text() else {
-            wrong_type(&value, "a string", "put it in quotes", to);
+            wrong_type(&value, "a string", "put it in quotes", findings);
             continue;
         };
         let length = match encoding {
@@ -53,23 +58,23 @@ pub(super) fn check_entries(field: &Node<'_>, encoding: Encoding, to: &mut Findi
         };
         if length.is_none() {
             let problem = Problem::Invalid { value: "(not shown)".into() };
-            to.error(value.path(), problem, "must be base64");
+            findings.error(value.path(), problem, "must be base64");
         }
         bytes += length.unwrap_or(0);
     }
     bytes
 }
 
-/// Checks how much an object holds.
-pub(super) fn check_size(data: &Node<'_>, bytes: usize, to: &mut Findings) {
-    if bytes > MOST {
-        let problem = Problem::TooLong { limit: MOST as u64 };
-        to.error(data.path(), problem, format!("it holds {bytes} bytes"));
+/// Checks the total size of an object's data.
+pub(super) fn check_size(data: &Node<'_>, bytes: usize, findings: &mut Findings) {
+    if bytes > MAX_DATA_BYTES {
+        let problem = Problem::TooLong { limit: MAX_DATA_BYTES as u64 };
+        findings.error(data.path(), problem, format!("it holds {bytes} bytes"));
     }
 }
 
 /// Checks that an object whose `immutable` is set stays as it is.
-pub(super) fn check_immutable(old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+pub(super) fn check_immutable(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
     if !old.field("immutable").flag() {
         return;
     }
@@ -77,7 +82,7 @@ pub(super) fn check_immutable(old: &Node<'_>, new: &Node<'_>, to: &mut Findings)
         if old.field(field).value() != new.field(field).value() {
             let advice =
                 "field is immutable when `immutable` is set; delete the object and create it again";
-            to.forbidden(new.field(field).path(), advice);
+            findings.forbidden(new.field(field).path(), advice);
         }
     }
 }

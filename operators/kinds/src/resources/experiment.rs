@@ -35,20 +35,22 @@ pub(super) const INFO: ResourceInfo = ResourceInfo {
     ..ResourceInfo::NAMESPACED
 };
 
-/// The type of the last condition, which is where an object stands.
-pub(super) const TYPE: Column = Column::text("Type", |object, _| last(object, "type"));
-/// Whether it holds.
-pub(super) const STATUS: Column = Column::text("Status", |object, _| last(object, "status"));
+/// The column with the type of the last condition, which is the object's current state.
+pub(super) const TYPE: Column =
+    Column::text("Type", |object, _| last_condition_field(object, "type"));
+/// The column with the status of the last condition.
+pub(super) const STATUS: Column =
+    Column::text("Status", |object, _| last_condition_field(object, "status"));
 
-fn last(object: &Value, field: &str) -> Value {
-    let last = object["status"]["conditions"].as_array().and_then(|all| all.last());
+fn last_condition_field(object: &Value, field: &str) -> Value {
+    let last = object["status"]["conditions"].as_array().and_then(|conditions| conditions.last());
     last.map_or_else(|| "".into(), |condition| condition[field].clone())
 }
 
-/// So long can a name be: trials are called after it.
-const LONGEST: usize = 40;
+/// Maximum length of an experiment's name, from which trial names are derived.
+const MAX_NAME_LEN: usize = 40;
 
-/// What Katib's controllers wait for when an object is deleted. Nobody here would take them off.
+/// The finalizers of Katib's controllers, which nothing in Muster would remove.
 const FINALIZERS: [&str; 2] = ["update-prometheus-metrics", "clean-metrics-in-db"];
 
 pub(super) struct Experiment;
@@ -91,39 +93,39 @@ impl Definition for Experiment {
         if !is_dns1035_label(name) {
             return Err(InvalidName::Experiment);
         }
-        if name.len() > LONGEST {
-            return Err(InvalidName::TooLong { limit: LONGEST });
+        if name.len() > MAX_NAME_LEN {
+            return Err(InvalidName::TooLong { limit: MAX_NAME_LEN });
         }
         Ok(())
     }
 
-    fn check_in(&self, experiment: &Node<'_>, context: &AdmitContext, to: &mut Findings) {
-        let mut whole = experiment.value().cloned().unwrap_or_default();
-        defaults::fill(&mut whole);
-        let whole = Node::root(&whole);
-        let spec = whole.field("spec");
+    fn check_in(&self, experiment: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+        let mut with_defaults = experiment.value().cloned().unwrap_or_default();
+        defaults::fill(&mut with_defaults);
+        let with_defaults = Node::root(&with_defaults);
+        let spec = with_defaults.field("spec");
         if !spec.is_set() {
-            return to.required(spec.path(), "describe what is to be tried");
+            return findings.required(spec.path(), "describe what is to be tried");
         }
-        budget::check(&spec, to);
-        objective(&spec.field("objective"), to);
-        let wrong = parameters::check(&spec, to);
-        algorithm::check(&spec, &wrong, &context.services, to);
-        template::check(&whole, context, to);
-        collector::check(&spec.field("metricsCollectorSpec"), to);
+        budget::check(&spec, findings);
+        check_objective(&spec.field("objective"), findings);
+        let invalid_parameters = parameters::check(&spec, findings);
+        algorithm::check(&spec, &invalid_parameters, &context.services, findings);
+        template::check(&with_defaults, context, findings);
+        collector::check(&spec.field("metricsCollectorSpec"), findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
-        budget::check_change(old, new, to);
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        budget::check_change(old, new, findings);
     }
 
     fn normalize(&self, experiment: &mut Value) {
         defaults::fill(experiment);
-        without_finalizers(experiment);
+        remove_katib_finalizers(experiment);
     }
 
     fn show(&self, experiment: &mut Value, view: &ObjectView<'_>) {
-        // What its controller remembers is of no use to others.
+        // The controller's private state is of no use to clients.
         if let Some(status) = experiment["status"].as_object_mut() {
             status.shift_remove("memory");
         }
@@ -153,36 +155,36 @@ impl Definition for Experiment {
     }
 }
 
-/// Takes off what only Katib's own controllers would take off.
-pub(super) fn without_finalizers(object: &mut Value) {
+/// Removes Katib's finalizers.
+pub(super) fn remove_katib_finalizers(object: &mut Value) {
     let Some(metadata) = object["metadata"].as_object_mut() else { return };
     let Some(Value::Array(finalizers)) = metadata.get_mut("finalizers") else { return };
-    finalizers.retain(|one| !FINALIZERS.iter().any(|known| one == known));
+    finalizers.retain(|finalizer| !FINALIZERS.iter().any(|known| finalizer == known));
     if finalizers.is_empty() {
         metadata.shift_remove("finalizers");
     }
 }
 
-fn objective(objective: &Node<'_>, to: &mut Findings) {
+fn check_objective(objective: &Node<'_>, findings: &mut Findings) {
     if !objective.is_set() {
-        return to.required(objective.path(), "must be specified");
+        return findings.required(objective.path(), "must be specified");
     }
     let kind = objective.field("type");
     let types = ["minimize", "maximize"];
     match kind.nonempty() {
-        None => to.required(kind.path(), "must be minimize or maximize"),
-        Some(text) if !types.contains(&text) => to.not_supported(kind.path(), text, &types),
+        None => findings.required(kind.path(), "must be minimize or maximize"),
+        Some(text) if !types.contains(&text) => findings.not_supported(kind.path(), text, &types),
         Some(_) => {}
     }
     let metric = objective.field("objectiveMetricName");
     if metric.nonempty().is_none() {
-        to.required(metric.path(), "must be specified");
+        findings.required(metric.path(), "must be specified");
     }
     let additional = objective.field("additionalMetricNames");
     if let Some(name) = metric.nonempty()
-        && additional.texts().iter().any(|one| one == name)
+        && additional.texts().iter().any(|other| other == name)
     {
-        to.invalid(
+        findings.invalid(
             additional.path(),
             additional.texts(),
             "should not contain spec.objective.objectiveMetricName",
@@ -192,7 +194,7 @@ fn objective(objective: &Node<'_>, to: &mut Findings) {
         let value = strategy.field("value");
         let known = ["min", "max", "latest"];
         if let Some(text) = value.nonempty().filter(|text| !known.contains(text)) {
-            to.not_supported(value.path(), text, &known);
+            findings.not_supported(value.path(), text, &known);
         }
     }
 }

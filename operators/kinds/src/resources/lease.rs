@@ -1,4 +1,4 @@
-//! Lease (`coordination.k8s.io/v1`): what programs elect a leader with.
+//! Lease (`coordination.k8s.io/v1`): used by programs for leader election.
 
 use muster_apimachinery::{Column, ResourceInfo, parse_time};
 
@@ -45,15 +45,15 @@ impl Definition for Lease {
         Some(&SPEC)
     }
 
-    fn check(&self, lease: &Node<'_>, to: &mut Findings) {
+    fn check(&self, lease: &Node<'_>, findings: &mut Findings) {
         let seconds = lease.field("spec").field("leaseDurationSeconds");
         if let Some(given) = seconds.int().filter(|given| *given < 1) {
-            to.invalid(seconds.path(), given, "must be greater than 0");
+            findings.invalid(seconds.path(), given, "must be greater than 0");
         }
         for name in ["acquireTime", "renewTime"] {
             let field = lease.field("spec").field(name);
             if let Some(text) = field.nonempty().filter(|text| parse_time(text).is_none()) {
-                to.invalid(field.path(), text, "write a time as 2026-01-31T12:00:00.000000Z");
+                findings.invalid(field.path(), text, "write a time as 2026-01-31T12:00:00.000000Z");
             }
         }
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::object::ObjectView;
 use crate::resource::{Definition, InvalidName, Source};
-use crate::schema::{Field, Type::Any, quiet};
+use crate::schema::{Field, Type::Any, ignored_silently};
 
 pub(super) struct Namespace;
 
@@ -40,7 +40,7 @@ impl Definition for Namespace {
     }
 
     fn fields(&self) -> &'static [Field] {
-        const { &[quiet("spec", Any)] }
+        const { &[ignored_silently("spec", Any)] }
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {
@@ -58,7 +58,7 @@ impl Definition for Namespace {
         namespace["metadata"]["labels"]["kubernetes.io/metadata.name"] = name;
         namespace["spec"] = json!({"finalizers": ["kubernetes"]});
         let phase = if view.deleting.is_some() { "Terminating" } else { "Active" };
-        // Beside it stand the conditions that a controller has written.
+        // Keep the conditions that a controller has written.
         namespace["status"]["phase"] = phase.into();
     }
 }

@@ -43,7 +43,8 @@ impl Definition for Node {
 
 fn status(node: &Value) -> String {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
+    let is_ready =
+        conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     let mut status = String::from(if is_ready { "Ready" } else { "NotReady" });
     if node["spec"]["unschedulable"] == true {
         status.push_str(",SchedulingDisabled");

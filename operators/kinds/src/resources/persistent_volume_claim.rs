@@ -8,36 +8,36 @@ use crate::node::Node;
 use crate::object::ObjectView;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, List, Map, Object as Obj, Quantity, Text};
-use crate::schema::{Object, instead, quantity, quiet, refused, used};
+use crate::schema::{Object, ignored_silently, ignored_with_advice, quantity, unsupported, used};
 
 const OWN_DIRECTORY: &str = "a claim is a directory of its own name";
-const COPY: &str = "copy the files there with a job";
+const COPY_ADVICE: &str = "copy the files there with a job";
 
 static SPEC: Object = Object {
     name: "PersistentVolumeClaimSpec",
     fields: &[
         used("accessModes", List(&Text)),
         used("resources", Obj(&RESOURCES)),
-        quiet("storageClassName", Text),
-        quiet("volumeAttributesClassName", Text),
-        quiet("volumeMode", Text),
-        instead("selector", Any, OWN_DIRECTORY),
-        instead("volumeName", Text, OWN_DIRECTORY),
-        refused("dataSource", Any, COPY),
-        refused("dataSourceRef", Any, COPY),
+        ignored_silently("storageClassName", Text),
+        ignored_silently("volumeAttributesClassName", Text),
+        ignored_silently("volumeMode", Text),
+        ignored_with_advice("selector", Any, OWN_DIRECTORY),
+        ignored_with_advice("volumeName", Text, OWN_DIRECTORY),
+        unsupported("dataSource", Any, COPY_ADVICE),
+        unsupported("dataSourceRef", Any, COPY_ADVICE),
     ],
 };
 
 static RESOURCES: Object = Object {
     name: "VolumeResourceRequirements",
-    fields: &[used("requests", Map(&Quantity)), quiet("limits", Map(&Quantity))],
+    fields: &[used("requests", Map(&Quantity)), ignored_silently("limits", Map(&Quantity))],
 };
 
 /// The fields of `spec` that cannot change.
-const FIXED: [&str; 5] =
+const IMMUTABLE_FIELDS: [&str; 5] =
     ["accessModes", "selector", "storageClassName", "volumeMode", "volumeName"];
 
-/// The access modes, and what stands for them in tables.
+/// The access modes and their abbreviations in tables.
 const MODES: [(&str, &str); 4] = [
     ("ReadWriteOnce", "RWO"),
     ("ReadOnlyMany", "ROX"),
@@ -79,47 +79,49 @@ impl Definition for PersistentVolumeClaim {
         Some(&SPEC)
     }
 
-    fn check(&self, claim: &Node<'_>, to: &mut Findings) {
+    fn check(&self, claim: &Node<'_>, findings: &mut Findings) {
         let spec = claim.field("spec");
         if !spec.is_set() {
-            return to.required(spec.path(), "say how the claim is to be used");
+            return findings.required(spec.path(), "say how the claim is to be used");
         }
         let modes = spec.field("accessModes");
         if modes.items().next().is_none() {
-            to.required(modes.path(), "name at least one, such as ReadWriteMany");
+            findings.required(modes.path(), "name at least one, such as ReadWriteMany");
         }
         let known = MODES.map(|(mode, _)| mode);
         for mode in modes.items() {
             if let Some(text) = mode.text().filter(|text| !known.contains(text)) {
-                to.not_supported(mode.path(), text, &known);
+                findings.not_supported(mode.path(), text, &known);
             }
         }
         let storage = spec.field("resources").field("requests").field("storage");
         match storage.value().map(quantity) {
-            None => to.required(storage.path(), "say how much storage it needs, such as 10Gi"),
+            None => {
+                findings.required(storage.path(), "say how much storage it needs, such as 10Gi")
+            }
             Some(Ok(amount)) if amount.is_negative() || amount.units() == Some(0) => {
                 let value = storage.value().cloned().unwrap_or_default();
-                to.invalid(storage.path(), value, "must be greater than 0");
+                findings.invalid(storage.path(), value, "must be greater than 0");
             }
             Some(_) => {}
         }
         let mode = spec.field("volumeMode");
         if let Some(text) = mode.nonempty().filter(|text| *text != "Filesystem") {
-            to.not_supported(mode.path(), text, &["Filesystem"]);
+            findings.not_supported(mode.path(), text, &["Filesystem"]);
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         let (before, after) = (old.field("spec"), new.field("spec"));
-        for field in FIXED {
+        for field in IMMUTABLE_FIELDS {
             if before.field(field).value() != after.field(field).value() {
-                let advice = "of a claim only resources.requests can change";
-                to.forbidden(after.field(field).path(), advice);
+                let advice = "only resources.requests of a claim can change";
+                findings.forbidden(after.field(field).path(), advice);
             }
         }
     }
 
-    /// The directory is there as soon as somebody asks for it.
+    /// A claim is always bound, because its directory is created on first use.
     fn show(&self, claim: &mut Value, _: &ObjectView<'_>) {
         claim["status"] = json!({
             "phase": "Bound",

@@ -1,4 +1,5 @@
-//! Pipeline (`pipelines.kubeflow.org/v2beta1`): what the versions of an uploaded pipeline have in common, as upstream has it.
+//! Pipeline (`pipelines.kubeflow.org/v2beta1`): groups the versions of an uploaded pipeline, as
+//! upstream does.
 
 use muster_apimachinery::{Column, ResourceInfo};
 

@@ -11,7 +11,7 @@ use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, Int32, Map, Object as Obj, Text};
 use crate::schema::{Object, used};
 
-/// The group and the version of all that belongs to pipelines, but for what upstream has itself.
+/// The group and version of the pipeline resources that upstream does not define.
 pub(super) const INFO: ResourceInfo = ResourceInfo {
     group: "muster.dev",
     version: "v1",
@@ -44,7 +44,7 @@ static SPEC: Object = Object {
     ],
 };
 
-/// What may change about a run.
+/// The mutable fields of a run's spec.
 const MUTABLE: [&str; 3] = ["terminate", "archived", "retries"];
 
 pub(super) struct PipelineRun;
@@ -83,55 +83,56 @@ impl Definition for PipelineRun {
         ]
     }
 
-    fn check(&self, run: &Node<'_>, to: &mut Findings) {
+    fn check(&self, run: &Node<'_>, findings: &mut Findings) {
         let spec = run.field("spec");
-        if let Some(pipeline) = check_pipeline(&spec, to) {
+        if let Some(pipeline) = check_pipeline(&spec, findings) {
             let given = spec.field("parameters");
-            let none = serde_json::Map::new();
-            let parameters = given.value().and_then(|value| value.as_object()).unwrap_or(&none);
+            let empty = serde_json::Map::new();
+            let parameters = given.value().and_then(|value| value.as_object()).unwrap_or(&empty);
             if let Err(problems) = pipeline.parameters(parameters) {
-                report(&spec, problems, to);
+                report(&spec, problems, findings);
             }
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         let (old, new) = (old.field("spec"), new.field("spec"));
         for field in SPEC.names().filter(|name| !MUTABLE.contains(name)) {
             if old.field(field).value() != new.field(field).value() {
-                to.forbidden(new.field(field).path(), "a run stays what it was when it began");
+                findings
+                    .forbidden(new.field(field).path(), "cannot change after the run is created");
             }
         }
     }
 }
 
 /// Checks the compiled pipeline in the `pipelineSpec` and the `platformSpec` of a node.
-pub(super) fn check_pipeline(parent: &Node<'_>, to: &mut Findings) -> Option<Pipeline> {
-    check_pipeline_steps(&parent.field("platformSpec"), to);
+pub(super) fn check_pipeline(parent: &Node<'_>, findings: &mut Findings) -> Option<Pipeline> {
+    check_pipeline_steps(&parent.field("platformSpec"), findings);
     let spec = &parent.field("pipelineSpec");
     let Some(value) = spec.value().filter(|value| !value.is_null()) else {
-        to.required(spec.path(), "this is what the KFP SDK compiles");
+        findings.required(spec.path(), "set it to the pipeline that the KFP SDK compiles");
         return None;
     };
     match Pipeline::read(value) {
         Ok(pipeline) => Some(pipeline),
         Err(problems) => {
-            report(spec, problems, to);
+            report(spec, problems, findings);
             None
         }
     }
 }
 
-/// Puts problems at their fields below a node.
-pub(super) fn report(below: &Node<'_>, problems: Problems, to: &mut Findings) {
+/// Reports each problem at its field, relative to `parent`.
+pub(super) fn report(parent: &Node<'_>, problems: Problems, findings: &mut Findings) {
     for problem in problems.0 {
         let parts = problem.field.split('.').filter(|part| !part.is_empty());
-        let node = parts.fold(below.clone(), |node, part| node.field(part));
+        let node = parts.fold(parent.clone(), |node, part| node.field(part));
         match node.value() {
             Some(value) if !value.is_null() => {
-                to.invalid(node.path(), value.clone(), problem.message);
+                findings.invalid(node.path(), value.clone(), problem.message);
             }
-            _ => to.required(node.path(), problem.message),
+            _ => findings.required(node.path(), problem.message),
         }
     }
 }

@@ -51,20 +51,20 @@ impl Definition for PipelineVersion {
         Some(&SPEC)
     }
 
-    fn check(&self, version: &Node<'_>, to: &mut Findings) {
+    fn check(&self, version: &Node<'_>, findings: &mut Findings) {
         let spec = version.field("spec");
         let pipeline = spec.field("pipelineName");
         if pipeline.nonempty().is_none() {
-            to.required(pipeline.path(), "the name of the Pipeline that it is a version of");
+            findings.required(pipeline.path(), "the name of the Pipeline that it is a version of");
         }
-        check_pipeline(&spec, to);
+        check_pipeline(&spec, findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         for field in ["pipelineName", "pipelineSpec", "platformSpec"] {
             let (old, new) = (old.field("spec").field(field), new.field("spec").field(field));
             if old.value() != new.value() {
-                to.forbidden(new.path(), "a version stays as it is; upload another one");
+                findings.forbidden(new.path(), "a version cannot change; upload a new one");
             }
         }
     }

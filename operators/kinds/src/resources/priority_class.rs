@@ -11,8 +11,8 @@ use crate::schema::{
     used,
 };
 
-/// The highest priority that a class of a user can have, as in Kubernetes.
-const HIGHEST: i64 = 1_000_000_000;
+/// The highest priority of a user-defined class, as in Kubernetes.
+const MAX_USER_PRIORITY: i64 = 1_000_000_000;
 
 pub(super) struct PriorityClass;
 
@@ -55,25 +55,34 @@ impl Definition for PriorityClass {
         }
     }
 
-    fn check(&self, class: &Node<'_>, to: &mut Findings) {
+    fn check(&self, class: &Node<'_>, findings: &mut Findings) {
         let name = class.field("metadata").field("name");
         if name.text().is_some_and(|name| name.starts_with("system-")) {
-            to.forbidden(name.path(), "names that begin with system- are reserved for system use");
+            findings.forbidden(
+                name.path(),
+                "names that begin with system- are reserved for system use",
+            );
         }
         let value = class.field("value");
         match value.int() {
-            None if !value.is_set() => to.required(value.path(), "it says how urgent pods are"),
-            Some(given) if given > HIGHEST => {
-                to.invalid(value.path(), given, format!("must be at most {HIGHEST}"));
+            None if !value.is_set() => {
+                findings.required(value.path(), "set the priority of pods in this class")
+            }
+            Some(given) if given > MAX_USER_PRIORITY => {
+                findings.invalid(
+                    value.path(),
+                    given,
+                    format!("must be at most {MAX_USER_PRIORITY}"),
+                );
             }
             _ => {}
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         for field in ["value", "preemptionPolicy"] {
             if old.field(field).value() != new.field(field).value() {
-                to.forbidden(new.field(field).path(), "may not be changed in an update");
+                findings.forbidden(new.field(field).path(), "may not be changed in an update");
             }
         }
     }

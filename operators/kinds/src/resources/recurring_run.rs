@@ -1,4 +1,4 @@
-//! RecurringRun (`muster.dev/v1`): a pipeline that runs again and again, by the clock.
+//! RecurringRun (`muster.dev/v1`): runs a pipeline on a schedule.
 
 use muster_apimachinery::{Column, ResourceInfo, parse_time};
 use muster_pipelines::Schedule;
@@ -59,28 +59,34 @@ impl Definition for RecurringRun {
         Some(&SPEC)
     }
 
-    fn check(&self, recurring: &Node<'_>, to: &mut Findings) {
+    fn check(&self, recurring: &Node<'_>, findings: &mut Findings) {
         let spec = recurring.field("spec");
         if !spec.field("pipelineVersion").is_set() {
-            check_pipeline(&spec, to);
+            check_pipeline(&spec, findings);
         }
         let (cron, interval) = (spec.field("cron"), spec.field("intervalSeconds"));
         match (cron.nonempty(), interval.int()) {
-            (Some(_), Some(_)) => to.forbidden(interval.path(), "there is spec.cron already"),
-            (None, None) => to.required(cron.path(), "or spec.intervalSeconds: when it runs"),
+            (Some(_), Some(_)) => {
+                findings.forbidden(interval.path(), "must not be set together with spec.cron")
+            }
+            (None, None) => findings.required(cron.path(), "set spec.cron or spec.intervalSeconds"),
             (None, Some(seconds)) if seconds < 1 => {
-                to.invalid(interval.path(), seconds, "must be at least 1");
+                findings.invalid(interval.path(), seconds, "must be at least 1");
             }
             _ => {}
         }
         if let Some(text) = cron.nonempty()
-            && let Err(why) = Schedule::cron(text)
+            && let Err(error) = Schedule::cron(text)
         {
-            to.invalid(cron.path(), text, why.to_string());
+            findings.invalid(cron.path(), text, error.to_string());
         }
         for time in ["startTime", "endTime"].map(|name| spec.field(name)) {
             if let Some(text) = time.nonempty().filter(|text| parse_time(text).is_none()) {
-                to.invalid(time.path(), text, "is no time; write it as 2026-01-31T12:00:00Z");
+                findings.invalid(
+                    time.path(),
+                    text,
+                    "is not a valid time; write it as 2026-01-31T12:00:00Z",
+                );
             }
         }
     }

@@ -1,4 +1,4 @@
-//! ResourceQuota (`v1`): what the jobs of a namespace may ask for together.
+//! ResourceQuota (`v1`): limits the total resources of the jobs in a namespace.
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::{JobKind, Quantity, ResourceName};
@@ -8,18 +8,18 @@ use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
 use crate::register::Resource;
-use crate::resource::{Definition, Limited, Source};
+use crate::resource::{Definition, QuotaResource, Source};
 use crate::schema::Type::{Any, Map as MapOf, Quantity as Amount};
-use crate::schema::{self, Object, refused};
+use crate::schema::{self, Object, unsupported};
 
-const EVERYTHING: &str = "a quota holds for everything in its namespace";
+const NO_SCOPES_ADVICE: &str = "a quota applies to everything in its namespace";
 
 static SPEC: Object = Object {
     name: "ResourceQuotaSpec",
     fields: &[
         schema::used("hard", MapOf(&Amount)),
-        refused("scopes", Any, EVERYTHING),
-        refused("scopeSelector", Any, EVERYTHING),
+        unsupported("scopes", Any, NO_SCOPES_ADVICE),
+        unsupported("scopeSelector", Any, NO_SCOPES_ADVICE),
     ],
 };
 
@@ -54,22 +54,26 @@ impl Definition for ResourceQuota {
         Some(&SPEC)
     }
 
-    fn check(&self, quota: &Node<'_>, to: &mut Findings) {
+    fn check(&self, quota: &Node<'_>, findings: &mut Findings) {
         for (name, value) in quota.field("spec").field("hard").entries() {
             let Some(limited) = limited(name) else {
                 let known = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
-                to.invalid(value.path(), name, known);
+                findings.invalid(value.path(), name, known);
                 continue;
             };
             if let Some(given) = value.value()
                 && amount(&limited, given).is_none()
             {
-                to.invalid(value.path(), given.clone(), format!("must be a quantity of {name}"));
+                findings.invalid(
+                    value.path(),
+                    given.clone(),
+                    format!("must be a quantity of {name}"),
+                );
             }
         }
     }
 
-    fn limits(&self, quota: &Value) -> Option<Vec<(Limited, u64)>> {
+    fn limits(&self, quota: &Value) -> Option<Vec<(QuotaResource, u64)>> {
         let hard = quota["spec"]["hard"].as_object().into_iter().flatten();
         let limit = |(name, value): (&String, &Value)| {
             let limited = limited(name)?;
@@ -85,8 +89,10 @@ impl Definition for ResourceQuota {
             let limited = limited(name)?;
             let used = (view.used)(&limited);
             let shown = match limited {
-                Limited::Requests(resource) | Limited::Limits(resource) => resource.quantity(used),
-                Limited::Pods | Limited::Jobs(_) => used.to_string(),
+                QuotaResource::Requests(resource) | QuotaResource::Limits(resource) => {
+                    resource.quantity(used)
+                }
+                QuotaResource::Pods | QuotaResource::Jobs(_) => used.to_string(),
             };
             Some((name.clone(), shown.into()))
         });
@@ -95,40 +101,44 @@ impl Definition for ResourceQuota {
     }
 }
 
-/// What an entry of `spec.hard` limits.
-fn limited(name: &str) -> Option<Limited> {
+/// Parses a key of `spec.hard`.
+fn limited(name: &str) -> Option<QuotaResource> {
     if let Some(counted) = name.strip_prefix("count/") {
-        let resource = Resource::all().find(|one| one.info().qualified() == counted)?;
+        let resource = Resource::all().find(|resource| resource.info().qualified() == counted)?;
         return match resource.source() {
-            Source::Jobs => Some(Limited::Jobs(JobKind(resource.info().kind.into()))),
-            Source::Pods => Some(Limited::Pods),
+            Source::Jobs => Some(QuotaResource::Jobs(JobKind(resource.info().kind.into()))),
+            Source::Pods => Some(QuotaResource::Pods),
             _ => None,
         };
     }
-    let requests = |resource: &str| Some(Limited::Requests(ResourceName(resource.into())));
+    let requests = |resource: &str| Some(QuotaResource::Requests(ResourceName(resource.into())));
     if let Some(resource @ ("cpu" | "memory")) = name.strip_prefix("limits.") {
-        return Some(Limited::Limits(ResourceName(resource.into())));
+        return Some(QuotaResource::Limits(ResourceName(resource.into())));
     }
     match name.strip_prefix("requests.") {
         Some(resource) => requests(resource),
-        None if name == "pods" => Some(Limited::Pods),
+        None if name == "pods" => Some(QuotaResource::Pods),
         None if ["cpu", "memory", "ephemeral-storage"].contains(&name) => requests(name),
         None => None,
     }
 }
 
-/// How much of it a quota allows.
-fn amount(limited: &Limited, value: &Value) -> Option<u64> {
+/// Parses a value of `spec.hard`.
+fn amount(limited: &QuotaResource, value: &Value) -> Option<u64> {
     let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
     let quantity = text.parse::<Quantity>().ok().filter(|quantity| !quantity.is_negative())?;
     match limited {
-        Limited::Requests(resource) | Limited::Limits(resource) => resource.amount(quantity),
-        // Half a pod is none.
-        Limited::Pods | Limited::Jobs(_) => quantity.units().filter(|_| !text.contains('.')),
+        QuotaResource::Requests(resource) | QuotaResource::Limits(resource) => {
+            resource.amount(quantity)
+        }
+        // Counts must be whole numbers.
+        QuotaResource::Pods | QuotaResource::Jobs(_) => {
+            quantity.units().filter(|_| !text.contains('.'))
+        }
     }
 }
 
-/// How much there is of what a column is about.
+/// Formats `used/limit` for the entries that `is_shown` selects.
 fn used(quota: &Value, is_shown: fn(&str) -> bool) -> Value {
     let hard = quota["status"]["hard"].as_object().into_iter().flatten();
     let hard = hard.filter(|(name, _)| is_shown(name));

@@ -1,5 +1,5 @@
-//! The reviews of `authorization.k8s.io/v1` and `authentication.k8s.io/v1`: questions about what somebody may do, and
-//! who somebody is.
+//! The reviews of `authorization.k8s.io/v1` and `authentication.k8s.io/v1`: queries about a user's
+//! permissions and identity.
 
 use muster_apimachinery::{ResourceInfo, Verb};
 
@@ -7,46 +7,47 @@ use crate::resource::{Access, Definition, Source};
 
 pub(super) struct Review(ResourceInfo);
 
-const MAY: ResourceInfo =
+const AUTHORIZATION: ResourceInfo =
     ResourceInfo { group: "authorization.k8s.io", verbs: &[Verb::Create], ..ResourceInfo::CLUSTER };
-const WHO: ResourceInfo = ResourceInfo { group: "authentication.k8s.io", ..MAY };
+const AUTHENTICATION: ResourceInfo =
+    ResourceInfo { group: "authentication.k8s.io", ..AUTHORIZATION };
 
 pub(super) static LOCAL_SUBJECT_ACCESS_REVIEW: Review = Review(ResourceInfo {
     kind: "LocalSubjectAccessReview",
     plural: "localsubjectaccessreviews",
     singular: "localsubjectaccessreview",
     namespaced: true,
-    ..MAY
+    ..AUTHORIZATION
 });
 pub(super) static SELF_SUBJECT_ACCESS_REVIEW: Review = Review(ResourceInfo {
     kind: "SelfSubjectAccessReview",
     plural: "selfsubjectaccessreviews",
     singular: "selfsubjectaccessreview",
-    ..MAY
+    ..AUTHORIZATION
 });
 pub(super) static SELF_SUBJECT_RULES_REVIEW: Review = Review(ResourceInfo {
     kind: "SelfSubjectRulesReview",
     plural: "selfsubjectrulesreviews",
     singular: "selfsubjectrulesreview",
-    ..MAY
+    ..AUTHORIZATION
 });
 pub(super) static SUBJECT_ACCESS_REVIEW: Review = Review(ResourceInfo {
     kind: "SubjectAccessReview",
     plural: "subjectaccessreviews",
     singular: "subjectaccessreview",
-    ..MAY
+    ..AUTHORIZATION
 });
 pub(super) static SELF_SUBJECT_REVIEW: Review = Review(ResourceInfo {
     kind: "SelfSubjectReview",
     plural: "selfsubjectreviews",
     singular: "selfsubjectreview",
-    ..WHO
+    ..AUTHENTICATION
 });
 pub(super) static TOKEN_REVIEW: Review = Review(ResourceInfo {
     kind: "TokenReview",
     plural: "tokenreviews",
     singular: "tokenreview",
-    ..WHO
+    ..AUTHENTICATION
 });
 
 impl Definition for Review {
@@ -59,6 +60,6 @@ impl Definition for Review {
     }
 
     fn access(&self) -> Access {
-        if self.0.group == MAY.group { Access::Granting } else { Access::Ordinary }
+        if self.0.group == AUTHORIZATION.group { Access::AdminOnly } else { Access::Ordinary }
     }
 }

@@ -1,4 +1,4 @@
-//! Role (`rbac.authorization.k8s.io/v1`): what may be done in a namespace.
+//! Role (`rbac.authorization.k8s.io/v1`): permissions within a namespace.
 
 use muster_apimachinery::{Column, ResourceInfo};
 
@@ -43,7 +43,7 @@ impl Definition for Role {
     }
 
     fn access(&self) -> Access {
-        Access::Granting
+        Access::AdminOnly
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -58,8 +58,8 @@ impl Definition for Role {
         check_name(name)
     }
 
-    fn check(&self, role: &Node<'_>, to: &mut Findings) {
-        check_rules(role, to);
+    fn check(&self, role: &Node<'_>, findings: &mut Findings) {
+        check_rules(role, findings);
     }
 }
 
@@ -69,20 +69,20 @@ pub(super) fn check_name(name: &str) -> Result<(), InvalidName> {
     if is_segment { Ok(()) } else { Err(InvalidName::PathSegment) }
 }
 
-pub(super) fn check_rules(role: &Node<'_>, to: &mut Findings) {
+pub(super) fn check_rules(role: &Node<'_>, findings: &mut Findings) {
     for rule in role.field("rules").items() {
         let verbs = rule.field("verbs");
         if verbs.items().next().is_none() {
-            to.required(verbs.path(), "verbs must contain at least one value");
+            findings.required(verbs.path(), "verbs must contain at least one value");
         }
         if rule.field("nonResourceURLs").items().next().is_some() {
             continue;
         }
-        for (name, what) in [("apiGroups", "api group"), ("resources", "resource")] {
+        for (name, noun) in [("apiGroups", "api group"), ("resources", "resource")] {
             let field = rule.field(name);
             if field.items().next().is_none() {
-                let advice = format!("resource rules must supply at least one {what}");
-                to.required(field.path(), advice);
+                let advice = format!("resource rules must supply at least one {noun}");
+                findings.required(field.path(), advice);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! RoleBinding (`rbac.authorization.k8s.io/v1`): who has a role in a namespace.
+//! RoleBinding (`rbac.authorization.k8s.io/v1`): grants a role within a namespace.
 
 use muster_apimachinery::{Column, ResourceInfo};
 use serde_json::Value;
@@ -25,7 +25,7 @@ static SUBJECT: Object = Object {
     ],
 };
 
-/// The fields and columns that bindings of the whole cluster have, too.
+/// The fields and columns that are shared with ClusterRoleBinding.
 pub(super) static FIELDS: &[Field] =
     &[used("roleRef", Obj(&ROLE_REF)), used("subjects", List(&Obj(&SUBJECT)))];
 pub(super) static COLUMNS: &[Column] = &[
@@ -54,7 +54,7 @@ impl Definition for RoleBinding {
     }
 
     fn access(&self) -> Access {
-        Access::Granting
+        Access::AdminOnly
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -69,12 +69,12 @@ impl Definition for RoleBinding {
         role::check_name(name)
     }
 
-    fn check(&self, binding: &Node<'_>, to: &mut Findings) {
-        check(binding, &["Role", "ClusterRole"], to);
+    fn check(&self, binding: &Node<'_>, findings: &mut Findings) {
+        check(binding, &["Role", "ClusterRole"], findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
-        check_change(old, new, to);
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        check_change(old, new, findings);
     }
 
     fn show(&self, binding: &mut Value, _: &ObjectView<'_>) {
@@ -82,7 +82,8 @@ impl Definition for RoleBinding {
     }
 }
 
-/// Names the group of the role and of users, which clients ask for. A ServiceAccount is in the core group.
+/// Defaults `apiGroup` in the role reference and the subjects, because clients require it. A
+/// ServiceAccount is in the core group.
 pub(super) fn show(binding: &mut Value) {
     let name_group = |reference: &mut Value| {
         let is_account = reference["kind"] == "ServiceAccount";
@@ -97,62 +98,67 @@ pub(super) fn show(binding: &mut Value) {
 }
 
 /// Checks a binding to a role of one of these kinds.
-pub(super) fn check(binding: &Node<'_>, roles: &[&str], to: &mut Findings) {
+pub(super) fn check(binding: &Node<'_>, roles: &[&str], findings: &mut Findings) {
     let role = binding.field("roleRef");
-    one_of(&role.field("kind"), roles, to);
+    one_of(&role.field("kind"), roles, findings);
     if role.field("name").nonempty().is_none() {
-        to.required(role.field("name").path(), "name the role");
+        findings.required(role.field("name").path(), "name the role");
     }
     for subject in binding.field("subjects").items() {
-        one_of(&subject.field("kind"), &["User", "Group", "ServiceAccount"], to);
+        one_of(&subject.field("kind"), &["User", "Group", "ServiceAccount"], findings);
         if subject.field("name").nonempty().is_none() {
-            to.required(subject.field("name").path(), "say who");
+            findings.required(subject.field("name").path(), "name the subject");
         }
         if subject.field("kind").text() == Some("Group") {
-            check_group(&subject.field("name"), to);
+            check_group(&subject.field("name"), findings);
         }
         let is_account = subject.field("kind").text() == Some("ServiceAccount");
-        // In a namespace, it is in that one.
-        let is_everywhere = !roles.contains(&"Role");
-        if is_account && is_everywhere && subject.field("namespace").nonempty().is_none() {
-            to.required(subject.field("namespace").path(), "say where the account is");
+        // In a RoleBinding, the account's namespace defaults to the binding's.
+        let is_cluster_wide = !roles.contains(&"Role");
+        if is_account && is_cluster_wide && subject.field("namespace").nonempty().is_none() {
+            findings.required(
+                subject.field("namespace").path(),
+                "name the namespace of the service account",
+            );
         }
     }
 }
 
-/// Users have no groups but those that Kubernetes gives to all of a kind.
-fn check_group(name: &Node<'_>, to: &mut Findings) {
+/// Warns about groups other than Kubernetes' `system:` groups, because users belong to no others.
+fn check_group(name: &Node<'_>, findings: &mut Findings) {
     if name.text().is_some_and(|group| !group.starts_with("system:")) {
-        to.note(
+        findings.note(
             name.path(),
-            "nobody is in this group: users have none here; bind each user, or a service account",
+            "this group has no members, because Muster users have no groups; bind each user, or a service account",
         );
     }
 }
 
-fn one_of(field: &Node<'_>, known: &[&str], to: &mut Findings) {
+fn one_of(field: &Node<'_>, known: &[&str], findings: &mut Findings) {
     let given = field.text().unwrap_or_default();
     if !known.contains(&given) {
-        to.not_supported(field.path(), given, known);
+        findings.not_supported(field.path(), given, known);
     }
 }
 
-pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
     let role = new.field("roleRef");
     let is_other = |name| old.field("roleRef").field(name).text() != role.field(name).text();
     if is_other("kind") || is_other("name") {
         let advice = "cannot change roleRef; delete the binding and create it again";
-        to.forbidden(role.path(), advice);
+        findings.forbidden(role.path(), advice);
     }
 }
 
 /// The subjects of a kind, as a list.
 fn subjects(binding: &Value, kind: &str) -> Value {
-    let all = binding["subjects"].as_array().into_iter().flatten();
+    let entries = binding["subjects"].as_array().into_iter().flatten();
     let name = |subject: &Value| {
         let name = subject["name"].as_str().unwrap_or_default();
-        subject["namespace"].as_str().map_or_else(|| name.into(), |one| format!("{one}/{name}"))
+        subject["namespace"]
+            .as_str()
+            .map_or_else(|| name.into(), |namespace| format!("{namespace}/{name}"))
     };
-    let names: Vec<String> = all.filter(|subject| subject["kind"] == kind).map(name).collect();
+    let names: Vec<String> = entries.filter(|subject| subject["kind"] == kind).map(name).collect();
     names.join(", ").into()
 }

@@ -1,4 +1,4 @@
-//! Secret (`v1`). No message shows what one holds.
+//! Secret (`v1`). Messages never show a Secret's values.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,9 +16,9 @@ use crate::schema::{
     used,
 };
 
-/// The type of a Secret that names none.
+/// The default type of a Secret.
 const OPAQUE: &str = "Opaque";
-/// The keys that a type of Secret asks for.
+/// The required keys of each Secret type.
 const TYPES: [(&str, &[&str]); 4] = [
     ("kubernetes.io/tls", &["tls.crt", "tls.key"]),
     ("kubernetes.io/dockerconfigjson", &[".dockerconfigjson"]),
@@ -64,16 +64,16 @@ impl Definition for Secret {
         }
     }
 
-    fn check(&self, secret: &Node<'_>, to: &mut Findings) {
+    fn check(&self, secret: &Node<'_>, findings: &mut Findings) {
         let (data, texts) = (secret.field("data"), secret.field("stringData"));
-        let bytes = entries::check_entries(&data, Encoding::Base64, to);
-        let bytes = bytes + entries::check_entries(&texts, Encoding::Text, to);
-        entries::check_size(&data, bytes, to);
+        let bytes = entries::check_entries(&data, Encoding::Base64, findings);
+        let bytes = bytes + entries::check_entries(&texts, Encoding::Text, findings);
+        entries::check_size(&data, bytes, findings);
         let has = |key: &str| data.field(key).is_set() || texts.field(key).is_set();
         let kind = secret.field("type").nonempty().unwrap_or(OPAQUE);
         let wanted = TYPES.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, keys)| keys);
         for key in wanted.iter().filter(|key| !has(key)) {
-            to.required(data.field(key).path(), format!("a Secret of type {kind} has it"));
+            findings.required(data.field(key).path(), format!("a Secret of type {kind} has it"));
         }
         let login = ".dockerconfigjson";
         let is_login = kind == "kubernetes.io/dockerconfigjson" && has(login);
@@ -82,27 +82,27 @@ impl Definition for Secret {
         let content = plain.or(encoded).unwrap_or_default();
         if is_login && serde_json::from_slice::<Map<String, Value>>(&content).is_err() {
             let problem = Problem::Invalid { value: "(not shown)".into() };
-            to.error(data.field(login).path(), problem, "must be a JSON object");
+            findings.error(data.field(login).path(), problem, "must be a JSON object");
         }
         if kind == "kubernetes.io/service-account-token" && !has("token") {
-            let advice = "nobody writes a token into it; `kubectl create token` makes one";
-            to.note(secret.field("type").path(), advice);
+            let advice = "Muster does not fill in a token; `kubectl create token` makes one";
+            findings.note(secret.field("type").path(), advice);
         }
         if kind == "kubernetes.io/basic-auth" && !has("username") && !has("password") {
             let advice = format!("a Secret of type {kind} has a username or a password");
-            to.required(data.path(), advice);
+            findings.required(data.path(), advice);
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         let kind = new.field("type");
         if old.field("type").value() != kind.value() {
-            to.forbidden(kind.path(), "the type of a Secret cannot change");
+            findings.forbidden(kind.path(), "the type of a Secret cannot change");
         }
-        entries::check_immutable(old, new, to);
+        entries::check_immutable(old, new, findings);
     }
 
-    /// Puts `stringData` among `data`, and writes what was left out.
+    /// Merges `stringData` into `data` and defaults the type.
     fn normalize(&self, secret: &mut Value) {
         let Some(secret) = secret.as_object_mut() else { return };
         let texts = secret.shift_remove("stringData");

@@ -1,17 +1,17 @@
-//! ServiceAccount (`v1`): whom tokens of programs are made for.
+//! ServiceAccount (`v1`): the identity for which programs get tokens.
 
 use muster_apimachinery::{ResourceInfo, Subresource, Verb};
 
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, List, Object as Obj};
-use crate::schema::{Field, core::LOCAL_REF, quiet};
+use crate::schema::{Field, core::LOCAL_REF, ignored_silently};
 
 pub(super) struct ServiceAccount;
 
 static FIELDS: &[Field] = &[
-    quiet("secrets", List(&Any)),
-    quiet("imagePullSecrets", List(&Obj(&LOCAL_REF))),
-    quiet("automountServiceAccountToken", Flag),
+    ignored_silently("secrets", List(&Any)),
+    ignored_silently("imagePullSecrets", List(&Obj(&LOCAL_REF))),
+    ignored_silently("automountServiceAccountToken", Flag),
 ];
 
 impl Definition for ServiceAccount {

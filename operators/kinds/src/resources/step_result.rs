@@ -1,5 +1,5 @@
-//! StepResult (`muster.dev/v1`): where the result of a step of a pipeline is, for runs that have the same step. It is called after
-//! what makes steps the same. Who deletes it has the step run again.
+//! StepResult (`muster.dev/v1`): the location of a pipeline step's result, for reuse by runs with
+//! the same step. Its name is the step's cache key. Deleting it makes the step run again.
 
 use muster_apimachinery::{Column, ResourceInfo};
 

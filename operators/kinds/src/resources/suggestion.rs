@@ -1,5 +1,5 @@
-//! Suggestion (`kubeflow.org/v1beta1`): what was suggested to an experiment. Muster's own algorithms run in the coordinator, and
-//! this is for clients that look.
+//! Suggestion (`kubeflow.org/v1beta1`): the parameters suggested to an experiment. Muster's own
+//! algorithms run in the coordinator; this object exists for clients that read it.
 
 use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::Uid;
@@ -23,7 +23,7 @@ static SPEC: Object = Object {
     ],
 };
 
-/// What of a trial is shown. There may be thousands.
+/// Only the displayed part of a trial is parsed, because there may be thousands.
 #[derive(Deserialize)]
 struct Trial {
     spec: TrialSpec,
@@ -60,12 +60,12 @@ impl Definition for Suggestion {
         Some(&SPEC)
     }
 
-    /// The list follows from the trials.
+    /// Derives the list of suggestions from the experiment's trials.
     fn show(&self, suggestion: &mut Value, view: &ObjectView<'_>) {
         let owner = suggestion["metadata"]["ownerReferences"][0]["uid"].as_str();
         let trials = owner.map(|owner| (view.owned_by)(&Uid(owner.to_owned()))).unwrap_or_default();
         let mut suggested = Vec::new();
-        for trial in trials.iter().filter(|one| one.resource == TRIALS) {
+        for trial in trials.iter().filter(|owned| owned.resource == TRIALS) {
             // Only objects that parsed are stored.
             let Ok(Trial { spec }) = serde_json::from_str(trial.json) else { continue };
             let assignments = spec.parameter_assignments;

@@ -1,4 +1,4 @@
-//! A resource that only tests know: all there is to adding one.
+//! A test-only resource, which shows everything that adding a resource takes.
 
 use muster_apimachinery::{
     Column, Include, ResourceInfo, Subresource, aggregated, openapi_v3, render_table, resource_list,
@@ -45,17 +45,17 @@ impl Definition for Sweep {
         Some(&SPEC)
     }
 
-    fn check(&self, sweep: &Node<'_>, to: &mut Findings) {
+    fn check(&self, sweep: &Node<'_>, findings: &mut Findings) {
         let trials = sweep.field("spec").field("maxTrialCount");
         if trials.int().is_some_and(|count| count < 1) {
-            to.invalid(trials.path(), trials.int(), "must be at least 1");
+            findings.invalid(trials.path(), trials.int(), "must be at least 1");
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         let algorithm = new.field("spec").field("algorithm");
         if old.field("spec").field("algorithm").value() != algorithm.value() {
-            to.forbidden(algorithm.path(), "the trials so far were suggested by another one");
+            findings.forbidden(algorithm.path(), "the trials so far were suggested by another one");
         }
     }
 }
@@ -134,7 +134,8 @@ fn a_resource_that_is_registered_is_discovered_explained_checked_and_shown() {
 
 #[test]
 fn types_are_named_as_kubectl_names_them() {
-    let first = |name: &str| Resource::named(name).first().map(|one| one.info().qualified());
+    let first =
+        |name: &str| Resource::named(name).first().map(|resource| resource.info().qualified());
     for (name, expected) in [
         ("pods", "pods"),
         ("po", "pods"),
@@ -148,7 +149,7 @@ fn types_are_named_as_kubectl_names_them() {
         assert_eq!(first(name).unwrap_or_default(), expected, "{name}");
     }
     let versions = Resource::named("mpijobs");
-    let versions: Vec<&str> = versions.iter().map(|one| one.info().version).collect();
+    let versions: Vec<&str> = versions.iter().map(|resource| resource.info().version).collect();
     assert_eq!(versions, ["v2beta1", "v1"]);
     assert!(Resource::named("all").len() > 5);
 }

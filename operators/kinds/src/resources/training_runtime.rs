@@ -29,24 +29,24 @@ impl Definition for TrainingRuntime {
         FIELDS
     }
 
-    fn check(&self, runtime: &Node<'_>, to: &mut Findings) {
-        check(runtime, to);
+    fn check(&self, runtime: &Node<'_>, findings: &mut Findings) {
+        check(runtime, findings);
     }
 }
 
 /// The fields of a runtime. Values are checked with each job that refers to it, which may patch them.
 pub(super) const FIELDS: &[Field] = &[used("spec", Any)];
 
-pub(super) fn check(runtime: &Node<'_>, to: &mut Findings) {
+pub(super) fn check(runtime: &Node<'_>, findings: &mut Findings) {
     let spec = runtime.field("spec");
     match spec.value() {
-        Some(value) if !value.is_object() => to.wrong_type(spec.path(), "an object", value),
-        Some(value) => check_names(value, Obj(&SPEC), spec.path(), to),
-        None => to.required(spec.path(), "describe the runtime"),
+        Some(value) if !value.is_object() => findings.wrong_type(spec.path(), "an object", value),
+        Some(value) => check_names(value, Obj(&SPEC), spec.path(), findings),
+        None => findings.required(spec.path(), "describe the runtime"),
     }
     for job in spec.field("template").field("spec").field("replicatedJobs").items() {
         let pod = job.field("template").field("spec").field("template");
-        annotations::check(&pod.field("metadata"), POD_TEMPLATE, to);
+        annotations::check(&pod.field("metadata"), POD_TEMPLATE, findings);
     }
 }
 

@@ -3,7 +3,7 @@
 use muster_apimachinery::{Column, ResourceInfo};
 use serde_json::Value;
 
-use super::experiment::{INFO, OBJECTIVE, STATUS, TYPE, without_finalizers};
+use super::experiment::{INFO, OBJECTIVE, STATUS, TYPE, remove_katib_finalizers};
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::resource::Definition;
@@ -57,7 +57,7 @@ impl Definition for Trial {
         true
     }
 
-    fn check(&self, trial: &Node<'_>, to: &mut Findings) {
+    fn check(&self, trial: &Node<'_>, findings: &mut Findings) {
         let spec = trial.field("spec");
         for (field, advice) in [
             ("objective", "must be specified"),
@@ -67,25 +67,26 @@ impl Definition for Trial {
         ] {
             let field = spec.field(field);
             if !field.is_set() {
-                to.required(field.path(), advice);
+                findings.required(field.path(), advice);
             }
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         if old.field("spec").value() != new.field("spec").value() {
-            to.forbidden(new.field("spec").path(), "a trial stays as it was made");
+            findings.forbidden(new.field("spec").path(), "the spec of a trial cannot change");
         }
     }
 
     fn normalize(&self, trial: &mut Value) {
-        without_finalizers(trial);
+        remove_katib_finalizers(trial);
     }
 }
 
 fn assignments(trial: &Value) -> String {
-    let all = trial["spec"]["parameterAssignments"].as_array().into_iter().flatten();
+    let assignments = trial["spec"]["parameterAssignments"].as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let shown = all.map(|one| format!("{}={}", text(&one["name"]), text(&one["value"])));
+    let shown = assignments
+        .map(|assignment| format!("{}={}", text(&assignment["name"]), text(&assignment["value"])));
     shown.collect::<Vec<_>>().join(",")
 }

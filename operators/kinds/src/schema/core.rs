@@ -3,13 +3,13 @@
 use super::Type::{self, Any, Flag, Int32, Int64, List, Map, Object as Obj, Quantity, Text};
 use super::lifecycle::{LIFECYCLE, POD_SECURITY, PROBE, SECURITY};
 use super::scheduling::{AFFINITY, SPREAD, TOLERATION};
-use super::{Field, Object, ignored, instead, quiet, refused, used};
+use super::{Field, Object, ignored, ignored_silently, ignored_with_advice, unsupported, used};
 
 const TEXTS: Type = List(&Text);
 const TEXT_MAP: Type = Map(&Text);
 const OWNERS: Type = List(&Obj(&OWNER));
 
-/// `metadata` of every object. What only a server writes is taken out before a manifest is stored.
+/// The `metadata` of every object. Server-managed fields are removed before a manifest is stored.
 pub(crate) static METADATA: Object = Object {
     name: "ObjectMeta",
     fields: &[
@@ -20,15 +20,15 @@ pub(crate) static METADATA: Object = Object {
         used("annotations", TEXT_MAP),
         used("finalizers", TEXTS),
         used("ownerReferences", OWNERS),
-        quiet("clusterName", Text),
-        quiet("creationTimestamp", Text),
-        quiet("deletionGracePeriodSeconds", Int64),
-        quiet("deletionTimestamp", Text),
-        quiet("generation", Int64),
-        quiet("managedFields", List(&Any)),
-        quiet("resourceVersion", Text),
-        quiet("selfLink", Text),
-        quiet("uid", Text),
+        ignored_silently("clusterName", Text),
+        ignored_silently("creationTimestamp", Text),
+        ignored_silently("deletionGracePeriodSeconds", Int64),
+        ignored_silently("deletionTimestamp", Text),
+        ignored_silently("generation", Int64),
+        ignored_silently("managedFields", List(&Any)),
+        ignored_silently("resourceVersion", Text),
+        ignored_silently("selfLink", Text),
+        ignored_silently("uid", Text),
     ],
 };
 
@@ -49,9 +49,9 @@ pub(crate) static POD_TEMPLATE: Object = Object {
     fields: &[used("metadata", Obj(&METADATA)), used("spec", Obj(&POD))],
 };
 
-/// The deadline first, see [`acted_on`].
+/// `activeDeadlineSeconds` must come first; see [`with_deadline`].
 static POD_FIELDS: [Field; 43] = [
-    instead("activeDeadlineSeconds", Int64, "use spec.runPolicy.activeDeadlineSeconds"),
+    ignored_with_advice("activeDeadlineSeconds", Int64, "use spec.runPolicy.activeDeadlineSeconds"),
     used("containers", List(&Obj(&CONTAINER))),
     used("initContainers", List(&Obj(&CONTAINER))),
     used("volumes", List(&Obj(&VOLUME))),
@@ -62,8 +62,8 @@ static POD_FIELDS: [Field; 43] = [
     used("restartPolicy", Text),
     used("terminationGracePeriodSeconds", Int64),
     used("imagePullSecrets", List(&Obj(&LOCAL_REF))),
-    refused("ephemeralContainers", Any, "add it to containers"),
-    refused("resourceClaims", Any, "ask for devices under resources.limits"),
+    unsupported("ephemeralContainers", Any, "add it to containers"),
+    unsupported("resourceClaims", Any, "ask for devices under resources.limits"),
     ignored("dnsConfig", Any),
     ignored("hostAliases", List(&Any)),
     ignored("hostIPC", Flag),
@@ -71,13 +71,13 @@ static POD_FIELDS: [Field; 43] = [
     ignored("hostUsers", Flag),
     ignored("hostname", Text),
     ignored("hostnameOverride", Text),
-    instead("nodeName", Text, "use nodeSelector"),
+    ignored_with_advice("nodeName", Text, "use nodeSelector"),
     ignored("os", Any),
     ignored("overhead", Map(&Quantity)),
     ignored("preemptionPolicy", Text),
     ignored("priority", Int32),
     ignored("readinessGates", List(&Any)),
-    instead("resources", Obj(&RESOURCES), "set them on the containers"),
+    ignored_with_advice("resources", Obj(&RESOURCES), "set them on the containers"),
     ignored("runtimeClassName", Text),
     ignored("schedulingGates", List(&Any)),
     ignored("schedulingGroup", Any),
@@ -86,24 +86,24 @@ static POD_FIELDS: [Field; 43] = [
     ignored("subdomain", Text),
     ignored("topologySpreadConstraints", List(&Obj(&SPREAD))),
     ignored("workloadRef", Any),
-    quiet("automountServiceAccountToken", Flag),
-    quiet("dnsPolicy", Text),
-    quiet("enableServiceLinks", Flag),
-    quiet("hostNetwork", Flag),
-    quiet("schedulerName", Text),
-    quiet("serviceAccount", Text),
-    quiet("serviceAccountName", Text),
-    quiet("setHostnameAsFQDN", Flag),
+    ignored_silently("automountServiceAccountToken", Flag),
+    ignored_silently("dnsPolicy", Text),
+    ignored_silently("enableServiceLinks", Flag),
+    ignored_silently("hostNetwork", Flag),
+    ignored_silently("schedulerName", Text),
+    ignored_silently("serviceAccount", Text),
+    ignored_silently("serviceAccountName", Text),
+    ignored_silently("setHostnameAsFQDN", Flag),
 ];
 
 static POD: Object = Object { name: "PodSpec", fields: &POD_FIELDS };
 
-/// The spec of a pod that is no part of a job, and has the deadline itself.
+/// The spec of a bare pod, in which `activeDeadlineSeconds` has an effect.
 pub(crate) static BARE_POD: Object = Object { name: "PodSpec", fields: &BARE_POD_FIELDS };
 
-static BARE_POD_FIELDS: [Field; 43] = acted_on(POD_FIELDS);
+static BARE_POD_FIELDS: [Field; 43] = with_deadline(POD_FIELDS);
 
-const fn acted_on(mut fields: [Field; 43]) -> [Field; 43] {
+const fn with_deadline(mut fields: [Field; 43]) -> [Field; 43] {
     fields[0] = used("activeDeadlineSeconds", Int64);
     fields
 }
@@ -123,19 +123,19 @@ static CONTAINER: Object = Object {
         used("resources", Obj(&RESOURCES)),
         used("restartPolicy", Text),
         used("volumeMounts", List(&Obj(&MOUNT))),
-        refused("volumeDevices", Any, "mount a hostPath volume"),
+        unsupported("volumeDevices", Any, "mount a hostPath volume"),
         ignored("lifecycle", Obj(&LIFECYCLE)),
         used("livenessProbe", Obj(&PROBE)),
         used("readinessProbe", Obj(&PROBE)),
         ignored("restartPolicyRules", List(&Any)),
         used("securityContext", Obj(&SECURITY)),
         used("startupProbe", Obj(&PROBE)),
-        quiet("resizePolicy", List(&Any)),
-        quiet("stdin", Flag),
-        quiet("stdinOnce", Flag),
+        ignored_silently("resizePolicy", List(&Any)),
+        ignored_silently("stdin", Flag),
+        ignored_silently("stdinOnce", Flag),
         used("terminationMessagePath", Text),
-        quiet("terminationMessagePolicy", Text),
-        quiet("tty", Flag),
+        ignored_silently("terminationMessagePolicy", Text),
+        ignored_silently("tty", Flag),
     ],
 };
 
@@ -155,7 +155,7 @@ pub(crate) static RESOURCES: Object = Object {
     fields: &[
         used("limits", Map(&Quantity)),
         used("requests", Map(&Quantity)),
-        refused("claims", Any, "ask for devices under limits"),
+        unsupported("claims", Any, "ask for devices under limits"),
     ],
 };
 
@@ -171,13 +171,13 @@ static ENV_SOURCE: Object = Object {
         used("resourceFieldRef", Obj(&RESOURCE_REF)),
         used("configMapKeyRef", Obj(&KEY_REF)),
         used("secretKeyRef", Obj(&KEY_REF)),
-        refused("fileKeyRef", Any, "write the value itself"),
+        unsupported("fileKeyRef", Any, "write the value itself"),
     ],
 };
 
 static FIELD_REF: Object = Object {
     name: "ObjectFieldSelector",
-    fields: &[quiet("apiVersion", Text), used("fieldPath", Text)],
+    fields: &[ignored_silently("apiVersion", Text), used("fieldPath", Text)],
 };
 
 static RESOURCE_REF: Object = Object {
@@ -218,7 +218,7 @@ static MOUNT: Object = Object {
     ],
 };
 
-const MOUNT_IT: &str = "mount it on the nodes and use a hostPath volume";
+const HOST_PATH_ADVICE: &str = "mount it on the nodes and use a hostPath volume";
 
 /// The fields of a volume besides its name: its possible sources.
 pub(crate) static VOLUME: Object = Object {
@@ -232,29 +232,29 @@ pub(crate) static VOLUME: Object = Object {
         used("downwardAPI", Obj(&DOWNWARD)),
         used("projected", Obj(&PROJECTED)),
         used("persistentVolumeClaim", Obj(&CLAIM)),
-        refused("awsElasticBlockStore", Any, MOUNT_IT),
-        refused("azureDisk", Any, MOUNT_IT),
-        refused("azureFile", Any, MOUNT_IT),
-        refused("cephfs", Any, MOUNT_IT),
-        refused("cinder", Any, MOUNT_IT),
-        refused("csi", Any, MOUNT_IT),
-        refused("ephemeral", Any, "use emptyDir"),
-        refused("fc", Any, MOUNT_IT),
-        refused("flexVolume", Any, MOUNT_IT),
-        refused("flocker", Any, MOUNT_IT),
-        refused("gcePersistentDisk", Any, MOUNT_IT),
-        refused("gitRepo", Any, "clone it in an init container"),
-        refused("glusterfs", Any, MOUNT_IT),
-        refused("image", Any, "copy the files to the nodes and use a hostPath volume"),
-        refused("iscsi", Any, MOUNT_IT),
-        refused("nfs", Any, MOUNT_IT),
-        refused("photonPersistentDisk", Any, MOUNT_IT),
-        refused("portworxVolume", Any, MOUNT_IT),
-        refused("quobyte", Any, MOUNT_IT),
-        refused("rbd", Any, MOUNT_IT),
-        refused("scaleIO", Any, MOUNT_IT),
-        refused("storageos", Any, MOUNT_IT),
-        refused("vsphereVolume", Any, MOUNT_IT),
+        unsupported("awsElasticBlockStore", Any, HOST_PATH_ADVICE),
+        unsupported("azureDisk", Any, HOST_PATH_ADVICE),
+        unsupported("azureFile", Any, HOST_PATH_ADVICE),
+        unsupported("cephfs", Any, HOST_PATH_ADVICE),
+        unsupported("cinder", Any, HOST_PATH_ADVICE),
+        unsupported("csi", Any, HOST_PATH_ADVICE),
+        unsupported("ephemeral", Any, "use emptyDir"),
+        unsupported("fc", Any, HOST_PATH_ADVICE),
+        unsupported("flexVolume", Any, HOST_PATH_ADVICE),
+        unsupported("flocker", Any, HOST_PATH_ADVICE),
+        unsupported("gcePersistentDisk", Any, HOST_PATH_ADVICE),
+        unsupported("gitRepo", Any, "clone it in an init container"),
+        unsupported("glusterfs", Any, HOST_PATH_ADVICE),
+        unsupported("image", Any, "copy the files to the nodes and use a hostPath volume"),
+        unsupported("iscsi", Any, HOST_PATH_ADVICE),
+        unsupported("nfs", Any, HOST_PATH_ADVICE),
+        unsupported("photonPersistentDisk", Any, HOST_PATH_ADVICE),
+        unsupported("portworxVolume", Any, HOST_PATH_ADVICE),
+        unsupported("quobyte", Any, HOST_PATH_ADVICE),
+        unsupported("rbd", Any, HOST_PATH_ADVICE),
+        unsupported("scaleIO", Any, HOST_PATH_ADVICE),
+        unsupported("storageos", Any, HOST_PATH_ADVICE),
+        unsupported("vsphereVolume", Any, HOST_PATH_ADVICE),
     ],
 };
 
@@ -326,9 +326,9 @@ static PROJECTION: Object = Object {
         used("configMap", Obj(&PROJECTED_OBJECT)),
         used("secret", Obj(&PROJECTED_OBJECT)),
         used("downwardAPI", Obj(&DOWNWARD)),
-        refused("clusterTrustBundle", Any, "keep the certificates in a ConfigMap"),
-        refused("podCertificate", Any, NO_TOKEN),
-        refused("serviceAccountToken", Any, NO_TOKEN),
+        unsupported("clusterTrustBundle", Any, "keep the certificates in a ConfigMap"),
+        unsupported("podCertificate", Any, NO_TOKEN),
+        unsupported("serviceAccountToken", Any, NO_TOKEN),
     ],
 };
 

@@ -1,4 +1,5 @@
-//! Probes and security contexts; and hooks: known, checked, and not acted on.
+//! Schemas of probes, security contexts and lifecycle hooks. Hooks are validated but have no
+//! effect.
 
 use super::Type::{self, Any, Flag, Int32, Int64, IntOrText, List, Object as Obj, Text};
 use super::{Object, ignored, used};

@@ -1,9 +1,10 @@
-//! The tables as schemas of OpenAPI version 3, for `kubectl explain`. What Muster does not act on says so.
+//! Converts the schema tables to OpenAPI v3 for `kubectl explain`. Descriptions mark the fields
+//! that Muster does not act on.
 
 use serde_json::{Map, Value, json};
 
 use super::core::METADATA;
-use super::{Duty, Field, Object, Type, used};
+use super::{Field, Object, Support, Type, used};
 use muster_apimachinery::ResourceInfo;
 
 /// The types of a resource with these fields, its own first. References are `#/components/schemas/PREFIX.NAME`.
@@ -14,33 +15,39 @@ pub(crate) fn schemas(
     prefix: &str,
 ) -> Map<String, Value> {
     let api_version = format!("Always {}.", info.api_version());
-    let mut own = Map::new();
-    own.insert("apiVersion".into(), json!({"type": "string", "description": api_version}));
-    own.insert(
+    let mut top_level = Map::new();
+    top_level.insert("apiVersion".into(), json!({"type": "string", "description": api_version}));
+    top_level.insert(
         "kind".into(),
         json!({"type": "string", "description": format!("Always {}.", info.kind)}),
     );
-    let mut left = Vec::new();
+    let mut pending = Vec::new();
     let spec = spec.map(|spec| used("spec", Type::Object(spec)));
     for field in [used("metadata", Type::Object(&METADATA))].iter().chain(&spec).chain(fields) {
-        own.insert(field.name.into(), described(field, schema(field.kind, prefix, &mut left)));
+        top_level.insert(
+            field.name.into(),
+            with_description(field, schema(field.kind, prefix, &mut pending)),
+        );
     }
     if info.subresource("status").is_some() {
         let status = json!({
             "type": "object",
-            "description": "What has become of it; written by Muster.",
+            "description": "The current state; written by Muster.",
             "x-kubernetes-preserve-unknown-fields": true,
         });
-        own.insert("status".into(), status);
+        top_level.insert("status".into(), status);
     }
     let mut found = Map::new();
-    found.insert(info.kind.into(), json!({"type": "object", "properties": own}));
-    while let Some(object) = left.pop() {
+    found.insert(info.kind.into(), json!({"type": "object", "properties": top_level}));
+    while let Some(object) = pending.pop() {
         if found.contains_key(object.name) {
             continue;
         }
         let fields = object.fields.iter().map(|field| {
-            (field.name.to_owned(), described(field, schema(field.kind, prefix, &mut left)))
+            (
+                field.name.to_owned(),
+                with_description(field, schema(field.kind, prefix, &mut pending)),
+            )
         });
         let properties: Map<String, Value> = fields.collect();
         found.insert(object.name.into(), json!({"type": "object", "properties": properties}));
@@ -48,13 +55,14 @@ pub(crate) fn schemas(
     found
 }
 
-fn described(field: &Field, mut schema: Value) -> Value {
-    let (what, advice) = match field.duty {
-        Duty::Used => return schema,
-        Duty::Ignored(advice) => ("Without effect in Muster", advice),
-        Duty::Refused(advice) => ("Not supported by Muster", advice),
+fn with_description(field: &Field, mut schema: Value) -> Value {
+    let (summary, advice) = match field.support {
+        Support::Used => return schema,
+        Support::Ignored(advice) => ("Without effect in Muster", advice),
+        Support::Refused(advice) => ("Not supported by Muster", advice),
     };
-    let text = if advice.is_empty() { format!("{what}.") } else { format!("{what}: {advice}.") };
+    let text =
+        if advice.is_empty() { format!("{summary}.") } else { format!("{summary}: {advice}.") };
     if schema.get("$ref").is_some() {
         schema = json!({"allOf": [schema]});
     }
@@ -62,7 +70,7 @@ fn described(field: &Field, mut schema: Value) -> Value {
     schema
 }
 
-fn schema(kind: Type, prefix: &str, left: &mut Vec<&'static Object>) -> Value {
+fn schema(kind: Type, prefix: &str, pending: &mut Vec<&'static Object>) -> Value {
     match kind {
         Type::Any => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
         Type::Text | Type::Quantity => json!({"type": "string"}),
@@ -71,12 +79,12 @@ fn schema(kind: Type, prefix: &str, left: &mut Vec<&'static Object>) -> Value {
         Type::Int64 => json!({"type": "integer", "format": "int64"}),
         Type::Number => json!({"type": "number", "format": "double"}),
         Type::IntOrText => json!({"type": "string", "format": "int-or-string"}),
-        Type::List(item) => json!({"type": "array", "items": schema(*item, prefix, left)}),
+        Type::List(item) => json!({"type": "array", "items": schema(*item, prefix, pending)}),
         Type::Map(entry) => {
-            json!({"type": "object", "additionalProperties": schema(*entry, prefix, left)})
+            json!({"type": "object", "additionalProperties": schema(*entry, prefix, pending)})
         }
         Type::Object(object) => {
-            left.push(object);
+            pending.push(object);
             json!({"$ref": format!("#/components/schemas/{prefix}.{}", object.name)})
         }
     }
@@ -92,7 +100,7 @@ mod tests {
     #[test]
     fn every_reference_leads_somewhere_and_names_mean_one_thing_in_a_version() {
         let mut versions: BTreeMap<(String, String), Value> = BTreeMap::new();
-        for resource in Resource::all().filter(|one| one.is_made()) {
+        for resource in Resource::all().filter(|resource| resource.is_creatable()) {
             let schemas = resource.schemas("p");
             let text = Value::from(schemas.clone()).to_string();
             for reference in text.split("#/components/schemas/p.").skip(1) {

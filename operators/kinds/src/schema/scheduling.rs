@@ -1,4 +1,5 @@
-//! Affinity, tolerations and spreading. What a node must have is acted on; the rest is known and checked.
+//! Schemas of affinity, tolerations and topology spreading. Required node constraints take effect;
+//! the rest is only validated.
 
 use super::Type::{self, Int32, Int64, List, Map, Object as Obj, Text};
 use super::{Object, ignored, used};

@@ -18,7 +18,7 @@ static OUTER: Object = Object {
         used("labels", Type::Map(&Type::Text)),
         used("inner", Type::Object(&INNER)),
         ignored("later", Type::Object(&INNER)),
-        refused("never", Type::Any, "use text"),
+        unsupported("never", Type::Any, "use text"),
         used("free", Type::Any),
     ],
 };

@@ -2,7 +2,7 @@
 
 use super::Type::{Flag, Int32, Int64, Map, Object as Obj, Quantity, Text};
 use super::core::POD_TEMPLATE;
-use super::{Object, instead, used};
+use super::{Object, ignored_with_advice, used};
 
 pub(crate) static RUN_POLICY: Object = Object {
     name: "RunPolicy",
@@ -17,16 +17,16 @@ pub(crate) static RUN_POLICY: Object = Object {
     ],
 };
 
-const WHOLE: &str = "Muster always places the whole gang or nothing";
+const WHOLE_GANG_ADVICE: &str = "Muster always places the whole gang or nothing";
 
 static SCHEDULING_POLICY: Object = Object {
     name: "SchedulingPolicy",
     fields: &[
         used("priorityClass", Text),
         used("queue", Text),
-        instead("minAvailable", Int32, WHOLE),
-        instead("minResources", Map(&Quantity), WHOLE),
-        instead("scheduleTimeoutSeconds", Int32, "use activeDeadlineSeconds"),
+        ignored_with_advice("minAvailable", Int32, WHOLE_GANG_ADVICE),
+        ignored_with_advice("minResources", Map(&Quantity), WHOLE_GANG_ADVICE),
+        ignored_with_advice("scheduleTimeoutSeconds", Int32, "use activeDeadlineSeconds"),
     ],
 };
 

@@ -1,15 +1,16 @@
-//! `TF_CONFIG`, the text from which TensorFlow's cluster resolver learns who and where it is.
+//! Builds `TF_CONFIG`, which tells TensorFlow's cluster resolver the cluster and the current task.
 //!
-//! Its forms are those of `pkg/controller.v1/tensorflow/tensorflow.go`: the whole cluster, or, for dynamic workers, the
-//! part of it that the replica needs. A job of one replica has none, and trains by itself.
+//! The formats follow `pkg/controller.v1/tensorflow/tensorflow.go`: the whole cluster or, with
+//! dynamic workers, only the part that the replica needs. A job with one replica gets no
+//! `TF_CONFIG`.
 
 use muster_model::{Part, PeerPart, RoleIndex, RoleName, Template, Variable};
 
 use super::{PS, WORKER};
-use crate::injection::{itself, peers};
-use crate::roles::{self, Replicas};
+use crate::injection::{own_peer, peers};
+use crate::roles::{self, ReplicaSpec};
 
-/// The replicas that are listed.
+/// The roles that `TF_CONFIG` lists.
 pub(super) struct Cluster {
     /// Types in lower case, by name.
     types: Vec<(String, RoleIndex)>,
@@ -18,17 +19,17 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn of(all: &[Replicas<'_>], dynamic: bool) -> Self {
-        let listed = all.iter().filter_map(|one| {
-            let name = RoleName(one.role.to_owned()).lower();
-            Some((name, roles::index_of(all, one.role)?))
+    pub(super) fn of(replica_specs: &[ReplicaSpec<'_>], dynamic: bool) -> Self {
+        let listed = replica_specs.iter().filter_map(|replica_spec| {
+            let name = RoleName(replica_spec.role.to_owned()).lower();
+            Some((name, roles::index_of(replica_specs, replica_spec.role)?))
         });
         let mut types: Vec<_> = listed.collect();
         types.sort();
-        Self { types, total: roles::total(all), dynamic }
+        Self { types, total: roles::total(replica_specs), dynamic }
     }
 
-    /// The text for the replicas of a type; `None` when it is not set.
+    /// Returns `TF_CONFIG` for a role, or `None` if the job has only one replica.
     pub(super) fn config_of(&self, role: &str) -> Option<Template> {
         if self.total == 1 {
             return None;
@@ -47,8 +48,8 @@ impl Cluster {
     }
 
     fn whole(&self, parts: &mut Vec<Part>) {
-        for (place, (name, role)) in self.types.iter().enumerate() {
-            let comma = if place == 0 { "" } else { "," };
+        for (index, (name, role)) in self.types.iter().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
             parts.push(text(&format!("{comma}\"{name}\":[")));
             parts.push(peers(*role, &quoted_endpoint(), ","));
             parts.push(text("]"));
@@ -59,14 +60,14 @@ impl Cluster {
     fn sparse(&self, role: &str, parts: &mut Vec<Part>) {
         parts.push(text("\"worker\":{"));
         if role == WORKER {
-            let key = [text_of("\""), PeerPart::Index, text_of("\":")];
-            parts.push(itself(&[&key[..], &quoted_endpoint()].concat()));
+            let key = [peer_text("\""), PeerPart::Index, peer_text("\":")];
+            parts.push(own_peer(&[&key[..], &quoted_endpoint()].concat()));
         }
         parts.push(text("},\"ps\":["));
         let servers = self.types.iter().find(|(name, _)| name.eq_ignore_ascii_case(PS));
         match (role, servers) {
             (WORKER, Some((_, servers))) => parts.push(peers(*servers, &quoted_endpoint(), ",")),
-            (PS, _) => parts.push(itself(&quoted_endpoint())),
+            (PS, _) => parts.push(own_peer(&quoted_endpoint())),
             _ => {}
         }
         parts.push(text("]"));
@@ -74,13 +75,13 @@ impl Cluster {
 }
 
 fn quoted_endpoint() -> [PeerPart; 5] {
-    [text_of("\""), PeerPart::Host, text_of(":"), PeerPart::Port, text_of("\"")]
+    [peer_text("\""), PeerPart::Host, peer_text(":"), PeerPart::Port, peer_text("\"")]
 }
 
 fn text(text: &str) -> Part {
     Part::Text(text.to_owned())
 }
 
-fn text_of(text: &str) -> PeerPart {
+fn peer_text(text: &str) -> PeerPart {
     PeerPart::Text(text.to_owned())
 }

@@ -1,15 +1,15 @@
-//! A runtime as a TrainJob sees it: its replicated jobs, each with a pod template, and its policy.
+//! A parsed training runtime: its replicated jobs, each with a pod template, and its ML policy.
 //!
-//! A runtime is read leniently: what cannot be read counts as absent. What becomes of a pod template after all patches is
-//! checked as every other pod template is.
+//! Parsing is lenient: unreadable values count as absent. Pod templates are validated like any
+//! other once all patches are applied.
 
 use serde_json::{Value, json};
 
 use super::claims;
 
-/// The label of the job template whose pods train.
+/// The label that marks a job template's purpose, such as `trainer`.
 const STEP: &str = "trainer.kubeflow.org/trainjob-ancestor-step";
-/// The container that the trainer's fields are for, and the replicated job that it is in by custom.
+/// The name of the trainer's container and, by convention, of its replicated job.
 pub(super) const NODE: &str = "node";
 /// The replicated job that runs `mpirun`.
 pub(super) const LAUNCHER: &str = "launcher";
@@ -18,7 +18,7 @@ pub(super) const LAUNCHER: &str = "launcher";
 #[derive(Debug, Clone)]
 pub(super) struct Step {
     pub(super) name: String,
-    /// What it is for, such as `trainer`.
+    /// The value of the [`STEP`] label.
     pub(super) ancestor: String,
     /// How many pods it has.
     pub(super) pods: i64,
@@ -46,15 +46,15 @@ impl Step {
 pub(super) enum Policy {
     Plain,
     Torch {
-        /// Processes per node, unless the job says it.
+        /// The default number of processes per node.
         processes: Option<Value>,
-        /// The jobs with further containers that get the variables.
+        /// The jobs whose other containers also get the variables.
         targets: Vec<String>,
     },
     Jax,
     XgBoost,
     Mpi {
-        /// Slots per node, unless the job says it.
+        /// The default number of slots per node.
         slots: i64,
         launcher_is_node: bool,
     },
@@ -65,18 +65,19 @@ pub(super) enum Policy {
 #[derive(Debug, Clone)]
 pub(super) struct Blueprint {
     pub(super) steps: Vec<Step>,
-    /// Of several policies the first; `policies` says which there are.
+    /// The first of the ML policies that `policies` lists.
     pub(super) policy: Policy,
     pub(super) policies: Vec<&'static str>,
     pub(super) nodes: i64,
-    /// The step whose success is the job's, if the runtime names one.
-    pub(super) decides: Option<String>,
-    /// The shortest `activeDeadlineSeconds` of its jobs: one that fails is the end of all.
+    /// The step that decides the job's success, if the runtime names one.
+    pub(super) success_role: Option<String>,
+    /// The shortest `activeDeadlineSeconds` of the runtime's jobs, because one failed job fails
+    /// them all.
     pub(super) deadline: Option<u64>,
-    /// How often the whole is started again.
+    /// The restart limit of the whole JobSet.
     pub(super) max_restarts: Option<i64>,
     pub(super) is_deprecated: bool,
-    /// Volumes that come with every job of the runtime, see [`super::claims`].
+    /// The names of the volume claim templates; see [`super::claims`].
     pub(super) claims: Vec<String>,
 }
 
@@ -89,7 +90,7 @@ impl Blueprint {
         let set = &spec["template"]["spec"];
         let policies: Vec<&'static str> =
             POLICIES.into_iter().filter(|name| ml[*name].is_object()).collect();
-        let decides = set["successPolicy"]["targetReplicatedJobs"][0].as_str();
+        let success_role = set["successPolicy"]["targetReplicatedJobs"][0].as_str();
         let jobs = || set["replicatedJobs"].as_array().into_iter().flatten();
         let deadlines =
             jobs().filter_map(|job| job["template"]["spec"]["activeDeadlineSeconds"].as_u64());
@@ -99,27 +100,27 @@ impl Blueprint {
             policy: policy(policies.first().copied(), ml),
             policies,
             nodes: ml["numNodes"].as_i64().unwrap_or(1),
-            decides: decides.map(str::to_owned),
+            success_role: success_role.map(str::to_owned),
             max_restarts: set["failurePolicy"]["maxRestarts"].as_i64(),
             is_deprecated: runtime["metadata"]["labels"]["trainer.kubeflow.org/support"]
                 == "deprecated",
             claims: claims::names(&set["volumeClaimPolicies"]),
         };
-        // Without a policy, a runtime is as large as its template says.
+        // Without an ML policy, the template determines the number of nodes.
         if let (false, Some(trainer)) = (ml.is_object(), blueprint.trainer()) {
             blueprint.nodes = blueprint.steps[trainer].pods;
         }
         blueprint
     }
 
-    /// The step that trains.
+    /// Returns the index of the trainer step.
     pub(super) fn trainer(&self) -> Option<usize> {
         let labelled = self.steps.iter().position(|step| step.ancestor == "trainer");
         labelled.or_else(|| self.steps.iter().position(|step| step.name == NODE))
     }
 
     pub(super) fn has(&self, step: &str) -> bool {
-        self.steps.iter().any(|one| one.name == step)
+        self.steps.iter().any(|other| other.name == step)
     }
 }
 
@@ -148,17 +149,19 @@ fn policy(name: Option<&str>, ml: &Value) -> Policy {
 fn step(replicated: &Value) -> Step {
     let job = &replicated["template"];
     let after = replicated["dependsOn"].as_array().into_iter().flatten();
-    let after = after.filter(|one| one["status"] == "Complete");
+    let after = after.filter(|dependency| dependency["status"] == "Complete");
     let ancestor = job["metadata"]["labels"][STEP].as_str().unwrap_or_default();
     let pods = job["spec"]["parallelism"].as_i64().unwrap_or(1);
-    // Of those that the trainer is about there is one.
+    // A job with a step label always has one replica.
     let jobs = replicated["replicas"].as_i64().filter(|_| ancestor.is_empty()).unwrap_or(1);
     Step {
         name: replicated["name"].as_str().unwrap_or_default().to_owned(),
         ancestor: ancestor.to_owned(),
         pods: pods.saturating_mul(jobs),
         backoff_limit: job["spec"]["backoffLimit"].as_i64(),
-        after: after.filter_map(|one| one["name"].as_str().map(str::to_owned)).collect(),
+        after: after
+            .filter_map(|dependency| dependency["name"].as_str().map(str::to_owned))
+            .collect(),
         job: json!({"template": job["spec"]["template"]}),
     }
 }

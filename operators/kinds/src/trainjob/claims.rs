@@ -9,27 +9,29 @@ use serde_json::{Value, json};
 
 use super::blueprint::{Blueprint, Step};
 
-/// The names of the templates that all pods share. Those for certain jobs only, of which every pod would have its own, are
-/// not known: who mounts one is told that there is no such volume.
+/// Returns the names of the claim templates that all pods share. Per-pod templates for specific
+/// jobs are unsupported: mounting one fails as an unknown volume.
 pub(super) fn names(policies: &Value) -> Vec<String> {
     let policies = policies.as_array().into_iter().flatten();
     let shared = policies
         .filter(|policy| policy["targetReplicatedJobs"].as_array().is_none_or(Vec::is_empty));
     let templates = shared.filter_map(|policy| policy["templates"].as_array()).flatten();
-    templates.filter_map(|one| one["metadata"]["name"].as_str().map(str::to_owned)).collect()
+    templates
+        .filter_map(|template| template["metadata"]["name"].as_str().map(str::to_owned))
+        .collect()
 }
 
-/// The claim of a template, as JobSet calls it.
+/// Returns the name that JobSet gives to a template's claim.
 fn claim(template: &str, job: &str) -> String {
     format!("{template}-{job}")
 }
 
-/// Gives the volumes to the pods that mount them.
+/// Adds the volumes to the pods that mount them.
 pub(super) fn add(blueprint: &mut Blueprint, job: &str) {
     for step in &mut blueprint.steps {
         for template in &blueprint.claims {
             if mounts(step, template) {
-                give(step, template, job);
+                add_volume(step, template, job);
             }
         }
     }
@@ -43,7 +45,7 @@ fn mounts(step: &Step, volume: &str) -> bool {
     mounts.any(|mount| mount["name"] == volume)
 }
 
-fn give(step: &mut Step, template: &str, job: &str) {
+fn add_volume(step: &mut Step, template: &str, job: &str) {
     let Some(spec) = step.job.pointer_mut("/template/spec") else { return };
     if spec["volumes"].is_null() {
         spec["volumes"] = json!([]);
@@ -55,7 +57,7 @@ fn give(step: &mut Step, template: &str, job: &str) {
     }
 }
 
-/// Notes that nobody has to make the claims.
+/// Marks the claims that belong to the job, so that no PersistentVolumeClaim is required for them.
 pub(super) fn mark(pod: &mut PodSpec, templates: &[String], job: &str) {
     for volume in &mut pod.volumes {
         if let VolumeSource::Claim { name, of_job, .. } = &mut volume.source {

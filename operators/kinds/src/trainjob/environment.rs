@@ -1,4 +1,5 @@
-//! What the policy of a runtime gives to the pods that train (`pkg/runtime/framework/plugins` of the trainer).
+//! The variables and files that a runtime's ML policy injects (`pkg/runtime/framework/plugins` of
+//! the trainer).
 
 use muster_model::{Part, PeerPart, ResourceName, RoleIndex, Template, Variable};
 use serde_json::Value;
@@ -9,16 +10,16 @@ use crate::injection::{Injection, leader_endpoint, path_of, peers, text};
 use crate::kind::Job;
 use crate::mpi::{self, HOSTFILE, RSH};
 use crate::node::Node;
-use crate::roles::{self, Replicas};
+use crate::roles::{self, ReplicaSpec};
 
-/// How many there are of what.
+/// The node, process and slot counts of a job.
 pub(super) struct Sizes {
     nodes: i64,
-    /// What torchrun is told.
+    /// The number of processes per node, as passed to torchrun.
     processes: String,
-    /// How many ranks a node of MPI has.
+    /// The number of MPI ranks per node.
     slots: i64,
-    /// How many workers XGBoost has in all.
+    /// The total number of XGBoost workers.
     workers: i64,
     hosts: Vec<Host>,
 }
@@ -30,22 +31,23 @@ enum Host {
 }
 
 impl Sizes {
-    /// Of a job with these roles, the first of which trains, on so many nodes.
+    /// Computes the sizes of a job on `nodes` nodes. The first role is the trainer.
     pub(super) fn of(
         trainer: &Node<'_>,
-        all: &[Replicas<'_>],
+        replica_specs: &[ReplicaSpec<'_>],
         blueprint: &Blueprint,
         nodes: i64,
-        to: &mut Findings,
+        findings: &mut Findings,
     ) -> Self {
         let policy = &blueprint.policy;
         let field = trainer.field("numProcPerNode");
-        let given = field.value().filter(|_| check(&field, to));
-        let asked =
-            |wanted: fn(&ResourceName) -> bool| all.first().map_or(0, |one| amount(one, wanted));
-        let gpus = asked(|name| name.0.contains("gpu"));
-        let cores = asked(|name| *name == ResourceName::cpu()).div_ceil(1000);
-        let of_runtime = match policy {
+        let given = field.value().filter(|_| check(&field, findings));
+        let requested = |wanted: fn(&ResourceName) -> bool| {
+            replica_specs.first().map_or(0, |replica_spec| amount(replica_spec, wanted))
+        };
+        let gpus = requested(|name| name.0.contains("gpu"));
+        let cores = requested(|name| *name == ResourceName::cpu()).div_ceil(1000);
+        let runtime_default = match policy {
             Policy::Torch { processes, .. } => processes.as_ref(),
             _ => None,
         };
@@ -58,37 +60,38 @@ impl Sizes {
         };
         Self {
             nodes,
-            processes: processes(given.or(of_runtime), gpus, cores),
+            processes: processes(given.or(runtime_default), gpus, cores),
             slots,
             workers: nodes.saturating_mul(per_gpu),
-            hosts: hosts(all, blueprint),
+            hosts: hosts(replica_specs, blueprint),
         }
     }
 }
 
-/// Whether `numProcPerNode` can be used: a number, or a word of the first releases.
-fn check(field: &Node<'_>, to: &mut Findings) -> bool {
+/// Whether `numProcPerNode` is valid: a number, or a keyword from the trainer's early releases.
+fn check(field: &Node<'_>, findings: &mut Findings) -> bool {
     match (field.int(), field.text()) {
         (Some(number), _) if number < 1 => {
-            to.invalid(field.path(), number, "must be at least 1");
+            findings.invalid(field.path(), number, "must be at least 1");
             false
         }
         (Some(_), _) => true,
         (None, Some(text)) => {
             let known = ["auto", "cpu", "gpu"];
-            let right = known.contains(&text) || text.parse::<u32>().is_ok_and(|number| number > 0);
-            if !right {
-                to.not_supported(field.path(), text, &["auto", "cpu", "gpu", "<a number>"]);
+            let is_valid =
+                known.contains(&text) || text.parse::<u32>().is_ok_and(|number| number > 0);
+            if !is_valid {
+                findings.not_supported(field.path(), text, &["auto", "cpu", "gpu", "<a number>"]);
             }
-            right
+            is_valid
         }
-        // Of a wrong type.
+        // The schema check has already reported the wrong type.
         (None, None) => false,
     }
 }
 
-/// How many processes torchrun starts on a node. It would take the machine's cores for those of the container, so that
-/// they are counted here.
+/// Returns how many processes torchrun starts per node. Cores are counted here, because torchrun
+/// would use the machine's cores instead of the container's.
 fn processes(given: Option<&Value>, gpus: u64, cores: u64) -> String {
     let word = given.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
     match word.as_deref() {
@@ -100,84 +103,84 @@ fn processes(given: Option<&Value>, gpus: u64, cores: u64) -> String {
     }
 }
 
-fn amount(one: &Replicas<'_>, wanted: fn(&ResourceName) -> bool) -> u64 {
-    let main = one.pod.containers.get(one.pod.main);
-    let all = main.into_iter().flat_map(|main| main.requests.iter());
-    all.filter(|(name, _)| wanted(name)).map(|(_, amount)| amount).sum()
+fn amount(replica_spec: &ReplicaSpec<'_>, wanted: fn(&ResourceName) -> bool) -> u64 {
+    let main = replica_spec.pod.containers.get(replica_spec.pod.main);
+    let requests = main.into_iter().flat_map(|main| main.requests.iter());
+    requests.filter(|(name, _)| wanted(name)).map(|(_, amount)| amount).sum()
 }
 
 /// Where ranks run, in the order of the runtime's jobs.
-fn hosts(all: &[Replicas<'_>], blueprint: &Blueprint) -> Vec<Host> {
+fn hosts(replica_specs: &[ReplicaSpec<'_>], blueprint: &Blueprint) -> Vec<Host> {
     let Policy::Mpi { launcher_is_node, .. } = blueprint.policy else { return Vec::new() };
     let host = |step: &Step| match step.name.as_str() {
         LAUNCHER => launcher_is_node.then_some(Host::Launcher),
-        NODE => roles::index_of(all, NODE).map(Host::Nodes),
+        NODE => roles::index_of(replica_specs, NODE).map(Host::Nodes),
         _ => None,
     };
     blueprint.steps.iter().filter_map(host).collect()
 }
 
-/// What the pods that train are given.
-pub(super) fn of(job: &Job<'_>, policy: &Policy, sizes: &Sizes) -> Injection {
+/// Returns the injection for the trainer's pods.
+pub(super) fn for_trainer(job: &Job<'_>, policy: &Policy, sizes: &Sizes) -> Injection {
     let hole = Template::hole;
-    let mut given = Injection::new();
-    let beside = |file: &str| {
+    let mut injection = Injection::new();
+    let report_file = |file: &str| {
         Template(vec![Part::Hole(Variable::ReportFolder), Part::Text(file.to_owned())])
     };
-    given
+    injection
         .set_in_main("KUBEFLOW_TRAINER_SERVER_URL", hole(Variable::ReportUrl))
-        .set_in_main("KUBEFLOW_TRAINER_SERVER_CA_CERT", beside("/ca.crt"))
-        .set_in_main("KUBEFLOW_TRAINER_SERVER_TOKEN", beside("/token"));
+        .set_in_main("KUBEFLOW_TRAINER_SERVER_CA_CERT", report_file("/ca.crt"))
+        .set_in_main("KUBEFLOW_TRAINER_SERVER_TOKEN", report_file("/token"));
     match policy {
         Policy::Plain | Policy::Flux => {}
         Policy::Torch { targets, .. } => {
             for (name, value) in for_torchrun(sizes) {
                 match targets.is_empty() {
-                    true => given.set_in_main(name, value),
-                    false => given.set(name, value),
+                    true => injection.set_in_main(name, value),
+                    false => injection.set(name, value),
                 };
             }
             // As for a PyTorchJob.
-            given.offer_in_main("PET_LOCAL_ADDR", hole(Variable::NodeAddress));
+            injection.set_default_in_main("PET_LOCAL_ADDR", hole(Variable::NodeAddress));
         }
         Policy::Jax => {
-            given
+            injection
                 .set_in_main("JAX_NUM_PROCESSES", text(sizes.nodes))
                 .set_in_main("JAX_PROCESS_ID", hole(Variable::RoleIndex))
                 .set_in_main("JAX_COORDINATOR_ADDRESS", leader_endpoint());
         }
         Policy::XgBoost => {
-            given
+            injection
                 .set_in_main("DMLC_TRACKER_URI", hole(Variable::LeaderAddress))
                 .set_in_main("DMLC_TRACKER_PORT", hole(Variable::FreePort))
                 .set_in_main("DMLC_TASK_ID", hole(Variable::RoleIndex))
                 .set_in_main("DMLC_NUM_WORKER", text(sizes.workers));
         }
         Policy::Mpi { .. } => {
-            given
+            injection
                 .set_in_main("OMPI_MCA_orte_default_hostfile", path_of(HOSTFILE))
                 .set_in_main("OMPI_MCA_orte_keep_fqdn_hostnames", text(true))
                 .set_in_main("OMPI_MCA_orte_set_default_slots", text(sizes.slots))
                 .set_in_main("OMPI_MCA_plm_rsh_args", text(mpi::SSH_ARGS))
                 .file(HOSTFILE, 0o444, hostfile(job, sizes))
                 .file(RSH, 0o555, mpi::remote_shell(None));
-            mpi::offer_remote_shell(&mut given);
+            mpi::add_remote_shell_defaults(&mut injection);
         }
     }
-    given
+    injection
 }
 
-/// What the pods of another job of the runtime are given.
-pub(super) fn beside(role: &str, policy: &Policy, sizes: &Sizes) -> Injection {
-    let mut given = Injection::new();
+/// Returns the injection for the pods of another job of the runtime.
+pub(super) fn for_other_step(role: &str, policy: &Policy, sizes: &Sizes) -> Injection {
+    let mut injection = Injection::new();
     if let Policy::Torch { targets, .. } = policy
         && targets.iter().any(|target| target == role)
     {
         for (name, value) in for_torchrun(sizes) {
-            given.set(name, value);
+            injection.set(name, value);
         }
     }
-    given
+    injection
 }
 
 fn for_torchrun(sizes: &Sizes) -> [(&'static str, Template); 5] {

@@ -45,7 +45,7 @@ fn key_of(list: &str) -> Option<&'static str> {
     KEYED.iter().find(|(name, _)| *name == list).map(|(_, key)| *key)
 }
 
-/// Items with the key of an item that is there are merged into it, the others are added.
+/// Merges each patch into the item with the same key, or appends it.
 fn merge_items(items: &mut Vec<Value>, patches: &[Value], key: &str) {
     for patch in patches {
         let same = items.iter_mut().find(|item| {

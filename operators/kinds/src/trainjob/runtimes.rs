@@ -1,5 +1,5 @@
-//! Training runtimes, the blueprints that TrainJobs refer to. Whoever keeps them hands them to admission; the
-//! shipped ones are always there.
+//! Training runtimes, the blueprints that TrainJobs refer to. The caller passes stored runtimes to
+//! admission; the built-in ones are always available.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -12,61 +12,63 @@ use crate::document::parse_documents;
 pub(crate) const CLUSTER: &str = "ClusterTrainingRuntime";
 pub(crate) const NAMESPACED: &str = "TrainingRuntime";
 
-/// Namespace, `None` for those of the whole cluster, and name.
+/// The namespace (`None` if cluster-scoped) and the name.
 type Key = (Option<String>, String);
 
-/// The runtimes that there are. Cheap to clone.
+/// A set of runtimes. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Runtimes {
-    all: Arc<BTreeMap<Key, Value>>,
+    runtimes: Arc<BTreeMap<Key, Value>>,
 }
 
 static SHIPPED: LazyLock<Runtimes> = LazyLock::new(|| {
     let documents = parse_documents(include_bytes!("shipped.yaml"));
     let documents = documents.expect("a test reads the shipped runtimes");
     let manifests = documents.into_iter().map(|document| document.value);
-    Runtimes { all: Arc::new(manifests.filter_map(keyed).collect()) }
+    Runtimes { runtimes: Arc::new(manifests.filter_map(keyed).collect()) }
 });
 
 impl Runtimes {
-    /// Those that come with Muster, all of them `ClusterTrainingRuntime`s.
+    /// Returns the built-in runtimes, which are all `ClusterTrainingRuntime`s.
     #[must_use]
     pub fn shipped() -> Self {
         SHIPPED.clone()
     }
 
-    /// The shipped ones and these, which win over shipped ones of the same name. What is neither a `TrainingRuntime`
-    /// nor a `ClusterTrainingRuntime` with a name is left out.
+    /// Returns the built-in runtimes plus `manifests`, which override those of the same name.
+    /// Manifests that are not named runtimes are skipped.
     #[must_use]
     pub fn with(manifests: impl IntoIterator<Item = Value>) -> Self {
-        let mut more = manifests.into_iter().filter_map(keyed).peekable();
-        if more.peek().is_none() {
+        let mut extra = manifests.into_iter().filter_map(keyed).peekable();
+        if extra.peek().is_none() {
             return Self::shipped();
         }
-        let mut all = SHIPPED.all.as_ref().clone();
-        all.extend(more);
-        Self { all: Arc::new(all) }
+        let mut runtimes = SHIPPED.runtimes.as_ref().clone();
+        runtimes.extend(extra);
+        Self { runtimes: Arc::new(runtimes) }
     }
 
-    /// These and those among `manifests`, which win. The ones that name no namespace are in `namespace`.
+    /// Adds the runtimes among `manifests`, overriding existing ones. `namespace` is their
+    /// default namespace.
     #[must_use]
     pub fn and<'m>(
         self,
         manifests: impl IntoIterator<Item = &'m Value>,
         namespace: &Namespace,
     ) -> Self {
-        let mut more = manifests.into_iter().filter(|one| Self::is_runtime(one)).peekable();
-        if more.peek().is_none() {
+        let mut extra =
+            manifests.into_iter().filter(|manifest| Self::is_runtime(manifest)).peekable();
+        if extra.peek().is_none() {
             return self;
         }
-        let mut all = self.all.as_ref().clone();
-        all.extend(more.filter_map(|manifest| {
+        let mut runtimes = self.runtimes.as_ref().clone();
+        runtimes.extend(extra.filter_map(|manifest| {
             let mut manifest = manifest.clone();
             let metadata = manifest.get_mut("metadata")?.as_object_mut()?;
             metadata.entry("namespace").or_insert_with(|| namespace.as_str().into());
             keyed(manifest)
         }));
-        Self { all: Arc::new(all) }
+        Self { runtimes: Arc::new(runtimes) }
     }
 
     /// Whether a manifest is that of a runtime.
@@ -75,21 +77,22 @@ impl Runtimes {
         [CLUSTER, NAMESPACED].iter().any(|kind| manifest["kind"] == **kind)
     }
 
-    /// Their manifests, those of the cluster first, by name.
+    /// Returns the manifests by name, cluster-scoped ones first.
     pub fn iter(&self) -> impl Iterator<Item = &Value> {
-        self.all.values()
+        self.runtimes.values()
     }
 
     pub(super) fn find(&self, kind: &str, namespace: &str, name: &str) -> Option<&Value> {
         let namespace = (kind == NAMESPACED).then(|| namespace.to_owned());
-        self.all.get(&(namespace, name.to_owned()))
+        self.runtimes.get(&(namespace, name.to_owned()))
     }
 
     /// The names that a job of this namespace may refer to.
     pub(super) fn names(&self, kind: &str, namespace: &str) -> Vec<&str> {
         let namespace = (kind == NAMESPACED).then_some(namespace);
-        let there = self.all.keys().filter(|(of, _)| of.as_deref() == namespace);
-        there.map(|(_, name)| name.as_str()).collect()
+        let keys =
+            self.runtimes.keys().filter(|(key_namespace, _)| key_namespace.as_deref() == namespace);
+        keys.map(|(_, name)| name.as_str()).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use crate::schema::Type::{self, Any, Flag, Int32, Int64, List, Map, Object as Ob
 use crate::schema::{
     Object,
     core::{ENV, NAME_REF, RESOURCES},
-    instead, quiet, used,
+    ignored_silently, ignored_with_advice, used,
 };
 
 const ENVS: Type = List(&Obj(&ENV));
@@ -22,8 +22,8 @@ pub(super) static SPEC: Object = Object {
         used("suspend", Flag),
         used("activeDeadlineSeconds", Int64),
         used("managedBy", Text),
-        instead("labels", Map(&Text), NOT_PODS),
-        instead("annotations", Map(&Text), NOT_PODS),
+        ignored_with_advice("labels", Map(&Text), NOT_PODS),
+        ignored_with_advice("annotations", Map(&Text), NOT_PODS),
     ],
 };
 
@@ -55,12 +55,12 @@ static TRAINER: Object = Object {
     ],
 };
 
-// What is patched is checked where it ends up.
+// Patch contents are validated after they are merged.
 static RUNTIME_PATCH: Object = Object {
     name: "RuntimePatch",
     fields: &[
         used("manager", Text),
-        quiet("time", Text),
+        ignored_silently("time", Text),
         used("trainingRuntimeSpec", Obj(&RUNTIME_SPEC)),
     ],
 };
@@ -70,7 +70,7 @@ static RUNTIME_SPEC: Object =
 
 static JOB_SET: Object = Object {
     name: "JobSetTemplatePatch",
-    fields: &[quiet("metadata", Any), used("spec", Obj(&JOB_SET_SPEC))],
+    fields: &[ignored_silently("metadata", Any), used("spec", Obj(&JOB_SET_SPEC))],
 };
 
 static JOB_SET_SPEC: Object = Object {
@@ -85,7 +85,7 @@ static REPLICATED_JOB: Object = Object {
 
 static JOB_TEMPLATE: Object = Object {
     name: "JobTemplatePatch",
-    fields: &[quiet("metadata", Any), used("spec", Obj(&JOB_SPEC))],
+    fields: &[ignored_silently("metadata", Any), used("spec", Obj(&JOB_SPEC))],
 };
 
 static JOB_SPEC: Object = Object { name: "JobSpecPatch", fields: &[used("template", Any)] };

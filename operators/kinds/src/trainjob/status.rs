@@ -5,12 +5,12 @@ use muster_model::{Condition, ConditionType};
 use serde_json::{Map, Value, json};
 
 use crate::rfc3339::rfc3339;
-use crate::status::{JobView, RoleCounts, put_conditions, truth};
+use crate::status::{JobView, RoleCounts, condition_status, insert_conditions};
 
-/// The status.
+/// Builds the `TrainJobStatus`.
 pub(super) fn show(job: &JobView<'_>) -> Map<String, Value> {
     let mut status = Map::new();
-    put_conditions(&mut status, job, condition);
+    insert_conditions(&mut status, job, condition);
     if !job.roles.is_empty() {
         let jobs: Vec<Value> = job.roles.iter().map(|counts| job_status(job, counts)).collect();
         status.insert("jobsStatus".into(), jobs.into());
@@ -21,8 +21,8 @@ pub(super) fn show(job: &JobView<'_>) -> Map<String, Value> {
     status
 }
 
-/// There is none for a job that was accepted, runs or restarts: the SDK takes any condition that it does not know for
-/// "Created". For the same reason a job that was resumed has no condition.
+/// Converts a condition. Created, Running, Restarting and resumed jobs get none, because the SDK
+/// reads any unknown condition as "Created".
 fn condition(condition: &Condition) -> Option<Value> {
     let (kind, reason, message) = match condition.kind {
         ConditionType::Suspended if condition.status => {
@@ -42,15 +42,15 @@ fn condition(condition: &Condition) -> Option<Value> {
     };
     Some(json!({
         "type": kind,
-        "status": truth(condition),
+        "status": condition_status(condition),
         "reason": reason,
         "message": message,
         "lastTransitionTime": rfc3339(condition.transitioned),
     }))
 }
 
-/// A job of the runtime is one `batch/v1` Job for upstream, and that is what is counted: it is active from its pods'
-/// creation on, ready while they run, and neither once it is over.
+/// Upstream counts each job of the runtime as one `batch/v1` Job: active once its pods exist, ready
+/// while they run, and neither after it has finished.
 fn job_status(job: &JobView<'_>, counts: &RoleCounts) -> Value {
     let holds = |kind| job.conditions.holds(kind);
     let is_over = holds(ConditionType::Succeeded) || holds(ConditionType::Failed);

@@ -126,7 +126,7 @@ fn torchrun_is_told_of_nodes_and_processes() {
     assert_eq!(processes(std::slice::from_ref(&gpus)), "auto");
     assert_eq!(processes(&[gpus, ("spec.trainer.numProcPerNode", json!(2))]), "2");
     assert_eq!(processes(&[("spec.trainer.numProcPerNode", json!("gpu"))]), "gpu");
-    // A job without a trainer is told, too.
+    // A job without `spec.trainer` gets the variables, too.
     let without = with(torch(), &[("spec.trainer", Value::Null)]);
     assert!(environment(&without, 0).contains("PET_NNODES=1"));
 }
@@ -197,11 +197,11 @@ fn mpi_has_a_launcher_that_is_a_node() {
         gang.roles.iter().map(|role| (role.name.0.as_str(), role.replicas)).collect();
     assert_eq!(sizes, [("launcher", 1), ("node", 2)]);
     assert_eq!(gang.success, SuccessRule::All(RoleIndex(0)));
-    assert_eq!(gang.role(RoleIndex(1)).pod.main_container().command, crate::mpi::IDLE);
+    assert_eq!(gang.role(RoleIndex(1)).pod.main_container().command, crate::mpi::IDLE_COMMAND);
     assert_eq!(gang.role(RoleIndex(0)).pod.main_container().command[0], "torchrun");
-    // There is always a node beside it.
-    let one = with(mpi(), &[("spec.trainer.numNodes", json!(1))]);
-    assert_eq!(admitted(&one).gang.size(), 2);
+    // At least one node remains besides the launcher.
+    let single_node = with(mpi(), &[("spec.trainer.numNodes", json!(1))]);
+    assert_eq!(admitted(&single_node).gang.size(), 2);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn nodes_of_mpi_start_no_sshd() {
         ]
     );
     let node = found.gang.role(RoleIndex(1));
-    assert_eq!(node.pod.main_container().command, crate::mpi::IDLE);
+    assert_eq!(node.pod.main_container().command, crate::mpi::IDLE_COMMAND);
     // The launcher is no node here.
     let launcher = found.gang.role(RoleIndex(0));
     assert_eq!((launcher.replicas, node.replicas), (1, 1));
@@ -295,9 +295,9 @@ fn three_generations_of_patches_say_the_same() {
     assert_eq!(role.pod.volumes.len(), 1);
     assert_eq!(role.pod.main_container().mounts.len(), 1);
     assert_eq!(role.pod.main_container().command, ["python", "-m", "own"]);
-    // Without targets, all jobs are meant.
-    let all = read("spec.podTemplateOverrides", json!({"metadata": {"labels": {"a": "b"}}}));
-    assert_eq!(all.role(RoleIndex(0)).pod.labels["a"], "b");
+    // Without targets, the patch applies to all jobs.
+    let gang = read("spec.podTemplateOverrides", json!({"metadata": {"labels": {"a": "b"}}}));
+    assert_eq!(gang.role(RoleIndex(0)).pod.labels["a"], "b");
 }
 
 fn with_initializers() -> Value {
@@ -340,8 +340,12 @@ fn jobs_that_others_wait_for_run_in_front_of_them() {
     let shown: Vec<String> = pod
         .init_containers
         .iter()
-        .map(|one| {
-            format!("{} {:?}", one.name, one.env.iter().map(|v| &v.name).collect::<Vec<_>>())
+        .map(|container| {
+            format!(
+                "{} {:?}",
+                container.name,
+                container.env.iter().map(|v| &v.name).collect::<Vec<_>>()
+            )
         })
         .collect();
     assert_eq!(
@@ -527,7 +531,7 @@ fn a_runtime_names_further_containers_for_the_variables_of_torchrun() {
     let gang = gang(runtime(&[("spec.mlPolicy.torch", torch)]), &own(&[]));
     let everywhere = gang.role(RoleIndex(0)).env.iter().map(|variable| variable.name.as_str());
     let everywhere: Vec<&str> = everywhere.filter(|name| name.starts_with("PET_")).collect();
-    let all =
+    let expected =
         ["PET_NNODES", "PET_NPROC_PER_NODE", "PET_NODE_RANK", "PET_MASTER_ADDR", "PET_MASTER_PORT"];
-    assert_eq!(everywhere, all);
+    assert_eq!(everywhere, expected);
 }

@@ -1,4 +1,4 @@
-//! What a job says about its trainer and its initializers, put into the pod templates.
+//! Applies `spec.trainer` and `spec.initializer` to the runtime's pod templates.
 
 use muster_model::FieldPath;
 use serde_json::{Value, json};
@@ -13,8 +13,8 @@ const MAX_WORD_BYTES: usize = 1 << 20;
 const MAX_IMAGE_BYTES: usize = 500;
 const MAX_URI_BYTES: usize = 2048;
 
-/// A place in a pod template, and the field of the job that stands there.
-pub(super) type Moved = (FieldPath, FieldPath);
+/// A path in a pod template and the path of the job's field that it came from, for error messages.
+pub(super) type PathMapping = (FieldPath, FieldPath);
 
 /// Variables that a policy sets itself.
 fn reserved(policy: &Policy) -> &'static [&'static str] {
@@ -40,55 +40,55 @@ fn reserved(policy: &Policy) -> &'static [&'static str] {
 }
 
 /// Checks `spec.trainer` on its own.
-pub(super) fn check(trainer: &Node<'_>, policy: &Policy, to: &mut Findings) {
+pub(super) fn check(trainer: &Node<'_>, policy: &Policy, findings: &mut Findings) {
     for list in ["command", "args"].map(|name| trainer.field(name)) {
         let too_long = |word: Node<'_>| word.text().is_some_and(|text| text.len() > MAX_WORD_BYTES);
         if list.items().count() > MAX_WORDS || list.items().any(too_long) {
             let advice = "at most 128 words of at most 1 MiB";
-            to.forbidden(list.path(), advice);
+            findings.forbidden(list.path(), advice);
         }
     }
     let image = trainer.field("image");
     if let Some(text) = image.text().filter(|text| text.len() > MAX_IMAGE_BYTES) {
-        to.invalid(image.path(), text, "must have at most 500 characters");
+        findings.invalid(image.path(), text, "must have at most 500 characters");
     }
     let env = trainer.field("env");
     if env.items().count() > MAX_WORDS {
-        to.forbidden(env.path(), "at most 128 variables");
+        findings.forbidden(env.path(), "at most 128 variables");
     }
     for name in env.items().map(|variable| variable.field("name")) {
         if let Some(text) = name.text().filter(|text| reserved(policy).contains(text)) {
-            to.forbidden(name.path(), format!("{text} is set by the runtime's policy"));
+            findings.forbidden(name.path(), format!("{text} is set by the runtime's policy"));
         }
     }
 }
 
-/// Puts image, command, arguments, variables and resources into the container that trains. Nodes that a launcher
-/// starts ranks on get all but the command. Answers where the job's fields stand afterwards.
-pub(super) fn apply(trainer: &Node<'_>, blueprint: &mut Blueprint) -> Vec<Moved> {
+/// Sets the image, command, arguments, variables and resources of the trainer container. MPI nodes
+/// get all but the command and arguments. Returns where the job's fields ended up.
+pub(super) fn apply(trainer: &Node<'_>, blueprint: &mut Blueprint) -> Vec<PathMapping> {
     let mut moved = Vec::new();
     let Some(main) = blueprint.trainer() else { return moved };
     let is_mpi = matches!(blueprint.policy, Policy::Mpi { .. });
-    for (place, step) in blueprint.steps.iter_mut().enumerate() {
+    for (index, step) in blueprint.steps.iter_mut().enumerate() {
         let is_node = is_mpi && step.name == NODE;
-        if place == main || is_node {
-            moved.extend(put_into(trainer, step, place == main));
+        if index == main || is_node {
+            moved.extend(apply_to(trainer, step, index == main));
         }
     }
     moved
 }
 
-/// The place of the pod template of a step in messages.
+/// Returns the path of a step's pod template, for messages.
 pub(super) fn path_of(step: &str) -> FieldPath {
     FieldPath::root().field("runtime").field(step)
 }
 
-fn put_into(trainer: &Node<'_>, step: &mut Step, with_command: bool) -> Vec<Moved> {
+fn apply_to(trainer: &Node<'_>, step: &mut Step, with_command: bool) -> Vec<PathMapping> {
     let path = path_of(&step.name).field("template").field("spec").field("containers");
     let Some(containers) = step.containers("containers") else { return Vec::new() };
-    let found = containers.iter_mut().enumerate().find(|(_, one)| one["name"] == NODE);
-    let Some((place, container)) = found else { return Vec::new() };
-    let path = path.index(place);
+    let found = containers.iter_mut().enumerate().find(|(_, container)| container["name"] == NODE);
+    let Some((index, container)) = found else { return Vec::new() };
+    let path = path.index(index);
     let mut moved = Vec::new();
     let words: &[&str] = if with_command { &["image", "command", "args"] } else { &["image"] };
     for name in words {
@@ -103,34 +103,35 @@ fn put_into(trainer: &Node<'_>, step: &mut Step, with_command: bool) -> Vec<Move
         moved.push((path.field("resources"), resources.path().clone()));
     }
     let env = trainer.field("env");
-    let places = put_variables(container, &env);
-    for (place, variable) in places.into_iter().zip(env.items()) {
-        moved.push((path.field("env").index(place), variable.path().clone()));
+    let indexes = put_variables(container, &env);
+    for (index, variable) in indexes.into_iter().zip(env.items()) {
+        moved.push((path.field("env").index(index), variable.path().clone()));
     }
     moved
 }
 
-/// Puts variables in the place of those of the same names, so that later ones may still refer to them; new ones come last.
-/// Answers their places.
+/// Replaces variables of the same name in place, so that later ones can still refer to them, and
+/// appends new ones. Returns their indexes.
 fn put_variables(container: &mut Value, env: &Node<'_>) -> Vec<usize> {
-    let mut places = Vec::new();
+    let mut indexes = Vec::new();
     for new in env.items().filter_map(|item| item.value().cloned()) {
         if !container["env"].is_array() {
             container["env"] = json!([]);
         }
-        let Some(all) = container["env"].as_array_mut() else { return places };
-        let same = all.iter().position(|old| old["name"] == new["name"] && old["name"].is_string());
+        let Some(variables) = container["env"].as_array_mut() else { return indexes };
+        let same =
+            variables.iter().position(|old| old["name"] == new["name"] && old["name"].is_string());
         match same {
-            Some(place) => all[place] = new,
-            None => all.push(new),
+            Some(index) => variables[index] = new,
+            None => variables.push(new),
         }
-        places.push(same.unwrap_or(all.len() - 1));
+        indexes.push(same.unwrap_or(variables.len() - 1));
     }
-    places
+    indexes
 }
 
-/// Puts `spec.initializer` into the containers of the runtime that are meant.
-pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, to: &mut Findings) {
+/// Applies `spec.initializer` to the runtime's initializer containers.
+pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, findings: &mut Findings) {
     for (name, container) in [("dataset", "dataset-initializer"), ("model", "model-initializer")] {
         let field = spec.field("initializer").field(name);
         if !field.is_set() {
@@ -140,7 +141,7 @@ pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, to: &mut Fi
         if let Some(text) = uri.nonempty() {
             let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
             if scheme.is_empty() || text.len() > MAX_URI_BYTES {
-                to.invalid(uri.path(), text, "must be SCHEME://..., at most 2048 characters");
+                findings.invalid(uri.path(), text, "must be SCHEME://..., at most 2048 characters");
             }
         }
         let step = blueprint.steps.iter_mut().find(|step| step.name == container);
@@ -149,7 +150,7 @@ pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, to: &mut Fi
             let advice = format!(
                 "the runtime has no job {container} with a container of this name, which spec.initializer.{name} is for"
             );
-            to.forbidden(&path, advice);
+            findings.forbidden(&path, advice);
             continue;
         };
         put_variables(found, &field.field("env"));
@@ -159,12 +160,12 @@ pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, to: &mut Fi
         }
         let secret = field.field("secretRef");
         if let Some(reference) = secret.value() {
-            let all = &mut found["envFrom"];
-            if !all.is_array() {
-                *all = json!([]);
+            let sources = &mut found["envFrom"];
+            if !sources.is_array() {
+                *sources = json!([]);
             }
-            if let Some(all) = all.as_array_mut() {
-                all.push(json!({"secretRef": reference}));
+            if let Some(sources) = sources.as_array_mut() {
+                sources.push(json!({"secretRef": reference}));
             }
         }
     }

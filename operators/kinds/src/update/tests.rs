@@ -49,7 +49,7 @@ fn policies_and_metadata_may_change() {
         ("metadata.finalizers", json!(["a.b/c"]), false),
     ] {
         match update(&[(path, value)]) {
-            // Only a changed spec can mean something else.
+            // Only a changed spec can change the gang.
             Ok(Some(Admission::Job(_))) => assert!(in_spec, "{path}"),
             Ok(Some(Admission::Object(_))) => assert!(!in_spec, "{path}"),
             other => panic!("{path}: {other:?}"),

@@ -1,4 +1,4 @@
-//! Whatever the manifest: an answer, with a reason when it is a refusal.
+//! Arbitrary manifests never cause a panic, and every rejection has a reason.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -26,9 +26,9 @@ fn places(value: &Value) -> Vec<String> {
         }
         into.push(at);
     }
-    let mut all = Vec::new();
-    collect(value, String::new(), &mut all);
-    all
+    let mut pointers = Vec::new();
+    collect(value, String::new(), &mut pointers);
+    pointers
 }
 
 fn replace(job: &mut Value, place: &str, value: Value) {
@@ -97,7 +97,7 @@ fn the_full_job_is_accepted() {
     assert_eq!(errors(&full()), Vec::<String>::new());
 }
 
-/// One value at a time replaced by each of a few odd ones, over the whole job.
+/// Replaces each value of the job in turn with several unusual values.
 #[test]
 fn every_place_survives_every_type() {
     let job = full();
@@ -111,7 +111,7 @@ fn every_place_survives_every_type() {
         for value in odd.as_array().expect("is a list") {
             let mut changed = job.clone();
             replace(&mut changed, place, value.clone());
-            // A refusal without a reason fails in here.
+            // This panics on a rejection without a reason.
             errors(&changed);
             if let Ok(resource) = Resource::of_manifest(&changed) {
                 let _ = resource.admit_change(&job, &Value::Null, &changed, &context());
@@ -120,8 +120,7 @@ fn every_place_survives_every_type() {
     }
 }
 
-/// As large as a manifest may be, and shaped to make a careless reader compare everything with
-/// everything.
+/// A manifest of maximum size, shaped to expose quadratic behaviour.
 #[test]
 fn large_manifests_are_answered_in_time() {
     let documents = "{}".repeat(700_000);

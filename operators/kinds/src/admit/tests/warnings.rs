@@ -84,7 +84,7 @@ fn what_is_not_acted_on_is_named_once() {
     spec.runPolicy.schedulingPolicy.minResources: accepted, but not acted on; Muster always places the whole gang or nothing
     spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds: accepted, but not acted on; use activeDeadlineSeconds
     spec.elasticPolicy.metrics: accepted, but not acted on; the gang grows to Worker.replicas when there is room
-    spec.pytorchReplicaSpecs.Worker.template.spec.volumes[0].emptyDir.sizeLimit: accepted, but not acted on; only a volume in memory is kept within it
+    spec.pytorchReplicaSpecs.Worker.template.spec.volumes[0].emptyDir.sizeLimit: accepted, but not acted on; the limit applies only to volumes in memory
     spec.pytorchReplicaSpecs.Worker.template.spec.containers[0].restartPolicy: accepted, but not acted on; use the replica's restartPolicy
     ");
 }

@@ -1,7 +1,7 @@
 use muster_model::SuccessRule;
 use serde_json::{Value, json};
 
-use super::super::IDLE;
+use super::super::IDLE_COMMAND;
 use super::*;
 use crate::testing::{
     admitted, check_table, environment, errors, files, labels, training_job, warnings, with,
@@ -178,7 +178,7 @@ fn workers_restart_as_the_launcher_does() {
 
 #[test]
 fn workers_wait_and_start_no_sshd() {
-    let idle = || IDLE.map(str::to_owned).to_vec();
+    let idle = || IDLE_COMMAND.map(str::to_owned).to_vec();
     assert_eq!(main_of(&whole(), 1), (idle(), Vec::new()));
     assert_eq!(warnings(&whole()), Vec::<String>::new());
     let command = format!("{WORKER_MAIN}.command");

@@ -20,8 +20,8 @@ pub(super) static COLUMNS: &[Column] = &[
 fn status(job: &Value) -> &'static str {
     let conditions = job["status"]["conditions"].as_array();
     let holds = |kind: &&str| {
-        let mut all = conditions.into_iter().flatten();
-        all.any(|one| one["type"] == **kind && one["status"] == "True")
+        let mut conditions = conditions.into_iter().flatten();
+        conditions.any(|condition| condition["type"] == **kind && condition["status"] == "True")
     };
     let terminating = job["metadata"]["deletionTimestamp"].is_string();
     let otherwise = if terminating { "Terminating" } else { "Running" };
@@ -35,8 +35,8 @@ fn duration(job: &Value, now: u64) -> Option<String> {
 }
 
 fn containers(job: &Value, field: &str) -> String {
-    let all = job["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
-    all.filter_map(|one| one[field].as_str()).collect::<Vec<_>>().join(",")
+    let containers = job["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
+    containers.filter_map(|container| container[field].as_str()).collect::<Vec<_>>().join(",")
 }
 
 fn selector(job: &Value) -> String {

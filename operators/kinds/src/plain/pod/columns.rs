@@ -8,7 +8,7 @@ pub(super) static COLUMNS: &[Column] = &[
     Column::text("Ready", |pod, _| ready(pod).into()),
     Column::text("Status", |pod, _| status(pod).into()),
     Column::integer("Restarts", |pod, _| {
-        statuses(pod).filter_map(|one| one["restartCount"].as_u64()).sum::<u64>().into()
+        statuses(pod).filter_map(|container| container["restartCount"].as_u64()).sum::<u64>().into()
     }),
     Column::AGE,
     Column::text("IP", |pod, _| or_none(&pod["status"]["podIP"])).wide(),
@@ -26,18 +26,18 @@ fn or_none(value: &Value) -> Value {
 }
 
 fn ready(pod: &Value) -> String {
-    let all = pod["spec"]["containers"].as_array().map_or(0, Vec::len);
-    format!("{}/{all}", statuses(pod).filter(|one| one["ready"] == true).count())
+    let total = pod["spec"]["containers"].as_array().map_or(0, Vec::len);
+    format!("{}/{total}", statuses(pod).filter(|container| container["ready"] == true).count())
 }
 
-/// What a container waits for or ended with says more than the phase.
+/// A container's waiting or termination reason takes precedence over the phase.
 fn status(pod: &Value) -> String {
     if pod["metadata"]["deletionTimestamp"].is_string() {
         return "Terminating".into();
     }
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
     let mut status = pod["status"]["reason"].as_str().unwrap_or(phase).to_owned();
-    // The first one has the last word.
+    // Iterate in reverse, so that the first container wins.
     for container in statuses(pod).rev() {
         let (waiting, ended) = (&container["state"]["waiting"], &container["state"]["terminated"]);
         let reason = waiting["reason"].as_str().or(ended["reason"].as_str());

@@ -1,4 +1,4 @@
-//! How many trials an experiment may have, and how that can change.
+//! Validates an experiment's trial counts and changes to them.
 
 use serde_json::Value;
 
@@ -9,32 +9,32 @@ use crate::node::Node;
 const EDITABLE: [&str; 3] = ["parallelTrialCount", "maxTrialCount", "maxFailedTrialCount"];
 const POLICIES: [&str; 3] = ["Never", "LongRunning", "FromVolume"];
 
-pub(super) fn check(spec: &Node<'_>, to: &mut Findings) {
-    let [parallel, most, failed] = EDITABLE.map(|field| spec.field(field));
+pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
+    let [parallel, max_trials, failed] = EDITABLE.map(|field| spec.field(field));
     if failed.int().is_some_and(|count| count < 0) {
-        to.invalid(failed.path(), failed.int(), "should not be less than 0");
+        findings.invalid(failed.path(), failed.int(), "should not be less than 0");
     }
-    for count in [&most, &parallel] {
+    for count in [&max_trials, &parallel] {
         if count.int().is_some_and(|count| count <= 0) {
-            to.invalid(count.path(), count.int(), "must be greater than 0");
+            findings.invalid(count.path(), count.int(), "must be greater than 0");
         }
     }
-    if let Some(limit) = most.int().filter(|limit| *limit > 0) {
+    if let Some(limit) = max_trials.int().filter(|limit| *limit > 0) {
         for count in [&failed, &parallel] {
             if count.int().is_some_and(|count| count > limit) {
                 let advice = "should be less than or equal to spec.maxTrialCount";
-                to.invalid(count.path(), count.int(), advice);
+                findings.invalid(count.path(), count.int(), advice);
             }
         }
     }
     let policy = spec.field("resumePolicy");
     if let Some(text) = policy.nonempty().filter(|text| !POLICIES.contains(text)) {
-        to.not_supported(policy.path(), text, &POLICIES);
+        findings.not_supported(policy.path(), text, &POLICIES);
     }
 }
 
-/// `old` has its status.
-pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
+/// Validates an update. `old` includes its status.
+pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
     let (before, after, status) = (old.field("spec"), new.field("spec"), old.field("status"));
     let names =
         |spec: &Node<'_>| spec.entries().map(|(name, _)| name.to_owned()).collect::<Vec<_>>();
@@ -46,12 +46,13 @@ pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
     }
     for name in fields.iter().filter(|name| !EDITABLE.contains(&&***name)) {
         let advice = "only spec.parallelTrialCount, spec.maxTrialCount and spec.maxFailedTrialCount are editable";
-        to.forbidden(after.field(name).path(), advice);
+        findings.forbidden(after.field(name).path(), advice);
     }
     let holds = |kind: &str| {
         let mut conditions = status.field("conditions").items();
-        conditions.find(|one| {
-            one.field("type").text() == Some(kind) && one.field("status").text() == Some("True")
+        conditions.find(|condition| {
+            condition.field("type").text() == Some(kind)
+                && condition.field("status").text() == Some("True")
         })
     };
     let succeeded = holds("Succeeded");
@@ -59,15 +60,16 @@ pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, to: &mut Findings) {
         condition.field("reason").text() == Some("ExperimentMaxTrialsReached")
     });
     let policy = after.field("resumePolicy");
-    let can_go_on = is_used_up && policy.nonempty().is_some_and(|policy| policy != "Never");
-    if (succeeded.is_some() || holds("Failed").is_some()) && !can_go_on {
+    let can_resume = is_used_up && policy.nonempty().is_some_and(|policy| policy != "Never");
+    if (succeeded.is_some() || holds("Failed").is_some()) && !can_resume {
         let advice = "Experiment can be restarted if it is in succeeded state by reaching max trials and spec.resumePolicy = \
                       LongRunning or spec.resumePolicy = FromVolume, when experiment is completed";
-        to.invalid(policy.path(), policy.value().cloned().unwrap_or(Value::Null), advice);
+        findings.invalid(policy.path(), policy.value().cloned().unwrap_or(Value::Null), advice);
     }
-    let (most, trials) = (after.field("maxTrialCount"), status.field("trials").int().unwrap_or(0));
-    if let Some(count) = most.int().filter(|count| *count <= trials) {
+    let (max_trials, trials) =
+        (after.field("maxTrialCount"), status.field("trials").int().unwrap_or(0));
+    if let Some(count) = max_trials.int().filter(|count| *count <= trials) {
         let advice = format!("must be greater than status.trials count: {trials}");
-        to.invalid(most.path(), count, advice);
+        findings.invalid(max_trials.path(), count, advice);
     }
 }

@@ -9,7 +9,7 @@ use crate::node::Node;
 const KINDS: [&str; 6] =
     ["StdOut", "File", "TensorFlowEvent", "PrometheusMetric", "Push", "Custom"];
 
-pub(super) fn check(spec: &Node<'_>, to: &mut Findings) {
+pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
     let (source, collector) = (spec.field("source"), spec.field("collector"));
     let (file, kind) = (source.field("fileSystemPath"), collector.field("kind"));
     let path = file.field("path");
@@ -18,25 +18,25 @@ pub(super) fn check(spec: &Node<'_>, to: &mut Findings) {
         "StdOut" | "Push" => {}
         "File" => {
             if !is_absolute {
-                to.required(path.path(), "file path where metrics file exists is required");
+                findings.required(path.path(), "file path where metrics file exists is required");
             }
-            one_of(&file.field("kind"), &["File"], to);
+            one_of(&file.field("kind"), &["File"], findings);
             let format = file.field("format");
-            one_of(&format, &["TEXT", "JSON"], to);
+            one_of(&format, &["TEXT", "JSON"], findings);
             if format.text() == Some("JSON") && source.field("filter").is_set() {
                 let advice = "filter must be nil when format of metrics file is json";
-                to.forbidden(source.field("filter").path(), advice);
+                findings.forbidden(source.field("filter").path(), advice);
             }
         }
         "TensorFlowEvent" => {
             if !is_absolute {
                 let advice = "directory path where tensorflow event files exist is required";
-                to.required(path.path(), advice);
+                findings.required(path.path(), advice);
             }
-            one_of(&file.field("kind"), &["Directory"], to);
+            one_of(&file.field("kind"), &["Directory"], findings);
             let format = file.field("format");
             if format.nonempty().is_some() {
-                to.forbidden(format.path(), "must be empty");
+                findings.forbidden(format.path(), "must be empty");
             }
         }
         "PrometheusMetric" => {
@@ -45,48 +45,53 @@ pub(super) fn check(spec: &Node<'_>, to: &mut Findings) {
             let number = port.int().or_else(|| port.text()?.parse().ok());
             if !number.is_some_and(|port| (1..=65535).contains(&port)) {
                 let value = port.value().cloned().unwrap_or(Value::Null);
-                to.invalid(
+                findings.invalid(
                     port.path(),
                     value,
                     "must be a positive integer value for metrics collector kind: PrometheusMetric",
                 );
             }
             if !path.text().is_some_and(|path| path.starts_with('/')) {
-                to.invalid(path.path(), path.text(), "path is invalid for metrics collector kind: PrometheusMetric; it begins with /");
+                findings.invalid(path.path(), path.text(), "path is invalid for metrics collector kind: PrometheusMetric; it begins with /");
             }
         }
         "Custom" => {
             let custom = collector.field("customCollector");
             if !custom.is_set() {
-                to.required(custom.path(), "describe the container that collects the metrics");
+                findings
+                    .required(custom.path(), "describe the container that collects the metrics");
             }
             if file.is_set() && !is_absolute {
-                to.invalid(path.path(), path.text(), "must be absolute");
+                findings.invalid(path.path(), path.text(), "must be absolute");
             }
             if file.is_set() {
-                one_of(&file.field("kind"), &["File", "Directory"], to);
+                one_of(&file.field("kind"), &["File", "Directory"], findings);
             }
         }
-        other => to.not_supported(kind.path(), other, &KINDS),
+        other => findings.not_supported(kind.path(), other, &KINDS),
     }
     for format in source.field("filter").field("metricsFormat").items() {
         let Some(text) = format.text() else { continue };
         match groups(text) {
             Err(error) => {
-                to.invalid(format.path(), text, format!("invalid filter: {}", describe(&error)));
+                findings.invalid(
+                    format.path(),
+                    text,
+                    format!("invalid filter: {}", describe(&error)),
+                );
             }
             Ok(groups) if groups < 2 => {
                 let advice = "two top subexpressions are required: one for the metric's name, one for its value";
-                to.invalid(format.path(), text, advice);
+                findings.invalid(format.path(), text, advice);
             }
             Ok(_) => {}
         }
     }
 }
 
-fn one_of(node: &Node<'_>, known: &[&str], to: &mut Findings) {
+fn one_of(node: &Node<'_>, known: &[&str], findings: &mut Findings) {
     match node.text() {
-        Some(text) if !known.contains(&text) => to.not_supported(node.path(), text, known),
+        Some(text) if !known.contains(&text) => findings.not_supported(node.path(), text, known),
         _ => {}
     }
 }

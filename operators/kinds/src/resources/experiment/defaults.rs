@@ -1,15 +1,15 @@
-//! What an experiment means that does not say it. Stored experiments say it all, as clients expect.
+//! The defaults of an experiment. They are stored with it, as clients expect.
 
 use serde_json::{Map, Value, json};
 
-use crate::experiment::{Objective, further_objectives};
+use crate::experiment::{Objective, additional_objectives};
 
-/// The conditions that say what has become of a job.
+/// The GJSON path of a job's conditions.
 const CONDITIONS: &str = "status.conditions";
 
-/// Fills in defaults. What has a wrong type stays as it is.
+/// Fills in defaults. Values of the wrong type are left unchanged.
 pub(super) fn fill(experiment: &mut Value) {
-    let further = further_objectives(experiment);
+    let extra_objectives = additional_objectives(experiment);
     let Some(spec) = experiment.get_mut("spec").and_then(Value::as_object_mut) else { return };
     set(spec, "parallelTrialCount", || 3.into());
     set(spec, "resumePolicy", || "Never".into());
@@ -20,7 +20,7 @@ pub(super) fn fill(experiment: &mut Value) {
         }
     }
     if let Some(objective) = spec.get_mut("objective").and_then(Value::as_object_mut) {
-        further.iter().for_each(|one| collect(objective, one));
+        extra_objectives.iter().for_each(|extra| add_objective_metric(objective, extra));
         strategies(objective);
     }
     set(spec, "metricsCollectorSpec", || json!({}));
@@ -32,23 +32,24 @@ pub(super) fn fill(experiment: &mut Value) {
     }
 }
 
-/// Null counts as absent, and so does an empty text.
+/// Sets a field that is absent, null or an empty string.
 fn set(fields: &mut Map<String, Value>, name: &str, value: impl FnOnce() -> Value) {
     if fields.get(name).is_none_or(|value| value.is_null() || value == "") {
         fields.insert(name.to_owned(), value());
     }
 }
 
-/// Has the metric of a further objective collected, and counted by its best value.
-fn collect(objective: &mut Map<String, Value>, further: &Objective) {
-    let name = &further.objective_metric_name;
-    let strategy = json!({"name": name, "value": further.r#type.strategy()});
+/// Adds an additional objective's metric to the collected metrics, with a strategy that selects its
+/// best value.
+fn add_objective_metric(objective: &mut Map<String, Value>, extra_objective: &Objective) {
+    let name = &extra_objective.objective_metric_name;
+    let strategy = json!({"name": name, "value": extra_objective.r#type.strategy()});
     for (list, entry) in [("additionalMetricNames", json!(name)), ("metricStrategies", strategy)] {
         set(objective, list, || json!([]));
-        if let Some(Value::Array(all)) = objective.get_mut(list)
-            && all.iter().all(|one| one != name && one["name"] != *name)
+        if let Some(Value::Array(entries)) = objective.get_mut(list)
+            && entries.iter().all(|existing| existing != name && existing["name"] != *name)
         {
-            all.push(entry);
+            entries.push(entry);
         }
     }
 }
@@ -67,7 +68,7 @@ fn strategies(objective: &mut Map<String, Value>) {
     set(objective, "metricStrategies", || json!([]));
     let Some(Value::Array(known)) = objective.get_mut("metricStrategies") else { return };
     for name in names.into_iter().filter(|name| !name.is_empty()) {
-        if !known.iter().any(|one| one["name"] == *name) {
+        if !known.iter().any(|strategy| strategy["name"] == *name) {
             known.push(json!({"name": name, "value": value}));
         }
     }
@@ -78,7 +79,7 @@ fn metrics(spec: &mut Map<String, Value>) {
     let Some(Value::Object(collector)) = spec.get_mut("collector") else { return };
     set(collector, "kind", || "StdOut".into());
     if collector["kind"] == "None" {
-        // It was called so once.
+        // `None` is the former name of `Push`.
         collector.insert("kind".into(), "Push".into());
     }
     let defaults = match collector["kind"].as_str() {
@@ -95,14 +96,14 @@ fn metrics(spec: &mut Map<String, Value>) {
     set(spec, "source", || json!({}));
     let Some(Value::Object(source)) = spec.get_mut("source") else { return };
     set(source, defaults.0, || json!({}));
-    if let (Some(Value::Object(place)), Value::Object(defaults)) =
+    if let (Some(Value::Object(target)), Value::Object(defaults)) =
         (source.get_mut(defaults.0), defaults.1)
     {
-        defaults.into_iter().for_each(|(name, value)| set(place, &name, || value));
+        defaults.into_iter().for_each(|(name, value)| set(target, &name, || value));
     }
 }
 
-/// When the job of a template has ended, and which of its pods reports.
+/// Defaults the success and failure conditions and the primary pod's labels, by job kind.
 fn conditions(template: &mut Map<String, Value>) {
     let job = &template.get("trialSpec").cloned().unwrap_or_default();
     let (kind, version) = (job["kind"].as_str(), job["apiVersion"].as_str().unwrap_or_default());

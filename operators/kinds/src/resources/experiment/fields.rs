@@ -1,7 +1,7 @@
 //! The fields of an experiment.
 
 use crate::schema::Type::{Any, Flag, Int32, IntOrText, List, Map, Number, Object as Obj, Text};
-use crate::schema::{Object, quiet, used};
+use crate::schema::{Object, ignored_silently, used};
 
 pub(super) static SPEC: Object = Object {
     name: "ExperimentSpec",
@@ -100,9 +100,9 @@ static HTTP_GET: Object = Object {
     fields: &[
         used("path", Text),
         used("port", IntOrText),
-        quiet("host", Text),
-        quiet("scheme", Text),
-        quiet("httpHeaders", Any),
+        ignored_silently("host", Text),
+        ignored_silently("scheme", Text),
+        ignored_silently("httpHeaders", Any),
     ],
 };
 

@@ -1,4 +1,4 @@
-//! What an experiment varies.
+//! Validates an experiment's search space.
 
 use std::collections::BTreeSet;
 
@@ -8,85 +8,89 @@ use crate::node::Node;
 const TYPES: [&str; 4] = ["double", "int", "discrete", "categorical"];
 const DISTRIBUTIONS: [&str; 4] = ["uniform", "logUniform", "normal", "logNormal"];
 
-/// Answers the names of parameters that are wrong.
-pub(super) fn check(spec: &Node<'_>, to: &mut Findings) -> BTreeSet<String> {
+/// Validates the parameters and returns the names of the invalid ones.
+pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String> {
     let (parameters, nas) = (spec.field("parameters"), spec.field("nasConfig"));
     match (parameters.items().next().is_some(), nas.is_set()) {
         (false, false) => {
-            to.required(parameters.path(), "spec.parameters or spec.nasConfig must be specified");
+            findings
+                .required(parameters.path(), "spec.parameters or spec.nasConfig must be specified");
         }
-        (true, true) => to.forbidden(
+        (true, true) => findings.forbidden(
             nas.path(),
             "only one of spec.parameters and spec.nasConfig can be specified",
         ),
         _ => {}
     }
-    let (mut names, mut wrong) = (BTreeSet::new(), BTreeSet::new());
+    let (mut names, mut invalid_names) = (BTreeSet::new(), BTreeSet::new());
     for parameter in parameters.items() {
-        let before = to.errors();
+        let before = findings.errors();
         let name = parameter.field("name");
         match name.nonempty() {
-            None => to.required(name.path(), "trials are told the value by it"),
+            None => findings.required(name.path(), "trials refer to the parameter by its name"),
             Some(text) if !names.insert(text) => {
-                to.duplicate(name.path(), text, "each parameter needs a name of its own");
+                findings.duplicate(name.path(), text, "each parameter needs a name of its own");
             }
             Some(_) => {}
         }
-        check_one(&parameter, to);
-        if to.errors() > before {
-            wrong.insert(name.text().unwrap_or_default().to_owned());
+        check_parameter(&parameter, findings);
+        if findings.errors() > before {
+            invalid_names.insert(name.text().unwrap_or_default().to_owned());
         }
     }
     for operation in nas.field("operations").items() {
-        operation.field("parameters").items().for_each(|parameter| check_one(&parameter, to));
+        operation
+            .field("parameters")
+            .items()
+            .for_each(|parameter| check_parameter(&parameter, findings));
     }
-    wrong
+    invalid_names
 }
 
-fn check_one(parameter: &Node<'_>, to: &mut Findings) {
+fn check_parameter(parameter: &Node<'_>, findings: &mut Findings) {
     let (kind, space) = (parameter.field("parameterType"), parameter.field("feasibleSpace"));
     match kind.nonempty() {
-        None => to.required(kind.path(), "must be double, int, discrete or categorical"),
-        Some(text) if !TYPES.contains(&text) => to.not_supported(kind.path(), text, &TYPES),
+        None => findings.required(kind.path(), "must be double, int, discrete or categorical"),
+        Some(text) if !TYPES.contains(&text) => findings.not_supported(kind.path(), text, &TYPES),
         Some(_) => {}
     }
     let distribution = space.field("distribution");
     if let Some(text) = distribution.nonempty().filter(|text| !DISTRIBUTIONS.contains(text)) {
-        to.not_supported(distribution.path(), text, &DISTRIBUTIONS);
+        findings.not_supported(distribution.path(), text, &DISTRIBUTIONS);
     }
     if !space.is_set() {
-        return to.required(space.path(), "feasibleSpace must be specified");
+        return findings.required(space.path(), "feasibleSpace must be specified");
     }
     match kind.text() {
-        Some(kind @ ("double" | "int")) => check_range(kind, &space, to),
-        Some(kind @ ("discrete" | "categorical")) => check_list(kind, &space, to),
+        Some(kind @ ("double" | "int")) => check_range(kind, &space, findings),
+        Some(kind @ ("discrete" | "categorical")) => check_list(kind, &space, findings),
         _ => {}
     }
 }
 
-fn check_list(kind: &str, space: &Node<'_>, to: &mut Findings) {
+fn check_list(kind: &str, space: &Node<'_>, findings: &mut Findings) {
     for bound in ["min", "max", "step"].map(|name| space.field(name)) {
         if bound.nonempty().is_some() {
-            to.forbidden(bound.path(), format!("is not supported for parameterType: {kind}"));
+            findings.forbidden(bound.path(), format!("is not supported for parameterType: {kind}"));
         }
     }
     let list = space.field("list");
     if list.items().next().is_none() {
-        to.required(list.path(), format!("name the values of a {kind} parameter"));
+        findings.required(list.path(), format!("name the values of a {kind} parameter"));
     }
     let mut values = BTreeSet::new();
     for value in list.items() {
         if let Some(text) = value.text().filter(|text| !values.insert(*text)) {
-            to.duplicate(value.path(), text, "each value stands there once");
+            findings.duplicate(value.path(), text, "values must be unique");
         }
     }
 }
 
-fn check_range(kind: &str, space: &Node<'_>, to: &mut Findings) {
+fn check_range(kind: &str, space: &Node<'_>, findings: &mut Findings) {
     let list = space.field("list");
     if list.items().next().is_some() {
         let advice = format!("feasibleSpace.list is not supported for parameterType: {kind}");
-        to.forbidden(list.path(), advice);
+        findings.forbidden(list.path(), advice);
     }
     let mut number = |name: &str| {
         let node = space.field(name);
@@ -94,8 +98,8 @@ fn check_range(kind: &str, space: &Node<'_>, to: &mut Findings) {
         let is_whole = kind != "int" || text.trim().parse::<i64>().is_ok();
         let value = text.trim().parse::<f64>().ok().filter(|value| value.is_finite() && is_whole);
         if value.is_none() {
-            let what = if kind == "int" { "a whole number" } else { "a number" };
-            to.invalid(node.path(), text, format!("must be {what}"));
+            let expected = if kind == "int" { "a whole number" } else { "a number" };
+            findings.invalid(node.path(), text, format!("must be {expected}"));
         }
         value
     };
@@ -108,18 +112,18 @@ fn check_range(kind: &str, space: &Node<'_>, to: &mut Findings) {
             let advice = format!(
                 "feasibleSpace.max and feasibleSpace.min must be specified for parameterType: {kind}"
             );
-            to.required(bound.path(), advice);
+            findings.required(bound.path(), advice);
         }
     }
     if let (Some(least), Some(greatest)) = (min, max)
         && least > greatest
     {
         let max = space.field("max");
-        to.invalid(max.path(), max.text(), "must not be less than feasibleSpace.min");
+        findings.invalid(max.path(), max.text(), "must not be less than feasibleSpace.min");
     }
     if step.is_some_and(|step| step <= 0.0) {
         let step = space.field("step");
-        to.invalid(step.path(), step.text(), "must be greater than 0");
+        findings.invalid(step.path(), step.text(), "must be greater than 0");
     }
     let distribution = space.field("distribution");
     let is_log = distribution.text().is_some_and(|text| text.starts_with("log"));
@@ -129,6 +133,6 @@ fn check_range(kind: &str, space: &Node<'_>, to: &mut Findings) {
             "must be greater than 0 for the distribution {}",
             distribution.text().unwrap_or_default()
         );
-        to.invalid(min.path(), min.text(), advice);
+        findings.invalid(min.path(), min.text(), advice);
     }
 }

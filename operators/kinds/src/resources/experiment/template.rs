@@ -1,4 +1,4 @@
-//! What a trial runs: checked as the job that it would be.
+//! Validates a trial template by admitting the job that it would produce.
 
 use std::collections::BTreeSet;
 
@@ -6,42 +6,45 @@ use muster_model::FieldPath;
 use serde_json::Value;
 
 use crate::admit::{Admission, AdmitContext, Rejection};
-use crate::experiment::{Assignment, META, TemplateText, TrialName, TrialParameter, is_meta};
+use crate::experiment::{
+    Assignment, METADATA_REFERENCES, TemplateText, TrialName, TrialParameter, is_metadata_reference,
+};
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::register::Resource;
 
-pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, to: &mut Findings) {
+pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
     let spec = experiment.field("spec");
     let template = spec.field("trialTemplate");
     if !template.is_set() {
-        return to.required(template.path(), missing(&spec));
+        return findings.required(template.path(), missing_template_advice(&spec));
     }
     let primary = template.field("primaryContainerName");
     if primary.nonempty().is_none() {
-        to.required(primary.path(), "must be specified: the container that reports the metrics");
+        findings
+            .required(primary.path(), "must be specified: the container that reports the metrics");
     }
     for name in ["successCondition", "failureCondition"] {
         let condition = template.field(name);
         if condition.nonempty().is_none() {
             let advice = "successCondition and failureCondition must be specified, as GJSON paths";
-            to.required(condition.path(), advice);
+            findings.required(condition.path(), advice);
         }
     }
     if !template.field("trialParameters").is_set() {
         let advice = "must be specified; each names a parameter for the template";
-        to.required(template.field("trialParameters").path(), advice);
+        findings.required(template.field("trialParameters").path(), advice);
     }
     let (job, config_map) = (template.field("trialSpec"), template.field("configMap"));
     match (job.value(), config_map.is_set()) {
         (None, false) => {
             let advice =
                 "spec.trialTemplate.trialSpec or spec.trialTemplate.configMap must be specified";
-            to.required(job.path(), advice);
+            findings.required(job.path(), advice);
         }
         (Some(_), true) => {
             let advice = "only one of spec.trialTemplate.trialSpec or spec.trialTemplate.configMap can be specified";
-            to.forbidden(config_map.path(), advice);
+            findings.forbidden(config_map.path(), advice);
         }
         (None, true) => {
             for field in ["configMapName", "configMapNamespace", "templatePath"] {
@@ -49,7 +52,7 @@ pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, to: &mut Find
                 if field.nonempty().is_none() {
                     let advice =
                         "configMapName, configMapNamespace and templatePath must be specified";
-                    to.required(field.path(), advice);
+                    findings.required(field.path(), advice);
                 }
             }
         }
@@ -57,15 +60,16 @@ pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, to: &mut Find
     }
     // The text in a ConfigMap may come later; it is checked when the first trial is made.
     let text = job.value().map(TemplateText::Inline);
-    let parameters = trial_parameters(&spec, text, to);
+    let parameters = trial_parameters(&spec, text, findings);
     if let Some(job) = job.value() {
-        check_job(experiment, job, &parameters, context, to);
+        check_job(experiment, job, &parameters, context, findings);
     }
 }
 
-/// How to say what a trial runs.
-fn missing(spec: &Node<'_>) -> String {
-    let names = spec.field("parameters").items().filter_map(|one| one.field("name").nonempty());
+/// Returns the advice for a missing template, with an example.
+fn missing_template_advice(spec: &Node<'_>) -> String {
+    let names =
+        spec.field("parameters").items().filter_map(|parameter| parameter.field("name").nonempty());
     let names: Vec<&str> = names.collect();
     let list = names.iter().map(|name| format!("    - {{name: {name}, reference: {name}}}\n"));
     let options = names.iter().map(|name| format!(", \"--{name}=${{trialParameters.{name}}}\""));
@@ -79,63 +83,67 @@ fn missing(spec: &Node<'_>) -> String {
     )
 }
 
-/// Checks that parameters and template fit each other.
+/// Checks that the trial parameters match the template and the search space.
 fn trial_parameters(
     spec: &Node<'_>,
     template: Option<TemplateText<'_>>,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) -> Vec<TrialParameter> {
-    let all = spec.field("trialTemplate").field("trialParameters");
-    let known: Vec<&str> =
-        spec.field("parameters").items().filter_map(|one| one.field("name").text()).collect();
+    let entries = spec.field("trialTemplate").field("trialParameters");
+    let known: Vec<&str> = spec
+        .field("parameters")
+        .items()
+        .filter_map(|parameter| parameter.field("name").text())
+        .collect();
     let used = template.map(|template| template.names());
     let (mut names, mut references) = (BTreeSet::new(), BTreeSet::new());
     let mut found = Vec::new();
-    for parameter in all.items() {
+    for parameter in entries.items() {
         let (name, reference) = (parameter.field("name"), parameter.field("reference"));
         let (Some(name_text), Some(reference_text)) = (name.nonempty(), reference.nonempty())
         else {
             let empty = if name.nonempty().is_none() { &name } else { &reference };
-            to.required(empty.path(), "name and reference must be specified");
+            findings.required(empty.path(), "name and reference must be specified");
             continue;
         };
         if name_text.contains(['{', '}']) {
-            to.invalid(name.path(), name_text, "name must not contain '{' or '}'");
+            findings.invalid(name.path(), name_text, "name must not contain '{' or '}'");
         }
         if !names.insert(name_text) {
-            to.duplicate(name.path(), name_text, "each parameter needs a name of its own");
+            findings.duplicate(name.path(), name_text, "each parameter needs a name of its own");
         }
         if !references.insert(reference_text) {
             let advice = "each is referred to once; use its placeholder several times instead";
-            to.duplicate(reference.path(), reference_text, advice);
+            findings.duplicate(reference.path(), reference_text, advice);
         }
-        // What an architecture search hands over has names of its own.
+        // An architecture search has no `spec.parameters` and uses its own names.
         let is_known = known.is_empty() || known.contains(&reference_text);
-        if !is_meta(reference_text) && !is_known {
+        if !is_metadata_reference(reference_text) && !is_known {
             let known = known.join(", ");
-            let advice =
-                format!("does not exist in spec.parameters ({known}); it can also be {META}");
-            to.invalid(reference.path(), reference_text, advice);
+            let advice = format!(
+                "does not exist in spec.parameters ({known}); it can also be {METADATA_REFERENCES}"
+            );
+            findings.invalid(reference.path(), reference_text, advice);
         }
         if used.as_ref().is_some_and(|used| !used.contains(name_text)) {
             let advice = format!(
                 "spec.trialTemplate does not use it; write ${{trialParameters.{name_text}}} where its value belongs"
             );
-            to.invalid(name.path(), name_text, advice);
+            findings.invalid(name.path(), name_text, advice);
         }
         let (name, reference) = (name_text.to_owned(), reference_text.to_owned());
         found.push(TrialParameter { name, reference });
     }
     for name in used.iter().flatten().filter(|name| !names.contains(&&***name)) {
         let advice =
-            format!("spec.trialTemplate uses ${{trialParameters.{name}}}, which is not there");
-        to.invalid(all.path(), name.as_str(), advice);
+            format!("spec.trialTemplate uses ${{trialParameters.{name}}}, which is not defined");
+        findings.invalid(entries.path(), name.as_str(), advice);
     }
-    for parameter in spec.field("parameters").items().filter(|_| all.is_set()) {
+    for parameter in spec.field("parameters").items().filter(|_| entries.is_set()) {
         let name = parameter.field("name");
         if let Some(text) = name.nonempty().filter(|text| !references.contains(text)) {
             let advice = "no entry of spec.trialTemplate.trialParameters refers to it, so that no trial would see its value";
-            to.invalid(name.path(), text, advice);
+            findings.invalid(name.path(), text, advice);
         }
     }
     found
@@ -147,7 +155,7 @@ fn check_job(
     template: &Value,
     parameters: &[TrialParameter],
     context: &AdmitContext,
-    to: &mut Findings,
+    findings: &mut Findings,
 ) {
     let spec = experiment.field("spec");
     let path = spec.field("trialTemplate").field("trialSpec").path().clone();
@@ -156,7 +164,7 @@ fn check_job(
         if metadata[field].as_str().is_some_and(|text| !text.is_empty()) {
             let advice =
                 "metadata.name and metadata.namespace in spec.trialTemplate must be omitted";
-            to.forbidden(&path.field("metadata").field(field), advice);
+            findings.forbidden(&path.field("metadata").field(field), advice);
         }
     }
     let text = |node: Node<'_>| node.text().unwrap_or_default().to_owned();
@@ -165,24 +173,24 @@ fn check_job(
     let namespace = if namespace.is_empty() { context.namespace.to_string() } else { namespace };
     let name = format!("{}-bcdfghjk", text(given.field("name")));
     let trial = TrialName { namespace: &namespace, name: &name };
-    let known = spec.field("parameters").items().map(|one| first(&one));
-    let assignments: Vec<Assignment> = known.chain(any(parameters)).collect();
+    let known = spec.field("parameters").items().map(|parameter| sample_assignment(&parameter));
+    let assignments: Vec<Assignment> = known.chain(dummy_assignments(parameters)).collect();
     let job = match TemplateText::Inline(template).job(parameters, &assignments, trial) {
         Ok(job) => job,
-        Err(error) => return to.invalid(&path, Value::Null, error.to_string()),
+        Err(error) => return findings.invalid(&path, Value::Null, error.to_string()),
     };
     let resource = match Resource::of_manifest(&job) {
         Ok(resource) if resource.is_job() => resource,
         Ok(resource) => {
             let advice = "a trial has to be a job, such as Job, PyTorchJob or TrainJob";
-            return to.invalid(&path.field("kind"), resource.info().kind, advice);
+            return findings.invalid(&path.field("kind"), resource.info().kind, advice);
         }
         Err(unknown) => {
             let kind = template["kind"].clone();
-            return to.invalid(&path.field("kind"), kind, unknown.to_string());
+            return findings.invalid(&path.field("kind"), kind, unknown.to_string());
         }
     };
-    let place = |found: FieldPath| found.within(&path);
+    let rebase = |found: FieldPath| found.within(&path);
     match resource.admit(&job, context) {
         Ok(Admission::Job(job)) => {
             let containers = || job.gang.roles.iter().flat_map(|role| &role.pod.containers);
@@ -190,35 +198,38 @@ fn check_job(
             if let Some(name) = primary.nonempty()
                 && !containers().any(|container| container.name == name)
             {
-                let names: BTreeSet<&str> = containers().map(|one| &*one.name).collect();
+                let names: BTreeSet<&str> =
+                    containers().map(|container| &*container.name).collect();
                 let names: Vec<&str> = names.into_iter().collect();
                 let advice = format!(
-                    "no container of the template is called so; there is {}",
+                    "the template has no container of that name; it has {}",
                     names.join(", ")
                 );
-                to.invalid(primary.path(), name, advice);
+                findings.invalid(primary.path(), name, advice);
             }
-            to.absorb(Findings::of(Vec::new(), job.warnings), place);
+            findings.absorb(Findings::of(Vec::new(), job.warnings), rebase);
         }
         Ok(Admission::Object(_)) => {}
         Err(Rejection::Invalid { errors, .. } | Rejection::Immutable { errors, .. }) => {
-            to.absorb(Findings::of(errors, Vec::new()), place);
+            findings.absorb(Findings::of(errors, Vec::new()), rebase);
         }
-        Err(Rejection::Kind(unknown)) => to.invalid(&path, Value::Null, unknown.to_string()),
+        Err(Rejection::Kind(unknown)) => findings.invalid(&path, Value::Null, unknown.to_string()),
     }
 }
 
-/// A value that a parameter can have.
-fn first(parameter: &Node<'_>) -> Assignment {
+/// Returns a valid sample value for a parameter.
+fn sample_assignment(parameter: &Node<'_>) -> Assignment {
     let space = parameter.field("feasibleSpace");
-    let listed = space.field("list").items().find_map(|one| one.text());
+    let listed = space.field("list").items().find_map(|item| item.text());
     let value = space.field("min").nonempty().or(listed).unwrap_or("1");
     let name = parameter.field("name").text().unwrap_or_default();
     Assignment { name: name.to_owned(), value: value.to_owned() }
 }
 
-/// Something for each parameter whose values nobody knows, as in an architecture search.
-fn any(parameters: &[TrialParameter]) -> impl Iterator<Item = Assignment> {
+/// Returns dummy values, for parameters without a known range as in an architecture search.
+fn dummy_assignments(parameters: &[TrialParameter]) -> impl Iterator<Item = Assignment> {
     let value = || "test-value".to_owned();
-    parameters.iter().map(move |one| Assignment { name: one.reference.clone(), value: value() })
+    parameters
+        .iter()
+        .map(move |parameter| Assignment { name: parameter.reference.clone(), value: value() })
 }

@@ -1,4 +1,4 @@
-//! Experiments that are accepted, with their defaults, and every rule that refuses others.
+//! Tests of experiment defaults and of every validation rule.
 
 use serde_json::{Value, json};
 
