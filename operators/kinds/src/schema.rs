@@ -240,7 +240,7 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, findings: &mut Findin
             _ => "a quantity such as 500m or 2Gi",
         },
         Type::Text if value.is_string() => return,
-        Type::Text => return to.not_a_string(path, value),
+        Type::Text => return findings.not_a_string(path, value),
         Type::Flag if value.is_boolean() => return,
         Type::Flag => "true or false",
         Type::Int32 if value.as_i64().is_some_and(|int| i32::try_from(int).is_ok()) => return,

@@ -1,13 +1,14 @@
 //! TrainJob (`trainer.kubeflow.org/v1alpha1`): a trainer and the runtime that it runs in.
 //!
-//! The contract is that of kubeflow/trainer 2.0 to 2.3 (`pkg/runtime`, `pkg/webhooks`) on top of JobSet; where Muster
-//! differs, `docs/divergences.md` says why. A runtime is a blueprint of pod templates; the job's patches, initializers and trainer
-//! are put into them, and the result is read like every other pod template. In messages, `runtime.<job>` stands
-//! for that result in a job of the runtime. Since the gang is made at admission, later changes of a runtime
-//! do not concern the job.
+//! The contract is that of kubeflow/trainer 2.0 to 2.3 (`pkg/runtime`, `pkg/webhooks`) on top of
+//! JobSet; `docs/divergences.md` explains the differences. A runtime is a blueprint of pod
+//! templates. The job's patches, initializers and trainer are applied to them, and each result is
+//! read like any other pod template; messages call it `runtime.<job>`. The gang is built at
+//! admission, so later changes to a runtime do not affect the job.
 //!
-//! Ranks: the job that trains first, then the others in the order of the runtime. A job that others wait for with
-//! `dependsOn` and `Complete` is no role of its own: its containers run as init containers of those that wait.
+//! Ranks: the trainer's job first, then the others in the runtime's order. A job that others wait
+//! for with `dependsOn` and `Complete` does not become a role: its containers run as init
+//! containers of the waiting jobs.
 
 mod blueprint;
 mod claims;
