@@ -1,25 +1,27 @@
-//! Who may do what.
+//! Authentication and authorization.
 //!
-//! Each request has a caller: by the certificate of its connection, or by the token it shows. [`Guard`] finds out which,
-//! refuses callers that a service is not for, and hands the [`Caller`] on; handlers ask it for what depends on a namespace.
+//! Every request has a caller, identified by the client certificate of its connection or by its
+//! bearer token. [`Guard`] identifies the caller, rejects callers that may not use the service, and
+//! attaches the [`Caller`] to the request. Handlers check the permissions that depend on a
+//! namespace.
 
 mod activity;
 mod auth;
 mod caller;
 mod guard;
 mod layer;
-mod own_programs;
+mod local_client;
 mod rbac;
+mod request;
 mod stream_caller;
-mod wish;
 
 pub use activity::Activity;
-pub use auth::{AuthSnapshot, Authorities};
+pub use auth::{AuthCache, AuthSnapshot};
 pub use caller::{Caller, caller};
-pub use guard::{Guard, OPERATOR};
+pub use guard::{Guard, OPERATOR_USER};
 pub use layer::AccessLayer;
-pub use own_programs::{UntrustedOrigin, check_headers, check_host, check_program, own_socket};
-use rbac::GROUP as RBAC_GROUP;
+pub use local_client::{UntrustedOrigin, check_headers, check_host, check_program, own_socket};
+use rbac::RBAC_GROUP;
 pub(crate) use rbac::{AccountToken, account_user, groups_of};
+pub use request::AccessRequest;
 pub use stream_caller::StreamCaller;
-pub use wish::Wish;

@@ -1,4 +1,4 @@
-//! From refusals to gRPC statuses. There is one place for this.
+//! Converts driver errors to gRPC statuses, and reads the metadata of such statuses.
 
 use muster_model::{ErrorCode, Reason};
 use tonic::{Code, Status};
@@ -6,11 +6,12 @@ use tonic::{Code, Status};
 use muster_driver::DriverError;
 
 /// The metadata key that carries the stable error code, such as `M1004`.
-const CODE: &str = "muster-code";
-/// The metadata key that carries the leader's HOST:PORT, when this member does not lead and knows who does.
-const LEADER: &str = "muster-leader";
+const ERROR_CODE_KEY: &str = "muster-code";
+/// The metadata key that carries the leader's HOST:PORT, if this member is a follower and knows
+/// the leader.
+const LEADER_KEY: &str = "muster-leader";
 
-/// The status that a client gets.
+/// Converts a driver error to the status that the client receives.
 pub fn status_of(error: &DriverError) -> Status {
     let (grpc, code) = match error {
         DriverError::Rejected(reason) => (grpc_code(reason), reason.code()),
@@ -26,28 +27,28 @@ pub fn status_of(error: &DriverError) -> Status {
     if let DriverError::NotLeader { address: Some(address), .. } = error
         && let Ok(value) = address.parse()
     {
-        status.metadata_mut().insert(LEADER, value);
+        status.metadata_mut().insert(LEADER_KEY, value);
     }
     status
 }
 
-/// The leader's HOST:PORT, as another member told it in refusing.
+/// Returns the leader's HOST:PORT from the error status of another member.
 pub fn leader_of(status: &Status) -> Option<String> {
-    let value = status.metadata().get(LEADER)?;
+    let value = status.metadata().get(LEADER_KEY)?;
     value.to_str().ok().map(ToOwned::to_owned)
 }
 
-/// The stable error code, if there is one.
+/// Returns the stable error code of a status, if it has one.
 pub fn stable_code(status: &Status) -> Option<String> {
-    let value = status.metadata().get(CODE)?;
+    let value = status.metadata().get(ERROR_CODE_KEY)?;
     value.to_str().ok().map(ToOwned::to_owned)
 }
 
-/// A status with a stable error code.
+/// Builds a status with a stable error code.
 pub fn with_code(grpc: Code, code: ErrorCode, message: impl Into<String>) -> Status {
     let mut status = Status::new(grpc, message);
     let value = code.to_string().parse().expect("an error code is ASCII");
-    status.metadata_mut().insert(CODE, value);
+    status.metadata_mut().insert(ERROR_CODE_KEY, value);
     status
 }
 

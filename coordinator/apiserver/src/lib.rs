@@ -1,7 +1,8 @@
 //! L2: the Kubernetes-style API, and access control.
 //!
-//! `rest` is the API itself. The other modules are shared with the gRPC API, the API of Kubeflow Pipelines and the web page:
-//! callers and their roles, objects rendered from the state, and the one way in which objects are written.
+//! `rest` is the API itself. The other modules are shared with the gRPC API, the Kubeflow Pipelines
+//! API and the web page: authentication and authorization, rendering objects from the state, and
+//! the single write path.
 
 mod access;
 mod grpc_status;
@@ -13,23 +14,24 @@ mod rest;
 mod write;
 
 pub use access::{
-    AccessLayer, Activity, AuthSnapshot, Authorities, Caller, Guard, OPERATOR, StreamCaller,
-    UntrustedOrigin, Wish, caller, check_headers, check_host, check_program, own_socket,
+    AccessLayer, AccessRequest, Activity, AuthCache, AuthSnapshot, Caller, Guard, OPERATOR_USER,
+    StreamCaller, UntrustedOrigin, caller, check_headers, check_host, check_program, own_socket,
 };
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
-pub use node_changes::{checked_labels, checked_taints};
+pub use node_changes::{validate_labels, validate_taints};
 pub use objects::{
-    LeaderView, event_object, gang_phase, has_pods, job_object, job_ref, job_summary, node_object,
-    node_ref, object_event, object_key, objects_of, pod_name, replica_summaries, shown_pod,
+    LeaderView, gang_phase, has_pods, job_event, job_object, job_ref, job_summary, node_object,
+    node_ref, object_event, object_key, objects_of, pod_name, replica_pod, replica_summaries,
     waiting_event,
 };
 pub use pending::{PendingReasons, wait_text};
 pub use random::name_suffix;
 pub use rest::{
-    Feed, ObjectChange, ObjectNews, ObjectWatch, Received, RestContext, answer, authenticate, body,
-    forward, forwarded_program, refused, require, respond, serve, user, with_middleware,
+    Feed, ObjectChange, ObjectUpdate, ObjectWatch, ReceivedRequest, RestContext, authenticate,
+    body, forward, require, respond, response, serve, serve_forwarded_exec, user, with_middleware,
+    write_error_status,
 };
 pub use write::{
-    Change, Deletion, Done, MUSTER, Outcome, Patch, Propagation, Refusal, UnknownFields, Write,
-    WriteError, WriteOptions, Writer, Written, object_at,
+    Change, Deletion, MUSTER_MANAGER, Outcome, Patch, Propagation, Refusal, UnknownFields, Write,
+    WriteError, WriteOptions, WriteSummary, Writer, WrittenObject, object_at,
 };

@@ -1,4 +1,4 @@
-//! Changes of nodes' labels and taints as clients send them, checked.
+//! Validates the label and taint changes that clients request for a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,62 +8,70 @@ use muster_model::{
 };
 use muster_proto::v1 as wire;
 
-/// So many labels or taints may change at once.
+/// Maximum number of label or taint changes in one request.
 const MAX_CHANGES: usize = 100;
 
-/// Changes of labels, or what is wrong with them.
-pub fn checked_labels(
+/// Validates label changes and appends any problems to `errors`.
+pub fn validate_labels(
     changes: Vec<(String, Option<String>)>,
-    wrong: &mut Vec<FieldError>,
+    errors: &mut Vec<FieldError>,
 ) -> BTreeMap<String, Option<String>> {
     let path = FieldPath::root().field("metadata").field("labels");
-    too_many(changes.len(), &path, wrong);
+    check_count(changes.len(), &path, errors);
     let mut labels = BTreeMap::new();
     for (key, value) in changes.into_iter().take(MAX_CHANGES) {
-        let at = path.field(&key);
+        let field_path = path.field(&key);
         if !is_label_key(&key) {
-            wrong.push(invalid(&at, &key, LABEL_KEY));
+            errors.push(invalid(&field_path, &key, LABEL_KEY));
         }
         if let Some(value) = value.as_ref().filter(|value| !is_label_value(value)) {
-            wrong.push(invalid(&at, value, LABEL_VALUE));
+            errors.push(invalid(&field_path, value, LABEL_VALUE));
         }
         if labels.insert(key.clone(), value).is_some() {
             let problem = Problem::Duplicate { value: key };
-            wrong.push(FieldError::new(at, problem, "a label changes once"));
+            errors.push(FieldError::new(
+                field_path,
+                problem,
+                "each label may be changed only once per request",
+            ));
         }
     }
     labels
 }
 
-/// Changes of taints, or what is wrong with them.
-pub fn checked_taints(
-    asked: Vec<wire::TaintChange>,
-    wrong: &mut Vec<FieldError>,
+/// Validates taint changes and appends any problems to `errors`.
+pub fn validate_taints(
+    requested: Vec<wire::TaintChange>,
+    errors: &mut Vec<FieldError>,
 ) -> Vec<TaintChange> {
     let path = FieldPath::root().field("spec").field("taints");
-    too_many(asked.len(), &path, wrong);
-    let mut marks = BTreeSet::new();
+    check_count(requested.len(), &path, errors);
+    let mut seen = BTreeSet::new();
     let mut changes = Vec::new();
-    for (change, index) in asked.into_iter().take(MAX_CHANGES).zip(0..) {
-        let at = path.index(index);
-        let mark = (change.key.clone(), change.effect.clone());
-        if !marks.insert(mark) {
+    for (change, index) in requested.into_iter().take(MAX_CHANGES).zip(0..) {
+        let field_path = path.index(index);
+        let identity = (change.key.clone(), change.effect.clone());
+        if !seen.insert(identity) {
             let value = format!("{}:{}", change.key, change.effect);
             let problem = Problem::Duplicate { value };
-            wrong.push(FieldError::new(at.clone(), problem, "a key and an effect change once"));
+            errors.push(FieldError::new(
+                field_path.clone(),
+                problem,
+                "each key and effect may be changed only once per request",
+            ));
         }
-        changes.extend(taint_change(change, &at, wrong));
+        changes.extend(taint_change(change, &field_path, errors));
     }
     changes
 }
 
 fn taint_change(
     change: wire::TaintChange,
-    at: &FieldPath,
-    wrong: &mut Vec<FieldError>,
+    field_path: &FieldPath,
+    errors: &mut Vec<FieldError>,
 ) -> Option<TaintChange> {
     if !is_label_key(&change.key) {
-        wrong.push(invalid(&at.field("key"), &change.key, LABEL_KEY));
+        errors.push(invalid(&field_path.field("key"), &change.key, LABEL_KEY));
     }
     let effect = match change.effect.as_str() {
         "" => None,
@@ -72,7 +80,7 @@ fn taint_change(
             Err(_) => {
                 let supported = TaintEffect::ALL.map(|effect| effect.as_str().to_owned()).into();
                 let problem = Problem::NotSupported { value: change.effect.clone(), supported };
-                wrong.push(FieldError::new(at.field("effect"), problem, ""));
+                errors.push(FieldError::new(field_path.field("effect"), problem, ""));
                 return None;
             }
         },
@@ -81,24 +89,24 @@ fn taint_change(
         return Some(TaintChange::Remove { key: change.key, effect });
     }
     if !is_label_value(&change.value) {
-        wrong.push(invalid(&at.field("value"), &change.value, LABEL_VALUE));
+        errors.push(invalid(&field_path.field("value"), &change.value, LABEL_VALUE));
     }
     let Some(effect) = effect else {
         let advice = "name NoSchedule, PreferNoSchedule or NoExecute";
-        wrong.push(FieldError::new(at.field("effect"), Problem::Required, advice));
+        errors.push(FieldError::new(field_path.field("effect"), Problem::Required, advice));
         return None;
     };
     Some(TaintChange::Set(Taint { key: change.key, value: change.value, effect }))
 }
 
-fn invalid(at: &FieldPath, value: &str, advice: &str) -> FieldError {
+fn invalid(field_path: &FieldPath, value: &str, advice: &str) -> FieldError {
     let value = format!("{:?}", value.chars().take(80).collect::<String>());
-    FieldError::new(at.clone(), Problem::Invalid { value }, advice)
+    FieldError::new(field_path.clone(), Problem::Invalid { value }, advice)
 }
 
-fn too_many(count: usize, path: &FieldPath, wrong: &mut Vec<FieldError>) {
+fn check_count(count: usize, path: &FieldPath, errors: &mut Vec<FieldError>) {
     if count > MAX_CHANGES {
         let problem = Problem::TooLong { limit: MAX_CHANGES as u64 };
-        wrong.push(FieldError::new(path.clone(), problem, "changes in one call"));
+        errors.push(FieldError::new(path.clone(), problem, "changes in one call"));
     }
 }

@@ -1,4 +1,4 @@
-//! Why gangs wait.
+//! The reasons why jobs are waiting to be placed.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,21 @@ use muster_model::{JobId, Wait};
 use muster_state::State;
 use parking_lot::Mutex;
 
-/// Why each waiting job waits, as of the last round of planning. Known to the leader only; a new
-/// leader finds out anew.
+/// The reason why each pending job is waiting, as of the last scheduling round. Only the leader has
+/// this; a new leader recomputes it.
 #[derive(Debug, Default)]
 pub struct PendingReasons {
     by_job: Mutex<BTreeMap<JobId, Wait>>,
 }
 
 impl PendingReasons {
-    /// Why a job waits.
+    /// Returns the reason why a job is waiting.
     pub fn get(&self, job: JobId) -> Option<Wait> {
         self.by_job.lock().get(&job).cloned()
     }
 
-    /// Takes the reasons of a round and answers which jobs' reasons are new or gone.
+    /// Stores the reasons of a scheduling round, and returns the jobs whose reason changed
+    /// or disappeared.
     pub fn replace(&self, new: BTreeMap<JobId, Wait>) -> Vec<JobId> {
         let mut by_job = self.by_job.lock();
         let changed = new
@@ -33,7 +34,7 @@ impl PendingReasons {
     }
 }
 
-/// Why a job waits, with another job that is in the way by its name.
+/// Describes why a job is waiting, and names the older job that blocks it, if any.
 pub fn wait_text(state: &State, wait: &Wait) -> String {
     let older = match wait {
         Wait::BehindOlder { job } => state.job(*job),

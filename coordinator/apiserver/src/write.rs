@@ -1,8 +1,9 @@
-//! The one way in which objects are made, changed and deleted, whichever API asks.
+//! The single path through which every API creates, changes and deletes objects.
 //!
-//! A write is planned on a snapshot: the change is applied to what is there, and the outcome is checked against the rules of its
-//! resource. It is submitted with the version that it was planned from. decide() refuses it when somebody else was faster;
-//! then it is planned anew. A dry run is decided in the same way, on a copy of the state that nobody else sees.
+//! A write is planned on a snapshot: the change is applied to the existing object, and the result
+//! is validated against the rules of its resource. The command is submitted with the version on
+//! which it was planned. If another write got there first, `decide()` rejects the command and it is
+//! planned again. A dry run is decided in the same way on a private copy of the state.
 
 mod command;
 mod delete;
@@ -29,15 +30,16 @@ use crate::random::name_suffix;
 
 pub use delete::{Deletion, Propagation};
 pub use existing::object_at;
-pub use managers::MUSTER;
+pub use managers::MUSTER_MANAGER;
 use plan::{Planned, Planner};
 pub use refusal::Refusal;
 pub use request::{
-    Change, Done, Outcome, Patch, UnknownFields, Write, WriteError, WriteOptions, Written,
+    Change, Outcome, Patch, UnknownFields, Write, WriteError, WriteOptions, WriteSummary,
+    WrittenObject,
 };
 
-/// How often a write that was overtaken is planned again.
-const ATTEMPTS: usize = 5;
+/// Maximum number of attempts for a write that conflicts with concurrent writes.
+const MAX_ATTEMPTS: usize = 5;
 
 /// Writes objects. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -48,18 +50,18 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A writer for a cluster.
+    /// Creates a writer for the named cluster.
     #[must_use]
     pub fn new(driver: Driver, hub: Arc<Hub>, cluster: String) -> Self {
         Self { driver, hub, cluster }
     }
 
-    /// The cluster's name.
+    /// Returns the name of the cluster.
     pub(crate) fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    /// Writes objects: all of them or none.
+    /// Writes objects atomically.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -68,43 +70,46 @@ impl Writer {
         request: Option<RequestId>,
         writes: &[Write],
         options: &WriteOptions,
-    ) -> Result<Done, WriteError> {
-        if let Some(done) = self.done_before(request, writes).await? {
+    ) -> Result<WriteSummary, WriteError> {
+        if let Some(done) = self.previous_result(request, writes).await? {
             return Ok(done);
         }
-        // The same in every attempt, so that generated names stay.
+        // Reuse the suffixes in every attempt, so that generated names are stable.
         let suffixes: Vec<String> = writes.iter().map(|_| name_suffix()).collect();
-        for attempt in 0..ATTEMPTS {
-            // decide() checks again what comes of it, so that a first look need not ask a majority.
+        for attempt in 0..MAX_ATTEMPTS {
+            // `decide()` validates the command again, so the first attempt can skip the quorum
+            // read.
             let mut state = match attempt {
                 0 if !options.dry_run => self.driver.applied(),
                 _ => self.driver.snapshot().await?,
             };
             let mut planned = plan(&state, &self.cluster, writes, options, &suffixes);
-            let changes = |plan: &Vec<Planned>| plan.iter().any(|one| one.command.is_some());
-            if attempt == 0 && !planned.as_ref().is_ok_and(changes) {
+            let has_changes = |plan: &Vec<Planned>| plan.iter().any(|item| item.command.is_some());
+            if attempt == 0 && !planned.as_ref().is_ok_and(has_changes) {
                 state = self.driver.snapshot().await?;
                 planned = plan(&state, &self.cluster, writes, options, &suffixes);
             }
             let plan = match planned {
                 Ok(plan) => plan,
-                // What is in the way may be what the first try has made, if it was committed since it was looked for.
-                Err(refused) => {
-                    let done = self.done_before(request, writes).await?;
-                    return done.ok_or(WriteError::Refused(refused));
+                // The conflict may come from an earlier try of this request that was committed
+                // after the check above.
+                Err(refusals) => {
+                    let done = self.previous_result(request, writes).await?;
+                    return done.ok_or(WriteError::Refused(refusals));
                 }
             };
-            let commands: Vec<Apply> = plan.iter().filter_map(|one| one.command.clone()).collect();
+            let commands: Vec<Apply> =
+                plan.iter().filter_map(|item| item.command.clone()).collect();
             if commands.is_empty() {
-                return Ok(self.done(plan, state));
+                return Ok(self.summarize(plan, state));
             }
             if options.dry_run {
-                let state = try_out(&state, Body::Apply(commands))?;
-                return Ok(self.done(plan, Arc::new(state)));
+                let state = simulate(&state, Body::Apply(commands))?;
+                return Ok(self.summarize(plan, Arc::new(state)));
             }
             self.hub.submitted();
             match self.driver.submit(request, Body::Apply(commands)).await {
-                Ok(_) => return Ok(self.done(plan, self.driver.applied())),
+                Ok(_) => return Ok(self.summarize(plan, self.driver.applied())),
                 Err(DriverError::Rejected(reason)) if is_stale(&reason) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -112,13 +117,13 @@ impl Writer {
         Err(WriteError::Contended)
     }
 
-    /// What a request has done that was accepted before and whose answer got lost.
-    async fn done_before(
+    /// Returns the result of a request that was already committed, but whose response was lost.
+    async fn previous_result(
         &self,
         request: Option<RequestId>,
         writes: &[Write],
-    ) -> Result<Option<Done>, DriverError> {
-        // What is not seen here is seen by decide(), which answers in the same way.
+    ) -> Result<Option<WriteSummary>, DriverError> {
+        // If this local read misses the request, `decide()` still recognizes the duplicate.
         let is_known = |id: &RequestId| {
             self.driver.read_applied(|state| state.tables().requests.get(id).is_some())
         };
@@ -127,23 +132,23 @@ impl Writer {
         let Some(done) = state.tables().requests.get(&id) else { return Ok(None) };
         let mut jobs = done.jobs.iter().filter_map(|id| state.job(*id));
         let written = writes.iter().filter_map(|write| existing::written(&state, write, &mut jobs));
-        Ok(Some(Done { written: written.collect(), state: Arc::clone(&state) }))
+        Ok(Some(WriteSummary { written: written.collect(), state: Arc::clone(&state) }))
     }
 
-    fn done(&self, plan: Vec<Planned>, state: Arc<State>) -> Done {
-        let written = plan.into_iter().map(|one| {
-            let mut written = one.written;
-            // A request that was accepted before has made the object then, with another uid.
+    fn summarize(&self, plan: Vec<Planned>, state: Arc<State>) -> WriteSummary {
+        let written = plan.into_iter().map(|item| {
+            let mut written = item.written;
+            // If an earlier try of the request created the object, it has a different uid.
             if let Some(uid) = existing::uid(&state, &written) {
                 written.uid = uid;
             }
             written
         });
-        Done { written: written.collect(), state }
+        WriteSummary { written: written.collect(), state }
     }
 }
 
-/// What each write comes to, or all that is wrong with them. Generated names end in the suffixes.
+/// Plans each write, or returns all refusals by index. Generated names end in `suffixes`.
 fn plan(
     state: &State,
     cluster: &str,
@@ -153,12 +158,12 @@ fn plan(
 ) -> Result<Vec<Planned>, BTreeMap<usize, Refusal>> {
     let planner = Planner { state, cluster, options };
     let runtimes = runtimes(state, writes);
-    let asks = writes.iter().any(|write| write.resource.info().kind == "Experiment");
-    let services = asks.then(|| served_algorithms(state));
-    let mut refused = BTreeMap::new();
+    let has_experiment = writes.iter().any(|write| write.resource.info().kind == "Experiment");
+    let services = has_experiment.then(|| served_algorithms(state));
+    let mut refusals = BTreeMap::new();
     let mut planned = Vec::new();
-    let mut places = BTreeMap::new();
-    for (place, (write, suffix)) in writes.iter().zip(suffixes).enumerate() {
+    let mut index_by_key = BTreeMap::new();
+    for (index, (write, suffix)) in writes.iter().zip(suffixes).enumerate() {
         let context = AdmitContext {
             namespace: write.namespace.clone(),
             name_suffix: suffix.clone(),
@@ -166,25 +171,26 @@ fn plan(
             services: services.clone().unwrap_or_default(),
         };
         match planner.plan(write, &context) {
-            Ok(one) => {
-                let Written { resource, namespace, name, .. } = &one.written;
-                match places.entry(object_key(*resource, namespace, name)) {
+            Ok(item) => {
+                let WrittenObject { resource, namespace, name, .. } = &item.written;
+                match index_by_key.entry(object_key(*resource, namespace, name)) {
                     Entry::Occupied(first) => {
-                        refused.insert(place, Refusal::Twice { first: *first.get() });
+                        refusals.insert(index, Refusal::Duplicate { first: *first.get() });
                     }
-                    Entry::Vacant(free) => {
-                        free.insert(place);
-                        planned.push(one);
+                    Entry::Vacant(vacant) => {
+                        vacant.insert(index);
+                        planned.push(item);
                     }
                 }
             }
-            Err(refusal) => drop(refused.insert(place, refusal)),
+            Err(refusal) => drop(refusals.insert(index, refusal)),
         }
     }
-    if refused.is_empty() { Ok(planned) } else { Err(refused) }
+    if refusals.is_empty() { Ok(planned) } else { Err(refusals) }
 }
 
-/// What a TrainJob may refer to: runtimes that there are, and those that are written with it.
+/// Returns the runtimes that a TrainJob can refer to: the existing ones and those in the
+/// same request.
 fn runtimes(state: &State, writes: &[Write]) -> Runtimes {
     let may_refer = ["TrainJob", "Experiment"];
     if writes.iter().all(|write| !may_refer.contains(&write.resource.info().kind)) {
@@ -198,7 +204,7 @@ fn runtimes(state: &State, writes: &[Write]) -> Runtimes {
     })
 }
 
-/// Whether a refusal only says that the plan was made on an older state.
+/// Returns whether a rejection means only that the plan was based on an outdated state.
 fn is_stale(reason: &Reason) -> bool {
     matches!(
         reason,
@@ -210,8 +216,8 @@ fn is_stale(reason: &Reason) -> bool {
     )
 }
 
-/// The state as a command would leave it.
-fn try_out(state: &State, body: Body) -> Result<State, DriverError> {
+/// Returns the state that would result from a command.
+fn simulate(state: &State, body: Body) -> Result<State, DriverError> {
     let command = Command { request: None, at: Timestamp(Clock.now().0), body };
     let decision = decide(state, &Policy::default(), &command);
     decision.reply.into_result().map_err(DriverError::Rejected)?;

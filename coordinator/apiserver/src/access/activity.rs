@@ -1,27 +1,27 @@
-//! When somebody last asked for something.
+//! Tracks the time of the last request.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// When a request last came.
+/// The time of the last admitted request.
 #[derive(Debug, Clone)]
 pub struct Activity(Arc<Mutex<Instant>>);
 
 impl Activity {
-    /// From now on.
+    /// Creates a tracker that counts the current time as the last activity.
     #[must_use]
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// A request has come.
+    /// Records a request.
     pub fn touch(&self) {
         *self.0.lock() = Instant::now();
     }
 
-    /// When that was.
+    /// Returns the time of the last request.
     #[must_use]
     pub fn last(&self) -> Instant {
         *self.0.lock()

@@ -1,4 +1,4 @@
-//! Tokens, revocations and role bindings as the state has them, which every request is judged by.
+//! Snapshots of the tokens, revocations and role bindings against which requests are checked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,35 +8,39 @@ use muster_state::{Change, Changes, State, Token};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::rbac::{GROUP, Rbac};
+use super::rbac::{RBAC_GROUP, Rbac};
 
-/// Tokens, revocations and role bindings at one time.
+/// Tokens, revocations and role bindings at one point in time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuthSnapshot {
     tokens: BTreeMap<TokenId, Token>,
-    /// By subject: certificates made before do not count.
+    /// The revocation time of each subject. Certificates issued before it are invalid.
     revoked: BTreeMap<String, Timestamp>,
-    /// What role bindings give.
+    /// The permissions granted by role bindings.
     pub(super) rbac: Rbac,
 }
 
 impl AuthSnapshot {
-    fn of(state: &State) -> Self {
+    fn from_state(state: &State) -> Self {
         let tables = state.tables();
         let tokens = tables.tokens.iter().map(|(id, token)| (id.clone(), token.clone())).collect();
-        let revoked =
-            tables.revocations.iter().map(|(subject, one)| (subject.clone(), one.before)).collect();
-        Self { tokens, revoked, rbac: Rbac::of(state) }
+        let revoked = tables
+            .revocations
+            .iter()
+            .map(|(subject, revocation)| (subject.clone(), revocation.before))
+            .collect();
+        Self { tokens, revoked, rbac: Rbac::from_state(state) }
     }
 
-    /// Whether changes may make another snapshot of this.
+    /// Returns whether any of `changes` can affect a snapshot.
     #[must_use]
     pub fn depends_on(changes: &Changes) -> bool {
-        let is_role =
-            |key: &ObjectKey| key.resource == "serviceaccounts" || key.resource.ends_with(GROUP);
+        let is_rbac_object = |key: &ObjectKey| {
+            key.resource == "serviceaccounts" || key.resource.ends_with(RBAC_GROUP)
+        };
         changes.iter().any(|change| match change {
             Change::Token(..) | Change::Revocation(..) => true,
-            Change::Object(key, _) => is_role(key),
+            Change::Object(key, _) => is_rbac_object(key),
             _ => false,
         })
     }
@@ -45,59 +49,62 @@ impl AuthSnapshot {
         self.tokens.get(id)
     }
 
-    /// Whether a certificate for `subject`, made at `since` (Unix seconds), was taken back.
+    /// Returns whether a certificate issued to `subject` at `issued_secs` (Unix time) is revoked.
     #[must_use]
-    pub fn is_revoked(&self, subject: &str, since: i64) -> bool {
-        let made = Timestamp(u64::try_from(since).unwrap_or(0).saturating_mul(1000));
-        self.revoked.get(subject).is_some_and(|before| made < *before)
+    pub fn is_revoked(&self, subject: &str, issued_secs: i64) -> bool {
+        let issued = Timestamp(u64::try_from(issued_secs).unwrap_or(0).saturating_mul(1000));
+        self.revoked.get(subject).is_some_and(|before| issued < *before)
     }
 }
 
-/// The newest [`AuthSnapshot`], made by whoever asks first after something has changed.
+/// Caches the latest [`AuthSnapshot`], and rebuilds it on first use after a change.
 #[derive(Debug, Clone)]
-pub struct Authorities {
+pub struct AuthCache {
     states: watch::Receiver<Arc<State>>,
-    /// Counts the changes that matter. A state is shown before its changes are counted.
+    /// Counts the changes that affect snapshots. A state is published before its changes
+    /// are counted.
     pub(super) changes: watch::Receiver<u64>,
-    made: Arc<Mutex<Option<Made>>>,
+    cached: Arc<Mutex<Option<CachedSnapshot>>>,
 }
 
-/// A snapshot, and how many changes there were when it was made.
+/// A snapshot with the change count at which it was built.
 #[derive(Debug)]
-struct Made {
+struct CachedSnapshot {
     changes: u64,
     snapshot: Arc<AuthSnapshot>,
 }
 
-impl Authorities {
-    /// What `states` say; `changes` counts whenever [`AuthSnapshot::depends_on`] says so.
+impl AuthCache {
+    /// Creates a cache over `states`. `changes` must be incremented whenever
+    /// [`AuthSnapshot::depends_on`] returns true.
     #[must_use]
     pub fn new(states: watch::Receiver<Arc<State>>, changes: watch::Receiver<u64>) -> Self {
-        Self { states, changes, made: Arc::default() }
+        Self { states, changes, cached: Arc::default() }
     }
 
-    /// The newest snapshot.
+    /// Returns the latest snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Arc<AuthSnapshot> {
         let count = *self.changes.borrow();
-        let mut made = self.made.lock();
-        match &*made {
-            Some(made) if made.changes == count => Arc::clone(&made.snapshot),
+        let mut cached = self.cached.lock();
+        match &*cached {
+            Some(cached) if cached.changes == count => Arc::clone(&cached.snapshot),
             _ => {
                 let state = Arc::clone(&self.states.borrow());
-                let snapshot = Arc::new(AuthSnapshot::of(&state));
-                *made = Some(Made { changes: count, snapshot: Arc::clone(&snapshot) });
+                let snapshot = Arc::new(AuthSnapshot::from_state(&state));
+                *cached = Some(CachedSnapshot { changes: count, snapshot: Arc::clone(&snapshot) });
                 snapshot
             }
         }
     }
 
-    /// Waits until a certificate was taken back. Answers whether it was; otherwise the coordinator stops.
-    pub async fn revoked(&self, subject: &str, since: i64) -> bool {
+    /// Waits until a certificate is revoked and returns true. Returns false if the coordinator
+    /// stops first.
+    pub async fn revoked(&self, subject: &str, issued_secs: i64) -> bool {
         let mut changes = self.changes.clone();
         loop {
             changes.borrow_and_update();
-            if self.snapshot().is_revoked(subject, since) {
+            if self.snapshot().is_revoked(subject, issued_secs) {
                 return true;
             }
             if changes.changed().await.is_err() {

@@ -1,4 +1,4 @@
-//! Whose a request is.
+//! The identity of a request's sender.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,47 +9,45 @@ use tonic::{Code, Request, Status};
 use super::rbac::{Action, GrantedRule};
 use crate::grpc_status::with_code;
 
-/// Whose a request is.
+/// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
-    /// Of whoever owns this member's data directory.
+    /// The owner of this member's data directory.
     Owner,
-    /// Of another member.
+    /// Another member of the coordinator.
     Member(u64),
-    /// Of an agent.
+    /// The agent of a node.
     Agent {
-        /// Its node's name.
+        /// The name of the node.
         node: String,
-        /// Its own id.
+        /// The id of the agent.
         agent: String,
     },
-    /// Of a user.
+    /// A user or a service account.
     User {
-        /// The name.
         name: String,
-        /// The groups that an admin has named who acts as this user. Users have none of their own.
+        /// The groups named by an admin who impersonates this user. Users have no groups otherwise.
         groups: Arc<[String]>,
-        /// What the user may do.
+        /// The user's roles.
         grants: Arc<[Grant]>,
-        /// What the user may do besides over HTTP.
+        /// Additional RBAC rules, which apply over HTTP only.
         rules: Arc<[GrantedRule]>,
     },
-    /// Of a machine that wants to join.
+    /// A machine that presents a join token.
     Joiner {
-        /// The token.
         token: TokenId,
-        /// The hash of the secret that it showed.
+        /// The hash of the secret that it presented.
         hash: [u8; 32],
     },
 }
 
-/// Whose request this is.
+/// Returns the caller that the access layer attached to a request.
 ///
 /// # Errors
 /// When the access layer is missing.
 pub fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let found = request.extensions().get::<Caller>().cloned();
-    found.ok_or_else(|| Status::internal("the access layer did not say whose this request is"))
+    let caller = request.extensions().get::<Caller>().cloned();
+    caller.ok_or_else(|| Status::internal("the access layer did not identify the caller"))
 }
 
 impl fmt::Display for Caller {
@@ -64,51 +62,56 @@ impl fmt::Display for Caller {
     }
 }
 
-/// A refusal of somebody who is known.
+/// Builds a `PermissionDenied` status for an authenticated caller.
 pub(super) fn forbidden(message: String) -> Status {
     with_code(Code::PermissionDenied, ErrorCode::PERMISSION_DENIED, message)
 }
 
 impl Caller {
-    /// Asks for a role in a namespace, or, without one, in the whole cluster. `what` completes "cannot".
+    /// Requires a role in a namespace, or cluster-wide if `namespace` is `None`. `operation`
+    /// follows "cannot" in the error message.
     ///
     /// # Errors
-    /// A refusal that says what is missing.
+    /// A `PermissionDenied` status that names the missing role.
     pub fn require(
         &self,
         role: AccessRole,
         namespace: Option<&Namespace>,
-        what: &str,
+        operation: &str,
     ) -> Result<(), Status> {
         let grants = match self {
             Self::Owner => return Ok(()),
             Self::User { grants, .. } => grants,
-            _ => return Err(forbidden(format!("{self} cannot {what}: that is for users"))),
+            _ => {
+                return Err(forbidden(format!(
+                    "{self} cannot {operation}: only users can do that"
+                )));
+            }
         };
-        let has = Grant::role_in(grants, namespace);
-        if has.is_some_and(|has| has >= role) {
+        let held = Grant::role_in(grants, namespace);
+        if held.is_some_and(|held| held >= role) {
             return Ok(());
         }
-        let place = match namespace {
+        let scope = match namespace {
             Some(namespace) => format!("in namespace {namespace}"),
             None => "in the whole cluster".into(),
         };
-        let has = has.map_or("none".into(), |has| has.to_string());
+        let held = held.map_or("none".into(), |held| held.to_string());
         Err(forbidden(format!(
-            "{self} cannot {what} {place}: that needs the role {role} there, and the one held is {has}; an admin of the \
+            "{self} cannot {operation} {scope}: that needs the role {role} there, and the one held is {held}; an admin of the \
              cluster grants roles with `muster token create --user`"
         )))
     }
 
-    /// See [`Self::User`].
-    pub(crate) fn named_groups(&self) -> &[String] {
+    /// Returns the groups named during impersonation.
+    pub(crate) fn impersonated_groups(&self) -> &[String] {
         match self {
             Self::User { groups, .. } => groups,
             _ => &[],
         }
     }
 
-    /// Whether a rule of a role allows something.
+    /// Returns whether one of the caller's RBAC rules allows `action`.
     pub(crate) fn is_allowed(&self, action: Action<'_>) -> bool {
         match self {
             Self::User { rules, .. } => rules.iter().any(|rule| rule.allows(action)),
@@ -116,14 +119,14 @@ impl Caller {
         }
     }
 
-    /// Asks for the role of a machine.
+    /// Returns the id and secret hash of the join token that the caller presented.
     ///
     /// # Errors
-    /// A refusal.
+    /// When the caller did not present a join token.
     pub fn require_joiner(&self) -> Result<(TokenId, [u8; 32]), Status> {
         match self {
             Self::Joiner { token, hash } => Ok((token.clone(), *hash)),
-            _ => Err(forbidden(format!("{self} does not join: that needs a join token"))),
+            _ => Err(forbidden(format!("{self} cannot join: that needs a join token"))),
         }
     }
 }
@@ -144,12 +147,12 @@ mod tests {
         };
         assert!(ada.require(AccessRole::Viewer, Some(&team), "list jobs").is_ok());
         let refused = ada.require(AccessRole::Editor, Some(&team), "delete jobs").unwrap_err();
-        let said = refused.message();
+        let message = refused.message();
         assert!(
-            said.starts_with(
+            message.starts_with(
                 "user \"ada\" cannot delete jobs in namespace team: that needs the role editor there, and the one held is viewer"
             ),
-            "{said}"
+            "{message}"
         );
         assert!(ada.require(AccessRole::Viewer, None, "list nodes").is_err());
         let agent = Caller::Agent { node: "n".into(), agent: "a".into() };

@@ -1,4 +1,4 @@
-//! Finds out whose a request is, and keeps those out who have no business with a service.
+//! Identifies the caller of a request and checks that it may use the service.
 
 use muster_model::{AccessRole, ErrorCode, Grant, TokenId};
 use muster_state::{Token, TokenPurpose};
@@ -6,73 +6,74 @@ use muster_trust::{JoinToken, Peer, Subject, UserToken};
 use tonic::{Code, Status};
 
 use super::activity::Activity;
-use super::auth::Authorities;
+use super::auth::AuthCache;
 use super::caller::{Caller, forbidden};
 use super::rbac::AccountToken;
 use crate::grpc_status::with_code;
 use muster_driver::Clock;
 
-/// Whose certificate a member makes for whoever owns its data directory.
-pub const OPERATOR: &str = "operator";
+/// The user name in the certificate that a member issues to the owner of its data directory.
+pub const OPERATOR_USER: &str = "operator";
 
-/// See the module's documentation.
+/// Authenticates requests and restricts each service to the callers it is meant for.
 #[derive(Debug)]
 pub struct Guard {
-    /// The token in the data directory. Only where a listener speaks in the clear, on loopback.
-    owner: Option<String>,
-    authorities: Authorities,
+    /// The token in the data directory. Set only for a plaintext listener on loopback.
+    owner_token: Option<String>,
+    auth_cache: AuthCache,
     activity: Activity,
 }
 
-/// Compares without telling by its duration where the difference is.
+/// Compares two byte strings without revealing through timing where they differ.
 fn equal_in_constant_time(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |different, (x, y)| different | (x ^ y)) == 0
 }
 
-/// Nobody is known to be the caller.
-fn nobody(message: &'static str) -> Status {
+/// Builds an `Unauthenticated` status.
+fn unauthenticated(message: &'static str) -> Status {
     with_code(Code::Unauthenticated, ErrorCode::UNAUTHENTICATED, message)
 }
 
 impl Guard {
-    /// Judges by `authorities`, and notes who comes.
+    /// Creates a guard that checks requests against `auth_cache` and records them in `activity`.
     #[must_use]
-    pub fn new(owner: Option<String>, authorities: Authorities, activity: Activity) -> Self {
-        Self { owner, authorities, activity }
+    pub fn new(owner_token: Option<String>, auth_cache: AuthCache, activity: Activity) -> Self {
+        Self { owner_token, auth_cache, activity }
     }
 
-    /// Whose a request is that came over a connection of `peer` and shows `bearer`.
+    /// Identifies the caller by the certificate of `peer`, or else by the `bearer` token, and
+    /// checks that it may use the service at `path`.
     ///
     /// # Errors
-    /// A refusal that says what is missing.
+    /// When the credentials are missing or invalid, or the caller may not use the service.
     pub fn admit(
         &self,
         peer: Option<&Peer>,
         bearer: Option<&str>,
         path: &str,
     ) -> Result<Caller, Status> {
-        let shown = peer.and_then(|peer| Some((peer.subject.as_ref()?, peer.since)));
-        let caller = match (shown, bearer) {
-            (Some((subject, since)), _) => self.certified(subject, since)?,
-            (None, Some(bearer)) => self.bearer(bearer)?,
+        let certificate = peer.and_then(|peer| Some((peer.subject.as_ref()?, peer.since)));
+        let caller = match (certificate, bearer) {
+            (Some((subject, since)), _) => self.authenticate_certificate(subject, since)?,
+            (None, Some(bearer)) => self.authenticate_bearer(bearer)?,
             (None, None) => {
-                return Err(nobody(
-                    "who are you? Pass a token with --token-file, or log in with `muster login`",
+                return Err(unauthenticated(
+                    "no credentials were given; pass a token with --token-file, or log in with `muster login`",
                 ));
             }
         };
-        check(&caller, path)?;
+        authorize_service(&caller, path)?;
         self.activity.touch();
         Ok(caller)
     }
 
-    fn certified(&self, subject: &Subject, since: i64) -> Result<Caller, Status> {
-        if self.authorities.snapshot().is_revoked(&subject.to_string(), since) {
+    fn authenticate_certificate(&self, subject: &Subject, since: i64) -> Result<Caller, Status> {
+        if self.auth_cache.snapshot().is_revoked(&subject.to_string(), since) {
             return Err(with_code(
                 Code::Unauthenticated,
                 ErrorCode::UNAUTHENTICATED,
                 format!(
-                    "the certificate of {subject} was taken back; join anew with a token, if that was a mistake"
+                    "the certificate of {subject} was revoked; if that was a mistake, join again with a token"
                 ),
             ));
         }
@@ -81,49 +82,56 @@ impl Guard {
             Subject::Agent { node, agent } => {
                 Caller::Agent { node: node.clone(), agent: agent.clone() }
             }
-            Subject::User { name } if name == OPERATOR => Caller::Owner,
-            // A certificate is worth as much as the token that it was given for.
+            Subject::User { name } if name == OPERATOR_USER => Caller::Owner,
+            // A certificate has the permissions of the token for which it was issued.
             Subject::User { name } => {
                 let grants = self.grants_of(&TokenId(format!("user-{name}"))).ok_or_else(|| {
-                    nobody(
-                        "the user of this certificate is not known here any more: the token was removed or has expired; ask an \
+                    unauthenticated(
+                        "the user of this certificate is no longer known: the token was removed or has expired; ask an \
                          admin of the cluster for a new one",
                     )
                 })?;
-                self.bound(name.clone(), grants, &[])
+                self.user_with_bindings(name.clone(), grants, &[])
             }
         })
     }
 
-    /// A caller for whom another member vouches: a user, or, without a name, the owner.
-    pub fn vouched(&self, user: &str, groups: &[String]) -> Caller {
+    /// Returns the caller of a request that another member authenticated and forwarded. An empty
+    /// `user` is the owner.
+    pub fn forwarded_caller(&self, user: &str, groups: &[String]) -> Caller {
         if user.is_empty() {
             return Caller::Owner;
         }
-        self.user_named(user, groups)
+        self.user_by_name(user, groups)
     }
 
-    /// Changes when rights may have. That is a moment after the state has.
+    /// Returns a receiver that is notified when permissions may have changed, shortly after the
+    /// state has.
     pub fn changes(&self) -> tokio::sync::watch::Receiver<u64> {
-        self.authorities.changes.clone()
+        self.auth_cache.changes.clone()
     }
 
-    /// A user, with what is granted now.
-    pub(crate) fn user_named(&self, name: &str, groups: &[String]) -> Caller {
+    /// Returns the named user with their current permissions.
+    pub(crate) fn user_by_name(&self, name: &str, groups: &[String]) -> Caller {
         let grants = self.grants_of(&TokenId(format!("user-{name}"))).unwrap_or_default();
-        self.bound(name.to_owned(), grants, groups)
+        self.user_with_bindings(name.to_owned(), grants, groups)
     }
 
-    /// A user, with what bindings give besides.
-    fn bound(&self, name: String, mut grants: Vec<Grant>, groups: &[String]) -> Caller {
-        let auth = self.authorities.snapshot();
+    /// Builds a user from `grants` plus the permissions given by role bindings.
+    fn user_with_bindings(
+        &self,
+        name: String,
+        mut grants: Vec<Grant>,
+        groups: &[String],
+    ) -> Caller {
+        let auth = self.auth_cache.snapshot();
         grants.extend(auth.rbac.grants(&name, groups));
         let rules = auth.rbac.rules(&name, groups).into();
         Caller::User { name, groups: groups.into(), grants: grants.into(), rules }
     }
 
     fn grants_of(&self, id: &TokenId) -> Option<Vec<Grant>> {
-        let auth = self.authorities.snapshot();
+        let auth = self.auth_cache.snapshot();
         let token = auth.token(id)?;
         match &token.purpose {
             TokenPurpose::User { grants } if !has_expired(token) => Some(grants.clone()),
@@ -131,52 +139,55 @@ impl Guard {
         }
     }
 
-    fn bearer(&self, bearer: &str) -> Result<Caller, Status> {
+    fn authenticate_bearer(&self, bearer: &str) -> Result<Caller, Status> {
         if let Some((id, hash)) = JoinToken::of_shown(bearer) {
-            // The state judges it, at the leader.
+            // The state machine on the leader validates join tokens.
             return Ok(Caller::Joiner { token: TokenId(format!("join-{id}")), hash: hash.0 });
         }
         if let Some((name, hash)) = UserToken::of_shown(bearer) {
-            return self.user(name, &hash.0);
+            return self.authenticate_user_token(name, &hash.0);
         }
-        let owner = self.owner.as_ref();
+        let owner = self.owner_token.as_ref();
         if owner.is_some_and(|owner| equal_in_constant_time(owner.as_bytes(), bearer.as_bytes())) {
             return Ok(Caller::Owner);
         }
-        Err(nobody(
-            "the token is missing or wrong; it lies in the coordinator's data directory, in a file that only its \
+        Err(unauthenticated(
+            "the token is missing or wrong; it is in the coordinator's data directory, in a file that only its \
              owner can read: pass it with --token-file",
         ))
     }
 
-    /// The service account that a token is for, or the user, whose name stays as it is.
-    fn account(&self, name: String) -> Result<String, Status> {
-        let Some(account) = AccountToken::of_name(&name) else { return Ok(name) };
-        let auth = self.authorities.snapshot();
+    /// Maps the name of a service account's token to the account's user name. Other names are
+    /// returned unchanged.
+    fn resolve_account(&self, name: String) -> Result<String, Status> {
+        let Some(account) = AccountToken::from_name(&name) else { return Ok(name) };
+        let auth = self.auth_cache.snapshot();
         if auth.rbac.account(&account.user) == Some(&account.uid) {
             return Ok(account.user);
         }
-        Err(nobody("the service account of this token is gone; make a new one, and a token for it"))
+        Err(unauthenticated(
+            "the service account of this token was deleted; create a new account and a token for it",
+        ))
     }
 
-    fn user(&self, name: String, hash: &[u8; 32]) -> Result<Caller, Status> {
-        let auth = self.authorities.snapshot();
+    fn authenticate_user_token(&self, name: String, hash: &[u8; 32]) -> Result<Caller, Status> {
+        let auth = self.auth_cache.snapshot();
         let token = auth.token(&TokenId(format!("user-{name}")));
         let Some(token) = token.filter(|token| equal_in_constant_time(&token.hash, hash)) else {
-            return Err(nobody(
+            return Err(unauthenticated(
                 "the user token is not known here: it was removed, replaced, or is another cluster's; ask an admin of \
                  the cluster for a new one",
             ));
         };
         if has_expired(token) {
-            return Err(nobody(
+            return Err(unauthenticated(
                 "the user token has expired; ask an admin of the cluster for a new one",
             ));
         }
         let TokenPurpose::User { grants } = &token.purpose else {
-            return Err(nobody("this token is for joining, and not a user's"));
+            return Err(unauthenticated("this is a join token, not a user token"));
         };
-        Ok(self.bound(self.account(name)?, grants.clone(), &[]))
+        Ok(self.user_with_bindings(self.resolve_account(name)?, grants.clone(), &[]))
     }
 }
 
@@ -184,11 +195,12 @@ fn has_expired(token: &Token) -> bool {
     token.expires.is_some_and(|end| end <= Clock.now())
 }
 
-/// Which service is for whom; what depends on a namespace its handlers ask.
-fn check(caller: &Caller, path: &str) -> Result<(), Status> {
+/// Checks that the caller may use the service at `path`. Handlers check permissions that depend on
+/// a namespace.
+fn authorize_service(caller: &Caller, path: &str) -> Result<(), Status> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let (service, method) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let is_person = matches!(caller, Caller::Owner | Caller::User { .. });
+    let is_user = matches!(caller, Caller::Owner | Caller::User { .. });
     let allowed = match (service.trim_start_matches("muster.v1."), method) {
         (_, _) if *caller == Caller::Owner => true,
         ("Peers", _) => matches!(caller, Caller::Member(_)),
@@ -203,12 +215,12 @@ fn check(caller: &Caller, path: &str) -> Result<(), Status> {
         ("Members" | "Trust", _) => {
             return caller.require(AccessRole::Admin, None, "administer members and tokens");
         }
-        _ => is_person,
+        _ => is_user,
     };
     if allowed {
         return Ok(());
     }
-    Err(forbidden(format!("{caller} has no business with {service}/{method}")))
+    Err(forbidden(format!("{caller} is not allowed to call {service}/{method}")))
 }
 
 #[cfg(test)]
@@ -223,7 +235,7 @@ mod tests {
     fn guard() -> Guard {
         let (_, states) = watch::channel(Arc::new(State::new()));
         let (_, changes) = watch::channel(0);
-        Guard::new(Some("secret".into()), Authorities::new(states, changes), Activity::new())
+        Guard::new(Some("secret".into()), AuthCache::new(states, changes), Activity::new())
     }
 
     #[test]
@@ -263,10 +275,15 @@ mod tests {
             ("/muster.v1.Other/Thing", [false, false, false, true]),
         ];
         for (path, expected) in cases {
-            let of = |caller: &Caller| check(caller, path).is_ok();
-            let found = [of(&Caller::Member(1)), of(&agent), of(&joiner), of(&user)];
+            let is_allowed = |caller: &Caller| authorize_service(caller, path).is_ok();
+            let found = [
+                is_allowed(&Caller::Member(1)),
+                is_allowed(&agent),
+                is_allowed(&joiner),
+                is_allowed(&user),
+            ];
             assert_eq!(found, expected, "{path}");
-            assert!(of(&Caller::Owner));
+            assert!(is_allowed(&Caller::Owner));
         }
     }
 }

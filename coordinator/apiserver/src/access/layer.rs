@@ -1,4 +1,4 @@
-//! The guard as a layer around all services.
+//! A tower layer that applies the guard to gRPC services.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -13,13 +13,13 @@ use tower_service::Service;
 use tracing::{Instrument as _, debug_span};
 
 use super::guard::Guard;
-use super::stream_caller::{CHANGES, StreamCaller};
+use super::stream_caller::{CHANGE_STREAM_PATH, StreamCaller};
 
-/// Puts the guard before services.
+/// Wraps services so that every request passes the [`Guard`] first.
 #[derive(Debug, Clone)]
 pub struct AccessLayer(Arc<Guard>);
 
-/// A service behind the guard.
+/// A service wrapped by [`AccessLayer`].
 #[derive(Debug, Clone)]
 pub struct Guarded<S> {
     inner: S,
@@ -27,7 +27,6 @@ pub struct Guarded<S> {
 }
 
 impl AccessLayer {
-    /// Before all services of a server.
     #[must_use]
     pub fn new(guard: Arc<Guard>) -> Self {
         Self(guard)
@@ -42,7 +41,7 @@ impl<S> Layer<S> for AccessLayer {
     }
 }
 
-type Answer = Result<http::Response<Body>, Infallible>;
+type GrpcResult = Result<http::Response<Body>, Infallible>;
 
 impl<S> Service<http::Request<Body>> for Guarded<S>
 where
@@ -51,7 +50,7 @@ where
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Answer> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = GrpcResult> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
@@ -63,7 +62,7 @@ where
         let peer = request.extensions().get::<Peer>();
         match self.guard.admit(peer, bearer, request.uri().path()) {
             Ok(caller) => {
-                if request.uri().path() == CHANGES {
+                if request.uri().path() == CHANGE_STREAM_PATH {
                     let caller = StreamCaller::new(&self.guard, peer, bearer);
                     request.extensions_mut().insert(caller);
                 }

@@ -1,8 +1,9 @@
-//! What roles and their bindings give: the objects of `rbac.authorization.k8s.io`, as the state has them.
+//! Evaluates the roles and role bindings (`rbac.authorization.k8s.io`) stored in the state.
 //!
-//! A binding of a role that comes with Muster gives what `muster token create --grant` gives, over gRPC and HTTP. One of a role
-//! of your own gives its rules over HTTP only, where there are resources and verbs. No rule gives the right to change roles,
-//! bindings and tokens: who has it can take all others.
+//! Binding a built-in role grants the same as `muster token create --grant`, over both gRPC and
+//! HTTP. Binding a custom role grants its rules over HTTP only, because only that API has resources
+//! and verbs. No rule can grant the right to change roles, bindings or tokens, since that right
+//! leads to all others.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use muster_model::{AccessRole, Grant, Namespace, ObjectKey};
 use muster_state::State;
 use serde_json::Value;
 
-/// The group of roles and bindings.
-pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
-/// How the name of a service account as a user begins; namespace and name follow.
-const ACCOUNT: &str = "system:serviceaccount:";
+/// The API group of roles and bindings.
+pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+/// The prefix of a service account's user name. Its namespace and name follow.
+const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// One rule of a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,33 +23,33 @@ struct Rule {
     groups: Vec<String>,
     /// `pods`, `pods/log` and so on.
     resources: Vec<String>,
-    /// Empty: all names.
+    /// The object names that the rule applies to. Empty for all names.
     names: Vec<String>,
 }
 
-/// A rule, and where it holds.
+/// A rule with the scope in which it was granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantedRule {
-    /// None: everywhere.
+    /// `None` if the rule applies cluster-wide.
     namespace: Option<Namespace>,
     rule: Rule,
 }
 
-/// What somebody wants to do, as rules name it.
+/// An operation in the terms that RBAC rules use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Action<'a> {
     pub(crate) verb: &'a str,
     pub(crate) group: &'a str,
-    /// With the part, as in `pods/log`.
+    /// The resource including any subresource, as in `pods/log`.
     pub(crate) resource: &'a str,
-    /// Empty: none in particular.
+    /// Empty if the operation is not about a single object.
     pub(crate) name: &'a str,
-    /// None: everywhere, or with something that is in no namespace.
+    /// `None` for all namespaces and for cluster-scoped resources.
     pub(crate) namespace: Option<&'a Namespace>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Given {
+enum Permissions {
     Role(AccessRole),
     Rules(Vec<Rule>),
 }
@@ -56,22 +57,22 @@ enum Given {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Binding {
     namespace: Option<Namespace>,
-    /// Names of users, and of groups with a `@` before them.
+    /// User names, and group names prefixed with `@`.
     subjects: Vec<String>,
-    given: Given,
+    permissions: Permissions,
 }
 
-/// See the module's documentation.
+/// The role bindings and service accounts of one state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rbac {
     bindings: Vec<Binding>,
-    /// The uids of service accounts, by the names that they have as users.
+    /// The uid of each service account, by user name.
     accounts: BTreeMap<String, String>,
 }
 
-fn texts(value: &Value) -> Vec<String> {
-    let texts = value.as_array().into_iter().flatten().filter_map(Value::as_str);
-    texts.map(ToOwned::to_owned).collect()
+fn strings(value: &Value) -> Vec<String> {
+    let strings = value.as_array().into_iter().flatten().filter_map(Value::as_str);
+    strings.map(ToOwned::to_owned).collect()
 }
 
 /// Whether a `LabelSelector` object selects these labels.
@@ -79,10 +80,11 @@ fn selects(selector: &Value, labels: &Value) -> bool {
     let mut equal = selector["matchLabels"].as_object().into_iter().flatten();
     let mut expressions = selector["matchExpressions"].as_array().into_iter().flatten();
     equal.all(|(name, value)| labels[name] == *value)
-        && expressions.all(|one| {
-            let value = &labels[one["key"].as_str().unwrap_or_default()];
-            let is_listed = one["values"].as_array().is_some_and(|values| values.contains(value));
-            match one["operator"].as_str() {
+        && expressions.all(|expression| {
+            let value = &labels[expression["key"].as_str().unwrap_or_default()];
+            let is_listed =
+                expression["values"].as_array().is_some_and(|values| values.contains(value));
+            match expression["operator"].as_str() {
                 Some("In") => is_listed,
                 Some("NotIn") => !is_listed,
                 Some("Exists") => value.is_string(),
@@ -92,16 +94,17 @@ fn selects(selector: &Value, labels: &Value) -> bool {
         })
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|one| one == "*" || one == wanted)
+fn list_matches(list: &[String], wanted: &str) -> bool {
+    list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
-/// The role that one of the cluster roles gives that come with Muster. `None`: it is none of these.
-pub(crate) fn shipped(name: &str, is_everywhere: bool) -> Option<AccessRole> {
+/// Maps a built-in cluster role to the role that it grants. Returns `None` for other names.
+pub(crate) fn built_in_role(name: &str, is_cluster_wide: bool) -> Option<AccessRole> {
     Some(match name {
         "cluster-admin" => AccessRole::Admin,
-        // Everywhere, it does not give nodes, members and tokens, which an admin of the cluster has.
-        "admin" if is_everywhere => AccessRole::Editor,
+        // Bound cluster-wide, `admin` must not grant nodes, members and tokens, as
+        // `AccessRole::Admin` would.
+        "admin" if is_cluster_wide => AccessRole::Editor,
         "admin" => AccessRole::Admin,
         "edit" => AccessRole::Editor,
         "view" => AccessRole::Viewer,
@@ -109,61 +112,66 @@ pub(crate) fn shipped(name: &str, is_everywhere: bool) -> Option<AccessRole> {
     })
 }
 
-/// A service account's name as a user.
+/// Returns the user name of a service account.
 pub(crate) fn account_user(namespace: &str, name: &str) -> String {
-    format!("{ACCOUNT}{namespace}:{name}")
+    format!("{ACCOUNT_PREFIX}{namespace}:{name}")
 }
 
-/// What a service account's token is called: names have no dots, and each account can have many tokens.
+/// The account that is encoded in the name of a service account's token. Token names cannot contain
+/// dots, and an account can have many tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AccountToken {
     /// See [`account_user`].
     pub(crate) user: String,
-    /// That of the account: another of the same name is another.
+    /// The uid of the account, so that a token does not work for a later account of the same name.
     pub(crate) uid: String,
 }
 
 impl AccountToken {
-    /// The name of one more token.
+    /// Returns the name for a new token of this account.
     pub(crate) fn name(&self, random: &str) -> String {
         format!("{}:{}:{random}", self.user.replace('.', "/"), self.uid)
     }
 
-    /// The account of a token's name; `None`: it is a user's.
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
-        let mut parts = name.strip_prefix(ACCOUNT)?.split(':');
+    /// Parses a token name. Returns `None` for the token of an ordinary user.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        let mut parts = name.strip_prefix(ACCOUNT_PREFIX)?.split(':');
         let (namespace, account, uid) = (parts.next()?, parts.next()?, parts.next()?);
         let user = account_user(namespace, &account.replace('/', "."));
         Some(Self { user, uid: uid.to_owned() })
     }
 }
 
-/// The groups that a user is in. As on Kubernetes, `named` ones take the place of a service account's.
-pub(crate) fn groups_of(user: &str, named: &[String]) -> Vec<String> {
-    let mut groups = named.to_vec();
-    if named.is_empty()
+/// Returns the groups of a user. As in Kubernetes, `impersonated` groups replace those of a
+/// service account.
+pub(crate) fn groups_of(user: &str, impersonated: &[String]) -> Vec<String> {
+    let mut groups = impersonated.to_vec();
+    if impersonated.is_empty()
         && let Some((namespace, _)) =
-            user.strip_prefix(ACCOUNT).and_then(|rest| rest.split_once(':'))
+            user.strip_prefix(ACCOUNT_PREFIX).and_then(|rest| rest.split_once(':'))
     {
         groups.push("system:serviceaccounts".into());
         groups.push(format!("system:serviceaccounts:{namespace}"));
     }
-    if !groups.iter().any(|one| one == "system:authenticated" || one == "system:unauthenticated") {
+    if !groups
+        .iter()
+        .any(|group| group == "system:authenticated" || group == "system:unauthenticated")
+    {
         groups.push("system:authenticated".into());
     }
     groups
 }
 
 impl Rbac {
-    /// What the state says.
-    pub(crate) fn of(state: &State) -> Self {
+    /// Collects the bindings and service accounts in `state`.
+    pub(crate) fn from_state(state: &State) -> Self {
         let mut roles: BTreeMap<(&str, &str), Vec<Rule>> = BTreeMap::new();
         let (mut bindings, mut accounts) = (Vec::new(), BTreeMap::new());
         let mut objects = Vec::new();
         for (key, object) in state.tables().objects.iter() {
             if key.resource == "serviceaccounts" {
                 accounts.insert(account_user(&key.namespace, &key.name), object.uid.0.clone());
-            } else if key.resource.ends_with(GROUP)
+            } else if key.resource.ends_with(RBAC_GROUP)
                 && let Ok(value) = serde_json::from_str::<Value>(&object.json)
             {
                 objects.push((key, value));
@@ -171,22 +179,22 @@ impl Rbac {
         }
         for (key, role) in &objects {
             let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array();
-            let is_part = |one: &&(&ObjectKey, Value)| {
-                let labels = &one.1["metadata"]["labels"];
-                one.0.resource == key.resource
-                    && one.0 != *key
+            let is_aggregated = |candidate: &&(&ObjectKey, Value)| {
+                let labels = &candidate.1["metadata"]["labels"];
+                candidate.0.resource == key.resource
+                    && candidate.0 != *key
                     && selectors.into_iter().flatten().any(|selector| selects(selector, labels))
             };
             let parts =
-                objects.iter().filter(is_part).flat_map(|(_, part)| part["rules"].as_array());
+                objects.iter().filter(is_aggregated).flat_map(|(_, part)| part["rules"].as_array());
             let own = role["rules"].as_array().filter(|_| selectors.is_none());
             if own.is_some() || selectors.is_some() {
                 let rules = own.into_iter().chain(parts).flatten();
                 let rule = |rule: &Value| Rule {
-                    verbs: texts(&rule["verbs"]),
-                    groups: texts(&rule["apiGroups"]),
-                    resources: texts(&rule["resources"]),
-                    names: texts(&rule["resourceNames"]),
+                    verbs: strings(&rule["verbs"]),
+                    groups: strings(&rule["apiGroups"]),
+                    resources: strings(&rule["resources"]),
+                    names: strings(&rule["resourceNames"]),
                 };
                 roles.insert((&key.namespace, &key.name), rules.map(rule).collect());
             }
@@ -195,12 +203,13 @@ impl Rbac {
             let namespace = Namespace::new(key.namespace.as_str()).ok();
             let (role, kind) = (&binding["roleRef"]["name"], &binding["roleRef"]["kind"]);
             let Some(role) = role.as_str() else { continue };
-            let home = if kind == "ClusterRole" { "" } else { &key.namespace };
-            let built_in = shipped(role, namespace.is_none()).filter(|_| home.is_empty());
-            let given = match (built_in, roles.get(&(home, role))) {
-                (Some(role), _) => Given::Role(role),
-                (None, Some(rules)) => Given::Rules(rules.clone()),
-                // A role that is not there gives nothing, until it is.
+            let role_namespace = if kind == "ClusterRole" { "" } else { &key.namespace };
+            let built_in =
+                built_in_role(role, namespace.is_none()).filter(|_| role_namespace.is_empty());
+            let permissions = match (built_in, roles.get(&(role_namespace, role))) {
+                (Some(role), _) => Permissions::Role(role),
+                (None, Some(rules)) => Permissions::Rules(rules.clone()),
+                // A binding grants nothing while its role does not exist.
                 (None, None) => continue,
             };
             let subject = |subject: &Value| {
@@ -215,67 +224,68 @@ impl Rbac {
             };
             let subjects = binding["subjects"].as_array().into_iter().flatten();
             let subjects = subjects.filter_map(subject).collect();
-            bindings.push(Binding { namespace, subjects, given });
+            bindings.push(Binding { namespace, subjects, permissions });
         }
         Self { bindings, accounts }
     }
 
-    fn of_user(&self, user: &str, groups: &[String]) -> impl Iterator<Item = &Binding> {
+    fn bindings_of(&self, user: &str, groups: &[String]) -> impl Iterator<Item = &Binding> {
         let mut names = vec![user.to_owned()];
         names.extend(groups_of(user, groups).iter().map(|group| format!("@{group}")));
         self.bindings
             .iter()
-            .filter(move |one| one.subjects.iter().any(|subject| names.contains(subject)))
+            .filter(move |binding| binding.subjects.iter().any(|subject| names.contains(subject)))
     }
 
-    /// The roles that somebody has by bindings.
+    /// Returns the roles that bindings grant to a user.
     pub(crate) fn grants(&self, user: &str, groups: &[String]) -> Vec<Grant> {
-        let grant = |binding: &Binding| match binding.given {
-            Given::Role(role) => Some(Grant { namespace: binding.namespace.clone(), role }),
-            Given::Rules(_) => None,
+        let grant = |binding: &Binding| match binding.permissions {
+            Permissions::Role(role) => Some(Grant { namespace: binding.namespace.clone(), role }),
+            Permissions::Rules(_) => None,
         };
         let masters = groups.iter().find(|group| *group == "system:masters");
         let everything = masters.map(|_| Grant { namespace: None, role: AccessRole::Admin });
-        self.of_user(user, groups).filter_map(grant).chain(everything).collect()
+        self.bindings_of(user, groups).filter_map(grant).chain(everything).collect()
     }
 
-    /// The rules that somebody has by bindings.
+    /// Returns the rules that bindings grant to a user.
     pub(crate) fn rules(&self, user: &str, groups: &[String]) -> Vec<GrantedRule> {
-        let mut found = Vec::new();
-        for binding in self.of_user(user, groups) {
-            if let Given::Rules(rules) = &binding.given {
+        let mut granted = Vec::new();
+        for binding in self.bindings_of(user, groups) {
+            if let Permissions::Rules(rules) = &binding.permissions {
                 let namespace = &binding.namespace;
-                let given = rules.iter().cloned();
-                found.extend(given.map(|rule| GrantedRule { namespace: namespace.clone(), rule }));
+                let rules = rules.iter().cloned();
+                granted
+                    .extend(rules.map(|rule| GrantedRule { namespace: namespace.clone(), rule }));
             }
         }
-        found
+        granted
     }
 
-    /// The uid of a service account.
+    /// Returns the uid of a service account.
     pub(crate) fn account(&self, user: &str) -> Option<&str> {
         self.accounts.get(user).map(String::as_str)
     }
 }
 
 impl GrantedRule {
-    /// Whether it allows something.
+    /// Returns whether the rule allows `action`.
     pub(crate) fn allows(&self, action: Action<'_>) -> bool {
         let Rule { verbs, groups, resources, names } = &self.rule;
-        let (_, part) = action.resource.split_once('/').unwrap_or((action.resource, ""));
-        let is_here = self.namespace.is_none() || self.namespace.as_ref() == action.namespace;
-        is_here
-            && has(verbs, action.verb)
-            && has(groups, action.group)
-            && (has(resources, action.resource)
-                || (!part.is_empty() && resources.contains(&format!("*/{part}"))))
+        let (_, subresource) = action.resource.split_once('/').unwrap_or((action.resource, ""));
+        let is_in_scope = self.namespace.is_none() || self.namespace.as_ref() == action.namespace;
+        is_in_scope
+            && list_matches(verbs, action.verb)
+            && list_matches(groups, action.group)
+            && (list_matches(resources, action.resource)
+                || (!subresource.is_empty() && resources.contains(&format!("*/{subresource}"))))
             && (names.is_empty() || names.iter().any(|name| name == action.name))
     }
 
-    /// As a `ResourceRule` of a review.
-    pub(crate) fn shown(&self, namespace: Option<&Namespace>) -> Option<Value> {
-        let is_here = self.namespace.is_none() || self.namespace.as_ref() == namespace;
-        is_here.then(|| {
+    /// Renders the rule as a `ResourceRule` of a rules review, if it applies in `namespace`.
+    pub(crate) fn to_resource_rule(&self, namespace: Option<&Namespace>) -> Option<Value> {
+        let is_in_scope = self.namespace.is_none() || self.namespace.as_ref() == namespace;
+        is_in_scope.then(|| {
             serde_json::json!({
                 "verbs": self.rule.verbs,
                 "apiGroups": self.rule.groups,
@@ -296,9 +306,9 @@ mod tests {
 
     fn rbac(objects: &[(&str, &str, &str, Value)]) -> Rbac {
         let mut state = State::default();
-        for (place, (kind, namespace, name, value)) in objects.iter().enumerate() {
+        for (index, (kind, namespace, name, value)) in objects.iter().enumerate() {
             let key = ObjectKey {
-                resource: format!("{kind}.{GROUP}"),
+                resource: format!("{kind}.{RBAC_GROUP}"),
                 namespace: (*namespace).into(),
                 name: (*name).into(),
             };
@@ -312,9 +322,9 @@ mod tests {
             };
             let command = Command { request: None, at: Timestamp(1), body: Body::PutObject(put) };
             let decision = decide(&state, &Policy::default(), &command);
-            state.apply(Index(place as u64 + 1), &decision.changes);
+            state.apply(Index(index as u64 + 1), &decision.changes);
         }
-        Rbac::of(&state)
+        Rbac::from_state(&state)
     }
 
     #[test]
@@ -322,8 +332,8 @@ mod tests {
         let token = AccountToken { user: account_user("team", "a.b"), uid: "u-1".into() };
         let name = token.name("x");
         assert!(!name.contains('.'));
-        assert_eq!(AccountToken::of_name(&name), Some(token));
-        assert_eq!(AccountToken::of_name("ada"), None);
+        assert_eq!(AccountToken::from_name(&name), Some(token));
+        assert_eq!(AccountToken::from_name("ada"), None);
     }
 
     #[test]

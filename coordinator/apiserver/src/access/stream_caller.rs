@@ -1,4 +1,4 @@
-//! Who speaks on a stream that goes on, found out anew for each thing that is asked there.
+//! Re-authenticates the caller for each message of a long-lived stream.
 
 use std::sync::Arc;
 
@@ -8,10 +8,11 @@ use tonic::Status;
 use super::caller::Caller;
 use super::guard::Guard;
 
-/// The method whose messages are requests of their own.
-pub(super) const CHANGES: &str = "/muster.v1.Muster/Change";
+/// The streaming method in which each message is a separate request.
+pub(super) const CHANGE_STREAM_PATH: &str = "/muster.v1.Muster/Change";
 
-/// What a stream began with: what is granted may be taken back, and tokens expire, while it is open.
+/// The credentials with which a stream was opened. They are checked for each message, because
+/// permissions can be revoked and tokens can expire while the stream is open.
 #[derive(Debug, Clone)]
 pub struct StreamCaller {
     guard: Arc<Guard>,
@@ -24,11 +25,11 @@ impl StreamCaller {
         Self { guard: Arc::clone(guard), peer: peer.cloned(), bearer: bearer.map(Into::into) }
     }
 
-    /// Whose the next request is.
+    /// Authenticates the caller of the next message.
     ///
     /// # Errors
-    /// When nobody is known by that any more.
+    /// When the credentials are no longer valid.
     pub fn caller(&self) -> Result<Caller, Status> {
-        self.guard.admit(self.peer.as_ref(), self.bearer.as_deref(), CHANGES)
+        self.guard.admit(self.peer.as_ref(), self.bearer.as_deref(), CHANGE_STREAM_PATH)
     }
 }

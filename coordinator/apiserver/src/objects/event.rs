@@ -1,17 +1,17 @@
-//! Events as objects.
+//! Renders events as Kubernetes `Event` objects.
 
 use muster_kinds::{Resource, rfc3339};
 use muster_model::{EventId, GangPhase, JobId, ObjectKey, Severity, Timestamp, Wait};
 use muster_state::{Job, State};
 use serde_json::{Value, json};
 
-use super::version::versioned;
+use super::version::with_version;
 use crate::pending::{PendingReasons, wait_text};
 
-/// What events of jobs and of resources have in common.
-struct About<'e> {
+/// The fields that job events and resource events have in common.
+struct EventFields<'e> {
     id: EventId,
-    /// The job or resource that it is about, as `involvedObject` names it.
+    /// The `involvedObject` reference to the job or resource.
     object: Value,
     severity: Severity,
     reason: &'e str,
@@ -21,13 +21,13 @@ struct About<'e> {
     count: u32,
 }
 
-/// The object of a job's event; `None` when it is not there.
-pub fn event_object(state: &State, id: (JobId, EventId)) -> Option<Value> {
+/// Renders an event of a job. Returns `None` if it does not exist.
+pub fn job_event(state: &State, id: (JobId, EventId)) -> Option<Value> {
     let events = &state.tables().events;
     let (job, event) = (state.job(id.0)?, events.get(&id)?);
-    let about = About {
+    let fields = EventFields {
         id: event.id,
-        object: involved(job),
+        object: involved_object(job),
         severity: event.severity,
         reason: &event.reason.0,
         message: &event.message,
@@ -35,10 +35,11 @@ pub fn event_object(state: &State, id: (JobId, EventId)) -> Option<Value> {
         last: event.last,
         count: event.count,
     };
-    Some(versioned(shown(about), events.version(&id)))
+    Some(with_version(render_event(fields), events.version(&id)))
 }
 
-/// The object of a resource's event. One of a resource that this version does not have is not shown.
+/// Renders an event of a stored object. Returns `None` if the event does not exist or this version
+/// does not know the resource.
 pub fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<Value> {
     let events = &state.tables().object_events;
     let (key, event) = (&id.0, events.get(id)?);
@@ -52,7 +53,7 @@ pub fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<Value> {
     if !key.namespace.is_empty() {
         object["namespace"] = key.namespace.as_str().into();
     }
-    let about = About {
+    let fields = EventFields {
         id: id.1,
         object,
         severity: event.severity,
@@ -62,20 +63,21 @@ pub fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<Value> {
         last: event.last,
         count: event.count,
     };
-    Some(versioned(shown(about), events.version(id)))
+    Some(with_version(render_event(fields), events.version(id)))
 }
 
-/// Why a job has no place, as Kubernetes' scheduler says it of a pod; `None` of one that doesn't wait. It is no
-/// record: only the leader knows.
+/// Renders a `FailedScheduling` event for a job that is waiting to be placed, like the Kubernetes
+/// scheduler does for a pod. Returns `None` for other jobs. The event is not stored, because only
+/// the leader knows the reason.
 pub fn waiting_event(state: &State, waits: &PendingReasons, id: JobId) -> Option<Value> {
     let (job, gang) = (state.job(id)?, state.gang(id)?);
     if gang.phase != GangPhase::Waiting {
         return None;
     }
     let wait = waits.get(id).filter(|wait| !matches!(wait, Wait::NotTriedYet))?;
-    let about = About {
+    let fields = EventFields {
         id: EventId(0),
-        object: involved(job),
+        object: involved_object(job),
         severity: Severity::Warning,
         reason: "FailedScheduling",
         message: &wait_text(state, &wait),
@@ -83,12 +85,12 @@ pub fn waiting_event(state: &State, waits: &PendingReasons, id: JobId) -> Option
         last: gang.since,
         count: 1,
     };
-    let mut event = shown(about);
+    let mut event = render_event(fields);
     event["metadata"]["name"] = format!("{}.waits", job.key.name).into();
-    Some(versioned(event, None))
+    Some(with_version(event, None))
 }
 
-fn involved(job: &Job) -> Value {
+fn involved_object(job: &Job) -> Value {
     json!({
         "apiVersion": muster_kinds::api_version_of(&job.key.kind),
         "kind": job.key.kind,
@@ -98,26 +100,26 @@ fn involved(job: &Job) -> Value {
     })
 }
 
-fn shown(about: About<'_>) -> Value {
-    let text = |field: &str| about.object[field].as_str().unwrap_or_default();
-    // Events of what is in no namespace are in the default one, as in Kubernetes.
-    let namespace = Some(text("namespace")).filter(|one| !one.is_empty()).unwrap_or("default");
+fn render_event(fields: EventFields<'_>) -> Value {
+    let text = |field: &str| fields.object[field].as_str().unwrap_or_default();
+    // As in Kubernetes, events of cluster-scoped objects are in the default namespace.
+    let namespace = Some(text("namespace")).filter(|name| !name.is_empty()).unwrap_or("default");
     json!({
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": {
-            "name": format!("{}.{:x}", text("name"), about.id.0),
+            "name": format!("{}.{:x}", text("name"), fields.id.0),
             "namespace": namespace,
-            "uid": format!("{}-event-{}", text("uid"), about.id.0),
-            "creationTimestamp": rfc3339(about.first),
+            "uid": format!("{}-event-{}", text("uid"), fields.id.0),
+            "creationTimestamp": rfc3339(fields.first),
         },
-        "type": about.severity.as_str(),
-        "reason": about.reason,
-        "message": about.message,
-        "count": about.count,
-        "firstTimestamp": rfc3339(about.first),
-        "lastTimestamp": rfc3339(about.last),
+        "type": fields.severity.as_str(),
+        "reason": fields.reason,
+        "message": fields.message,
+        "count": fields.count,
+        "firstTimestamp": rfc3339(fields.first),
+        "lastTimestamp": rfc3339(fields.last),
         "source": {"component": "muster"},
-        "involvedObject": about.object,
+        "involvedObject": fields.object,
     })
 }

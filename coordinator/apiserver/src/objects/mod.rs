@@ -1,4 +1,4 @@
-//! Objects in the shape that Kubernetes users know, made from the state.
+//! Renders the state as Kubernetes objects.
 
 mod event;
 mod job;
@@ -8,15 +8,15 @@ mod stored;
 mod summary;
 mod version;
 
-pub use event::{event_object, object_event, waiting_event};
+pub use event::{job_event, object_event, waiting_event};
 pub(crate) use job::job_selector;
 pub(crate) use job::managed_object;
 pub use job::{job_object, job_ref};
 pub use node::{node_object, node_ref};
-pub use pod::{has_pods, pod_name, shown_pod};
+pub use pod::{has_pods, pod_name, replica_pod};
 pub(crate) use stored::{
     implied_namespace, is_in_use, quota_of, shipped_object, shipped_objects, stored_object,
 };
 pub use stored::{object_key, objects_of};
 pub use summary::{LeaderView, gang_phase, job_summary, replica_summaries};
-pub(crate) use version::{PER_INDEX, index_of_version, stamp};
+pub(crate) use version::{VERSIONS_PER_INDEX, index_of_version, set_version};

@@ -1,4 +1,4 @@
-//! A node's object.
+//! Renders a node as a Kubernetes `Node` object.
 
 use muster_kinds::rfc3339;
 use muster_model::{NodeId, Resources, TaintEffect};
@@ -6,9 +6,9 @@ use muster_proto::v1 as wire;
 use muster_state::{Node, NodePhase, State};
 use serde_json::{Value, json};
 
-use super::version::versioned;
+use super::version::with_version;
 
-/// Names a node.
+/// Returns the wire reference to a node.
 pub fn node_ref(id: NodeId, node: &Node) -> wire::Ref {
     wire::Ref {
         kind: "Node".into(),
@@ -18,7 +18,7 @@ pub fn node_ref(id: NodeId, node: &Node) -> wire::Ref {
     }
 }
 
-/// The object of a node; `None` when it is not there.
+/// Renders a node. Returns `None` if it does not exist.
 pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
     let node = state.node(id)?;
     let (ready, since) = match node.phase {
@@ -51,7 +51,7 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
                 "reason": if ready { "AgentConnected" } else { "AgentUnreachable" },
                 "lastTransitionTime": rfc3339(since),
             }],
-            "nodeInfo": info(node),
+            "nodeInfo": node_info(node),
         },
     });
     if let Some(topology) = &node.topology {
@@ -60,11 +60,11 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
     if !node.all_reduces.is_empty() {
         object["status"]["allReduces"] = json!(node.all_reduces);
     }
-    Some(versioned(object, state.tables().nodes.version(&id)))
+    Some(with_version(object, state.tables().nodes.version(&id)))
 }
 
-/// All of these are there for clients; the agent tells only some.
-fn info(node: &Node) -> Value {
+/// Renders `nodeInfo`. Clients require all of its fields, but the agent reports only some.
+fn node_info(node: &Node) -> Value {
     let labels = node.all_labels();
     let label = |name: &str| labels.get(name).cloned().unwrap_or_default();
     json!({
@@ -89,14 +89,14 @@ fn spec(node: &Node) -> Value {
     if !node.taints.is_empty() {
         let taints = node.taints.iter().map(|mark| {
             let taint = &mark.taint;
-            let mut shown = json!({"key": taint.key, "effect": taint.effect.as_str()});
+            let mut rendered = json!({"key": taint.key, "effect": taint.effect.as_str()});
             if !taint.value.is_empty() {
-                shown["value"] = taint.value.clone().into();
+                rendered["value"] = taint.value.clone().into();
             }
             if taint.effect == TaintEffect::NoExecute {
-                shown["timeAdded"] = rfc3339(mark.added).into();
+                rendered["timeAdded"] = rfc3339(mark.added).into();
             }
-            shown
+            rendered
         });
         spec.insert("taints".into(), taints.collect());
     }

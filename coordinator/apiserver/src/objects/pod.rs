@@ -1,4 +1,4 @@
-//! A replica as the pod that an operator on Kubernetes would have made for it.
+//! Renders a replica as the pod that a Kubernetes operator would have created for it.
 
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
@@ -10,11 +10,11 @@ use muster_proto::v1 as wire;
 use muster_state::{Job, Replica, State};
 use serde_json::{Value, json};
 
-use super::version::versioned;
+use super::version::with_version;
 
 use crate::pending::{PendingReasons, wait_text};
 
-/// Names a replica's pod.
+/// Returns the wire reference to a replica's pod.
 fn pod_ref(job: &Job, replica: &Replica, id: ReplicaId) -> wire::Ref {
     wire::Ref {
         kind: "Pod".into(),
@@ -29,17 +29,18 @@ fn name(job: &Job, replica: &Replica, id: ReplicaId) -> String {
     job.gang.role(replica.role).replica_name(&job.key.name, index)
 }
 
-/// The name of a rank's pod.
+/// Returns the name of a rank's pod.
 pub fn pod_name(job: &Job, rank: Rank) -> String {
     job.gang.replica_name(&job.key.name, rank).unwrap_or_default()
 }
 
-/// A pod has one place: in the next, the replica is another pod. `kubectl drain` waits for that.
+/// Returns the uid of a pod. It changes with each placement, because a pod never moves and `kubectl
+/// drain` waits for the old uid to disappear.
 fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
     format!("{}-{rank}-{attempt}", job.uid)
 }
 
-fn owner(job: &Job) -> Value {
+fn owner_references(job: &Job) -> Value {
     let (api_version, key) = (muster_kinds::api_version_of(&job.key.kind), &job.key);
     json!([muster_controllers::owner_reference(
         api_version,
@@ -49,13 +50,15 @@ fn owner(job: &Job) -> Value {
     )])
 }
 
-/// Whether a job's replicas are shown beside it: one that is a pod is its own replica.
+/// Returns whether a job's replicas are listed as pods. They are not if the job is itself a pod or
+/// is managed by another controller.
 pub fn has_pods(job: &Job) -> bool {
     !job.gang.is_own_replica() && !job.external
 }
 
-/// A replica's pod as every API shows it. Before it has a place it waits for one.
-pub fn shown_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<Value> {
+/// Renders the pod of a replica for any API. A replica that has not been placed yet is a
+/// pending pod.
+pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<Value> {
     let job = state.job(id.job).filter(|job| has_pods(job))?;
     let pod = pod_object(state, id).or_else(|| {
         let gang = state.gang(id.job).filter(|gang| gang.phase == GangPhase::Waiting)?;
@@ -63,10 +66,10 @@ pub fn shown_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option
         pending_pod(job, id, gang.attempt, &wait, &wait_text(state, &wait))
     });
     let gang = state.tables().gangs.version(&id.job);
-    Some(versioned(pod?, state.tables().replicas.version(&id).max(gang)))
+    Some(with_version(pod?, state.tables().replicas.version(&id).max(gang)))
 }
 
-/// The pod of a rank that waits for a place, with the reason why it waits.
+/// Renders the pod of a rank that is waiting to be placed, with the reason.
 fn pending_pod(
     job: &Job,
     id: ReplicaId,
@@ -75,8 +78,8 @@ fn pending_pod(
     message: &str,
 ) -> Option<Value> {
     let (role, _) = job.gang.place(id.rank)?;
-    // The others come when these have succeeded.
-    if job.gang.at_a_time.is_some_and(|most| id.rank.0 >= most) {
+    // Pods beyond the parallelism limit appear only after earlier ones have succeeded.
+    if job.gang.at_a_time.is_some_and(|parallelism| id.rank.0 >= parallelism) {
         return None;
     }
     let mut annotations = job.gang.role(role).pod.annotations.clone();
@@ -88,12 +91,13 @@ fn pending_pod(
         "creationTimestamp": rfc3339(job.created),
         "labels": replica_labels(&job.key, &job.gang, id.rank),
         "annotations": annotations,
-        "ownerReferences": owner(job),
+        "ownerReferences": owner_references(job),
     });
-    // As a kubelet says it; for a claim that is not there Kubernetes has no place either.
-    let of_claim = |lack: &Lack| matches!(lack, Lack::Object { source, .. } if source.kind == SourceKind::PersistentVolumeClaim);
+    // Report a missing reference as the kubelet does. A missing claim is the exception: Kubernetes
+    // does not schedule such a pod either.
+    let is_missing_claim = |lack: &Lack| matches!(lack, Lack::Object { source, .. } if source.kind == SourceKind::PersistentVolumeClaim);
     let statuses = match wait {
-        Wait::Lacks { lacks } if !lacks.iter().all(of_claim) => {
+        Wait::Lacks { lacks } if !lacks.iter().all(is_missing_claim) => {
             let main = job.gang.role(role).pod.main_container();
             let waiting = json!({"reason": "CreateContainerConfigError", "message": message});
             json!([{
@@ -127,9 +131,9 @@ fn pending_pod(
     }))
 }
 
-/// What a replica's pod was asked to be.
+/// Renders the pod spec of a role.
 fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
-    let containers = |all: &[ContainerSpec]| all.iter().map(container).collect::<Vec<_>>();
+    let containers = |specs: &[ContainerSpec]| specs.iter().map(container).collect::<Vec<_>>();
     let pod = &role.pod;
     let mut spec = json!({
         "containers": containers(&pod.containers),
@@ -140,7 +144,7 @@ fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
         },
         "terminationGracePeriodSeconds": pod.termination_grace.0 / 1000,
         "schedulerName": "muster",
-        // Clients look into it without a look whether it is there.
+        // Clients read this field without checking that it exists.
         "securityContext": {},
     });
     if !pod.init_containers.is_empty() {
@@ -159,31 +163,31 @@ fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
 }
 
 fn toleration(toleration: &Toleration) -> Value {
-    let mut shown = match &toleration.value {
+    let mut rendered = match &toleration.value {
         Tolerated::Any => json!({"operator": "Exists"}),
         Tolerated::Value(value) => json!({"operator": "Equal", "value": value}),
     };
     if let Some(key) = &toleration.key {
-        shown["key"] = key.as_str().into();
+        rendered["key"] = key.as_str().into();
     }
     if let Some(effect) = toleration.effect {
-        shown["effect"] = effect.as_str().into();
+        rendered["effect"] = effect.as_str().into();
     }
     if let Some(lasts) = toleration.lasts {
-        shown["tolerationSeconds"] = (lasts.0 / 1000).into();
+        rendered["tolerationSeconds"] = (lasts.0 / 1000).into();
     }
-    shown
+    rendered
 }
 
 fn container(container: &ContainerSpec) -> Value {
-    let mut shown = json!({"name": container.name, "image": container.image});
-    for (field, words) in [("command", &container.command), ("args", &container.args)] {
-        if !words.is_empty() {
-            shown[field] = json!(words);
+    let mut rendered = json!({"name": container.name, "image": container.image});
+    for (field, values) in [("command", &container.command), ("args", &container.args)] {
+        if !values.is_empty() {
+            rendered[field] = json!(values);
         }
     }
     if let Some(directory) = &container.working_dir {
-        shown["workingDir"] = directory.as_str().into();
+        rendered["workingDir"] = directory.as_str().into();
     }
     if !container.env.is_empty() {
         let env = container.env.iter().map(|variable| match &variable.source {
@@ -206,7 +210,7 @@ fn container(container: &ContainerSpec) -> Value {
                 json!({"name": variable.name, "valueFrom": {field: reference}})
             }
         });
-        shown["env"] = env.collect();
+        rendered["env"] = env.collect();
     }
     if !container.env_from.is_empty() {
         let from = container.env_from.iter().map(|from| {
@@ -217,14 +221,14 @@ fn container(container: &ContainerSpec) -> Value {
             let reference = json!({"name": from.source.name, "optional": from.optional});
             json!({"prefix": from.prefix, field: reference})
         });
-        shown["envFrom"] = from.collect();
+        rendered["envFrom"] = from.collect();
     }
     if !container.ports.is_empty() {
         let ports = container
             .ports
             .iter()
             .map(|port| json!({"name": port.name, "containerPort": port.port}));
-        shown["ports"] = ports.collect();
+        rendered["ports"] = ports.collect();
     }
     let mut resources = serde_json::Map::new();
     for (field, amounts) in [("requests", &container.requests), ("limits", &container.limits)] {
@@ -236,17 +240,17 @@ fn container(container: &ContainerSpec) -> Value {
             resources.insert(field.into(), amounts.into());
         }
     }
-    shown["resources"] = resources.into();
-    shown
+    rendered["resources"] = resources.into();
+    rendered
 }
 
-/// Whether others should talk to a replica that runs; `None` when it does not run.
+/// Returns whether a running replica is ready for traffic, or `None` if it is not running.
 pub(super) fn is_ready(role: &RoleSpec, replica: &Replica) -> Option<bool> {
     let is_running = matches!(replica.phase, ReplicaPhase::Running { .. });
     is_running.then(|| replica.serving || !role.pod.decides_readiness())
 }
 
-/// The object of a replica's pod; `None` when the replica is not there.
+/// Renders the pod of a placed replica. Returns `None` if the replica does not exist.
 pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let (job, gang, replica) = (state.job(id.job)?, state.gang(id.job)?, state.replica(id)?);
     let role = job.gang.role(replica.role);
@@ -276,7 +280,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         ReplicaPhase::Running { since } => Some(*since),
         _ => None,
     };
-    let shown = |container: &ContainerSpec, ready: bool, state: Value| {
+    let container_status = |container: &ContainerSpec, ready: bool, state: Value| {
         json!({
             "name": container.name,
             "image": container.image,
@@ -288,31 +292,35 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         })
     };
     let main = role.pod.main_container();
-    let beside = role.pod.containers.iter().filter(|one| one.name != main.name);
-    // Of the others it is only known that they start and stop with the main one.
-    let beside =
-        beside.map(|one| shown(one, is_running, beside_state(&replica.phase, gang.opened)));
-    let statuses: Vec<Value> =
-        std::iter::once(shown(main, is_ready, container_state(&replica.phase, gang.opened)))
-            .chain(beside)
-            .collect();
+    let sidecars = role.pod.containers.iter().filter(|container| container.name != main.name);
+    // Sidecars have no state of their own: they start and stop with the main container.
+    let sidecars = sidecars.map(|sidecar| {
+        container_status(sidecar, is_running, sidecar_state(&replica.phase, gang.opened))
+    });
+    let statuses: Vec<Value> = std::iter::once(container_status(
+        main,
+        is_ready,
+        container_state(&replica.phase, gang.opened),
+    ))
+    .chain(sidecars)
+    .collect();
     let mut is_reached = replica.phase != ReplicaPhase::Assigned;
-    let first = role.pod.init_containers.iter().map(|one| {
+    let init_statuses = role.pod.init_containers.iter().map(|init| {
         let state = match replica.phase.exit().map(|exit| &exit.status) {
-            Some(ExitStatus::InitFailed { container, status }) if *container == one.name => {
+            Some(ExitStatus::InitFailed { container, status }) if *container == init.name => {
                 is_reached = false;
                 json!({"terminated": {"exitCode": status.code(), "reason": status.reason()}})
             }
             _ if is_reached => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
             _ => json!({"waiting": {"reason": "PodInitializing"}}),
         };
-        shown(one, is_reached, state)
+        container_status(init, is_reached, state)
     });
-    let first: Vec<Value> = first.collect();
-    let condition = |kind: &str, holds: bool| {
+    let init_statuses: Vec<Value> = init_statuses.collect();
+    let condition = |kind: &str, is_true: bool| {
         json!({
             "type": kind,
-            "status": if holds { "True" } else { "False" },
+            "status": if is_true { "True" } else { "False" },
             "lastTransitionTime": rfc3339(running_since.unwrap_or(job.created)),
         })
     };
@@ -326,7 +334,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
             "creationTimestamp": rfc3339(job.created),
             "labels": labels,
             "annotations": annotations,
-            "ownerReferences": owner(job),
+            "ownerReferences": owner_references(job),
         },
         "spec": spec,
         "status": {
@@ -342,7 +350,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
             "hostIP": node.map(|node| node.address.as_str()),
             "podIP": node.map(|node| node.address.as_str()),
             "containerStatuses": statuses,
-            "initContainerStatuses": first,
+            "initContainerStatuses": init_statuses,
         },
     }))
 }
@@ -362,8 +370,8 @@ fn container_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
     }
 }
 
-/// The state of a container whose end does not matter.
-fn beside_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
+/// Renders the state of a sidecar container, whose exit status is ignored.
+fn sidecar_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {
     match phase {
         ReplicaPhase::Exited { at, .. } => {
             let finished = rfc3339(*at);

@@ -1,4 +1,4 @@
-//! The objects that are stored as they were sent.
+//! Renders the objects that are stored as submitted, which excludes jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +7,16 @@ use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
 use muster_state::{Possessions, Quota, State, limit_of};
 use serde_json::{Value, json};
 
-use super::version::{stamp, versioned};
+use super::version::{set_version, with_version};
 
-/// The key of an object in the state.
+/// Returns the key of an object in the state.
 pub fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey {
     let info = resource.info();
     let namespace = if info.namespaced { namespace.to_owned() } else { String::new() };
     ObjectKey { resource: info.qualified(), namespace, name: name.to_owned() }
 }
 
-/// What an object limits, if it is a quota.
+/// Returns the limits that a manifest sets, if it is a quota.
 pub(crate) fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
     let mut quota = Quota::default();
     for (limited, amount) in resource.limits(manifest)? {
@@ -30,10 +30,10 @@ pub(crate) fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
     Some(quota)
 }
 
-/// A stored object as it is shown; `None` when it is not there.
+/// Renders a stored object. Returns `None` if it does not exist.
 pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Option<Value> {
     let object = state.tables().objects.get(key)?;
-    // Only objects that parsed are stored.
+    // Stored objects are always valid JSON.
     let manifest: Value = serde_json::from_str(&object.json).ok()?;
     let usage = Namespace::new(key.namespace.as_str()).ok();
     let usage = usage.and_then(|namespace| state.usage(&namespace)).cloned().unwrap_or_default();
@@ -52,37 +52,37 @@ pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) 
         },
         owned_by: &|owner| owned_objects(state, owner),
     };
-    Some(versioned(view.show(resource), state.tables().objects.version(key)))
+    Some(with_version(view.show(resource), state.tables().objects.version(key)))
 }
 
-/// The objects that somebody owns, those first that have changed the longest ago.
+/// Returns the objects that `owner` owns, least recently changed first.
 fn owned_objects<'s>(state: &'s State, owner: &Uid) -> Vec<OwnedObject<'s>> {
     let owned = state.possessions(owner).into_iter().flat_map(Possessions::objects);
-    let shown = |key: &'s ObjectKey| {
+    let to_owned_object = |key: &'s ObjectKey| {
         let object = state.tables().objects.get(key)?;
         let (resource, name) = (&*key.resource, &*key.name);
         Some(OwnedObject { resource, name, phase: &object.phase, json: &object.json })
     };
-    owned.filter_map(shown).collect()
+    owned.filter_map(to_owned_object).collect()
 }
 
-/// One of the objects that come with Muster.
+/// Returns the built-in object with this name.
 pub(crate) fn shipped_object(resource: Resource, name: &str) -> Option<Value> {
     shipped_objects(resource).into_iter().find(|object| object["metadata"]["name"] == name)
 }
 
-/// The objects that come with Muster.
+/// Returns the built-in objects of a resource.
 pub(crate) fn shipped_objects(resource: Resource) -> Vec<Value> {
     let mut objects = resource.shipped();
     for object in &mut objects {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         object["metadata"]["uid"] = format!("shipped-{name}").into();
-        stamp(object, 1);
+        set_version(object, 1);
     }
     objects
 }
 
-/// A namespace that nobody made: there as soon as something is in it.
+/// Renders a namespace that was never created explicitly, but exists because it contains something.
 pub(crate) fn implied_namespace(resource: Resource, name: &str, cluster: &str) -> Value {
     let manifest = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let view = ObjectView {
@@ -95,21 +95,22 @@ pub(crate) fn implied_namespace(resource: Resource, name: &str, cluster: &str) -
         used: &|_| 0,
         owned_by: &|_| Vec::new(),
     };
-    let mut namespace = versioned(view.show(resource), None);
+    let mut namespace = with_version(view.show(resource), None);
     if let Some(metadata) = namespace["metadata"].as_object_mut() {
-        // Nobody knows since when.
+        // The creation time is unknown.
         metadata.remove("creationTimestamp");
     }
     namespace
 }
 
-/// Whether something is in a namespace.
+/// Returns whether a namespace is `default` or contains anything.
 pub(crate) fn is_in_use(state: &State, namespace: &str) -> bool {
     let is_used = |namespace| state.in_namespace(&namespace).next().is_some();
     namespace == "default" || Namespace::new(namespace).is_ok_and(is_used)
 }
 
-/// The objects of a resource that is stored, in one namespace or in all, by namespace and name.
+/// Renders the objects of a stored resource in one namespace or in all, sorted by namespace
+/// and name.
 pub fn objects_of(
     state: &State,
     cluster: &str,
@@ -121,10 +122,10 @@ pub fn objects_of(
         Some(namespace) => state.objects_in(&qualified, namespace).collect(),
         None => state.objects_of(&qualified).collect(),
     };
-    let mut found: BTreeMap<(String, String), Value> = BTreeMap::new();
+    let mut objects_by_name: BTreeMap<(String, String), Value> = BTreeMap::new();
     for object in shipped_objects(resource) {
         let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        found.insert((String::new(), name), object);
+        objects_by_name.insert((String::new(), name), object);
     }
     if resource.source() == Source::Namespaces {
         let tables = state.tables();
@@ -132,14 +133,14 @@ pub fn objects_of(
         let used = used.chain(tables.objects.iter().map(|(key, _)| &*key.namespace));
         let used: BTreeSet<&str> =
             used.chain(["default"]).filter(|name| !name.is_empty()).collect();
-        found.extend(used.into_iter().map(|name| {
+        objects_by_name.extend(used.into_iter().map(|name| {
             ((String::new(), name.to_owned()), implied_namespace(resource, name, cluster))
         }));
     }
     for (key, _) in stored {
         if let Some(object) = stored_object(state, resource, key) {
-            found.insert((key.namespace.clone(), key.name.clone()), object);
+            objects_by_name.insert((key.namespace.clone(), key.name.clone()), object);
         }
     }
-    found.into_values().collect()
+    objects_by_name.into_values().collect()
 }

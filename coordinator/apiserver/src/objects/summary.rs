@@ -1,4 +1,4 @@
-//! What somebody who follows a job wants to know at a glance.
+//! Short summaries of jobs and their replicas, for clients that follow a job.
 
 use muster_model::{ConditionType, GangPhase, JobId, JobPhase, ReplicaPhase};
 use muster_proto::v1 as wire;
@@ -7,16 +7,16 @@ use muster_state::{Gang, Job, JobStatus, State};
 
 use crate::pending::{PendingReasons, wait_text};
 
-/// What only this leader knows beside the state.
+/// Information that only the leader has and that is not part of the replicated state.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaderView<'a> {
-    /// Why gangs wait.
+    /// Why each pending job is waiting.
     pub waits: &'a PendingReasons,
-    /// How preparations go on.
+    /// The progress of replicas that are being prepared.
     pub details: &'a PreparationProgress,
 }
 
-/// The summary of a job; `None` when it is not there.
+/// Summarizes a job. Returns `None` if it does not exist.
 pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<wire::JobSummary> {
     let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
     let roles = job.gang.roles.iter().zip(&gang.tally).map(|(role, tally)| wire::RoleSummary {
@@ -43,7 +43,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
     })
 }
 
-/// The word for a gang's phase.
+/// Returns the display name of a gang phase.
 pub fn gang_phase(phase: GangPhase) -> &'static str {
     match phase {
         GangPhase::Waiting => "Waiting",
@@ -72,11 +72,11 @@ fn detail(
         let found = status.conditions.iter().find(|condition| condition.kind == kind);
         found.map(|condition| condition.message.clone()).unwrap_or_default()
     };
-    if let Some(lost) = unreachable(state, id) {
-        return lost;
+    if let Some(message) = unreachable_detail(state, id) {
+        return message;
     }
     if job.deleting.is_some() && gang.phase == GangPhase::Released {
-        return held(job);
+        return deletion_detail(job);
     }
     match (status.phase, gang.phase) {
         (JobPhase::Failed, _) => message_of(ConditionType::Failed),
@@ -84,33 +84,33 @@ fn detail(
         (_, GangPhase::Waiting) => {
             wait_text(state, &leader.waits.get(id).unwrap_or(muster_model::Wait::NotTriedYet))
         }
-        (_, GangPhase::Preparing) => preparing(state, leader, id).unwrap_or_default(),
-        (_, GangPhase::Stopping { .. }) => "waits until every rank has stopped".into(),
+        (_, GangPhase::Preparing) => preparation_detail(state, leader, id).unwrap_or_default(),
+        (_, GangPhase::Stopping { .. }) => "waiting for all ranks to stop".into(),
         (_, GangPhase::Backoff { .. }) => message_of(ConditionType::Restarting),
         _ => String::new(),
     }
 }
 
-/// Why a job that has stopped is not gone yet.
-fn held(job: &Job) -> String {
+/// Explains why a stopped job has not been removed yet.
+fn deletion_detail(job: &Job) -> String {
     let manifest: serde_json::Value = serde_json::from_str(&job.manifest).unwrap_or_default();
     let finalizers = manifest["metadata"]["finalizers"].as_array().into_iter().flatten();
     let names: Vec<&str> = finalizers.filter_map(serde_json::Value::as_str).collect();
     match names.join(", ") {
         names if names.is_empty() => "is being deleted".into(),
         names => format!(
-            "is being deleted: it goes when its finalizers ({names}) have been removed by whoever set them"
+            "is being deleted: it is kept until its finalizers ({names}) are removed by the controllers that added them"
         ),
     }
 }
 
-/// What holds the gang up when a node of one of its live ranks cannot be reached.
-fn unreachable(state: &State, id: JobId) -> Option<String> {
+/// Explains what the gang is waiting for if the node of a live rank is unreachable.
+fn unreachable_detail(state: &State, id: JobId) -> Option<String> {
     let live = state.replicas_of(id).filter(|(_, replica)| !replica.phase.is_exited());
     let node =
         live.filter_map(|(_, replica)| state.node(replica.node)).find(|n| !n.phase.is_ready())?;
     let name = &node.name;
-    let moves = match node.cut_off {
+    let consequence = match node.cut_off {
         None => "so they are waited for".to_owned(),
         Some(after) => format!(
             "so the gang starts elsewhere by itself when they have surely stopped, {} s after the agent last heard of a leader",
@@ -118,17 +118,17 @@ fn unreachable(state: &State, id: JobId) -> Option<String> {
         ),
     };
     Some(format!(
-        "node {name} cannot be reached; ranks there may still run, {moves}: start its agent, or, if it is gone for good, say \
+        "node {name} cannot be reached; ranks there may still run, {consequence}: start its agent, or, if it is permanently gone, say \
          so with `muster nodes remove {name}`"
     ))
 }
 
-fn preparing(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<String> {
-    let mut still = state.replicas_of(id).filter(|(_, r)| r.phase == ReplicaPhase::Assigned);
-    still.find_map(|(replica, record)| leader.details.get(replica, record.fence))
+fn preparation_detail(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<String> {
+    let mut assigned = state.replicas_of(id).filter(|(_, r)| r.phase == ReplicaPhase::Assigned);
+    assigned.find_map(|(replica, record)| leader.details.get(replica, record.fence))
 }
 
-/// What each replica of a job is doing.
+/// Summarizes each replica of a job.
 pub fn replica_summaries(
     state: &State,
     leader: LeaderView<'_>,

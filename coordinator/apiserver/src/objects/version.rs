@@ -1,30 +1,33 @@
-//! `metadata.resourceVersion`: the Raft index of a change, and its number among those that came with it.
+//! `metadata.resourceVersion`, which encodes the Raft index of a change and its position within
+//! that entry.
 
 use muster_state::Index;
 use serde_json::Value;
 
-/// So many versions belong to one Raft index: each change of an entry has one of its own.
-pub(crate) const PER_INDEX: u64 = 1_000_000;
+/// Number of resource versions per Raft index. Each change in an entry gets its own version.
+pub(crate) const VERSIONS_PER_INDEX: u64 = 1_000_000;
 
-/// The first version of an index.
+/// Returns the first resource version of an index.
 pub(crate) fn version_of(index: Index) -> u64 {
-    index.0.saturating_mul(PER_INDEX)
+    index.0.saturating_mul(VERSIONS_PER_INDEX)
 }
 
-/// The index that a version belongs to. What is no version belongs to none that anything was written at.
+/// Returns the index of a resource version. An invalid version maps to index 0, which precedes
+/// every write.
 pub(crate) fn index_of_version(version: &str) -> Index {
-    Index(version.parse::<u64>().map_or(0, |version| version / PER_INDEX))
+    Index(version.parse::<u64>().map_or(0, |version| version / VERSIONS_PER_INDEX))
 }
 
-/// Shows an object with its version.
-pub(crate) fn stamp(object: &mut Value, version: u64) {
+/// Sets the resource version of an object.
+pub(crate) fn set_version(object: &mut Value, version: u64) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert("resourceVersion".into(), version.to_string().into());
     }
 }
 
-/// An object with the version of the record that it shows. What was there before anything was written has the first one.
-pub(crate) fn versioned(mut object: Value, written: Option<Index>) -> Value {
-    stamp(&mut object, version_of(written.unwrap_or_default()).max(1));
+/// Returns the object with the version at which its record was written, or version 1 if it was
+/// never written.
+pub(crate) fn with_version(mut object: Value, written: Option<Index>) -> Value {
+    set_version(&mut object, version_of(written.unwrap_or_default()).max(1));
     object
 }

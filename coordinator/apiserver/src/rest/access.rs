@@ -1,51 +1,55 @@
-//! Who may do what, in the words of Kubernetes.
+//! Authorization with the user names, groups and error messages of Kubernetes.
 
 use muster_apimachinery::{ApiStatus, StatusReason};
 
-use crate::access::{Caller, Wish, groups_of};
+use crate::access::{AccessRequest, Caller, groups_of};
 
-/// What the owner of a member's data directory is called.
-pub(super) const OWNER: &str = "muster:owner";
+/// The user name of the owner of a member's data directory.
+pub(super) const OWNER_USER: &str = "muster:owner";
 
-/// Asks for permission.
+/// Requires permission for an HTTP request.
 ///
 /// # Errors
-/// The refusal, which names verb, resource and namespace.
-pub fn require(caller: &Caller, wish: Wish<'_>) -> Result<(), ApiStatus> {
-    if wish.is_allowed(caller) {
+/// A `Forbidden` status that names the verb, resource and namespace.
+pub fn require(caller: &Caller, request: AccessRequest<'_>) -> Result<(), ApiStatus> {
+    if request.is_allowed(caller) {
         return Ok(());
     }
-    let (resource, name) = (wish.resource.info(), wish.name);
-    let place = match wish.namespace {
+    let (resource, name) = (request.resource.info(), request.name);
+    let scope = match request.namespace {
         Some(namespace) => format!("in the namespace {:?}", namespace.as_str()),
         None => "at the cluster scope".into(),
     };
-    let named = if name.is_empty() { String::new() } else { format!(" {name:?}") };
-    let part = if wish.part.is_empty() { String::new() } else { format!("/{}", wish.part) };
+    let quoted_name = if name.is_empty() { String::new() } else { format!(" {name:?}") };
+    let subresource = if request.subresource.is_empty() {
+        String::new()
+    } else {
+        format!("/{}", request.subresource)
+    };
     let message = format!(
-        "{}{named} is forbidden: User {:?} cannot {} resource \"{}{part}\" in API group {:?} {place}",
+        "{}{quoted_name} is forbidden: User {:?} cannot {} resource \"{}{subresource}\" in API group {:?} {scope}",
         resource.qualified(),
         user(caller),
-        wish.verb,
+        request.verb,
         resource.plural,
         resource.group,
     );
     Err(ApiStatus::new(StatusReason::Forbidden, message).about(resource, name))
 }
 
-/// What a caller is called.
+/// Returns the user name of a caller.
 pub fn user(caller: &Caller) -> String {
     match caller {
         Caller::User { name, .. } => name.clone(),
-        Caller::Owner => OWNER.into(),
+        Caller::Owner => OWNER_USER.into(),
         other => other.to_string(),
     }
 }
 
-/// The groups that a caller is in.
+/// Returns the groups of a caller.
 pub(super) fn groups(caller: &Caller) -> Vec<String> {
     match caller {
         Caller::Owner => vec!["system:masters".into(), "system:authenticated".into()],
-        other => groups_of(&user(other), other.named_groups()),
+        other => groups_of(&user(other), other.impersonated_groups()),
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out who sent an HTTP request.
+//! Authenticates HTTP requests.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
@@ -10,8 +10,8 @@ use super::access;
 use super::context::RestContext;
 use crate::access::Caller;
 
-/// What the guard calls this API.
-pub(super) const PATH: &str = "/kubernetes/api";
+/// The service path under which the guard authorizes this API.
+pub(super) const GUARD_PATH: &str = "/kubernetes/api";
 
 /// Identifies the caller by a client certificate or a bearer token, and applies impersonation.
 ///
@@ -25,41 +25,41 @@ pub fn authenticate(
     if !peer.is_tls {
         return Err(ApiStatus::new(
             StatusReason::Forbidden,
-            "this address takes no credentials in the clear: use https://, as in the configuration that `muster kubeconfig` prints",
+            "this address does not accept credentials without TLS: use https://, as in the configuration that `muster kubeconfig` prints",
         ));
     }
     let bearer = request.headers().get(header::AUTHORIZATION);
     let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let caller = context.guard.admit(Some(peer), bearer, PATH).map_err(|status| {
+    let caller = context.guard.admit(Some(peer), bearer, GUARD_PATH).map_err(|status| {
         let reason = match status.code() {
             tonic::Code::PermissionDenied => StatusReason::Forbidden,
             _ => StatusReason::Unauthorized,
         };
         ApiStatus::new(reason, status.message())
     })?;
-    impersonated(context, caller, request.headers())
+    impersonate(context, caller, request.headers())
 }
 
-/// Whoever administers the cluster may try what another user may do (`kubectl --as`).
-fn impersonated(
+/// Applies the impersonation headers (`kubectl --as`), which only cluster admins may use.
+fn impersonate(
     context: &RestContext,
     caller: Caller,
     headers: &HeaderMap,
 ) -> Result<Caller, ApiStatus> {
-    let mut others = headers.keys().filter(|name| name.as_str().starts_with("impersonate-"));
+    let mut header_names = headers.keys().filter(|name| name.as_str().starts_with("impersonate-"));
     let Some(user) = headers.get("impersonate-user") else {
-        return match others.next() {
+        return match header_names.next() {
             None => Ok(caller),
             Some(name) => Err(ApiStatus::bad_request(format!("{name} needs Impersonate-User"))),
         };
     };
-    let known = ["impersonate-user", "impersonate-group"];
-    if let Some(other) = others.find(|name| !known.contains(&name.as_str())) {
+    let supported = ["impersonate-user", "impersonate-group"];
+    if let Some(other) = header_names.find(|name| !supported.contains(&name.as_str())) {
         let message = format!("{other}: only users and groups can be impersonated");
         return Err(ApiStatus::bad_request(message));
     }
     let user = user.to_str().ok().filter(|user| !user.is_empty());
-    let user = user.ok_or_else(|| ApiStatus::bad_request("Impersonate-User names nobody"))?;
+    let user = user.ok_or_else(|| ApiStatus::bad_request("Impersonate-User must name a user"))?;
     if caller.require(AccessRole::Admin, None, "act as another").is_err() {
         let message = format!(
             "users {user:?} is forbidden: User {:?} cannot impersonate resource \"users\" in API group \"\" at the cluster scope",
@@ -69,7 +69,7 @@ fn impersonated(
     }
     let groups = headers.get_all("impersonate-group").into_iter();
     let groups: Vec<String> =
-        groups.map(|one| String::from_utf8_lossy(one.as_bytes()).into()).collect();
+        groups.map(|group| String::from_utf8_lossy(group.as_bytes()).into()).collect();
     tracing::info!(target: "audit", user = access::user(&caller), r#as = user, ?groups);
-    Ok(context.guard.user_named(user, &groups))
+    Ok(context.guard.user_by_name(user, &groups))
 }

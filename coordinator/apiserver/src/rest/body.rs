@@ -1,4 +1,4 @@
-//! What comes in: JSON, YAML or protobuf, up to a limit.
+//! Reads and decodes request bodies in JSON, YAML or protobuf.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
@@ -7,48 +7,52 @@ use muster_kinds::parse_documents;
 use serde_json::Value;
 use tokio_stream::StreamExt;
 
-/// The largest body. `kube-apiserver` takes as much.
+/// Maximum size of a request body, as in `kube-apiserver`.
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
-/// So much of a body that is too large is still taken, so that the client hears why it was refused.
+/// An oversized body is read and discarded up to this size, so that the client receives the error.
 const MAX_DISCARDED_BYTES: usize = 64 * 1024 * 1024;
 
-/// The bytes of a body that has at most so many.
-pub async fn read(body: Body, most: usize) -> Result<Vec<u8>, ApiStatus> {
+/// Reads a body of at most `max_bytes`.
+pub async fn read(body: Body, max_bytes: usize) -> Result<Vec<u8>, ApiStatus> {
     let (mut bytes, mut length) = (Vec::new(), 0);
-    let mut pieces = body.into_data_stream();
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|error| {
+    let mut chunks = body.into_data_stream();
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|error| {
             ApiStatus::bad_request(format!("the request's body cannot be read: {error}"))
         })?;
-        length += piece.len();
-        if length <= most {
-            bytes.extend_from_slice(&piece);
+        length += chunk.len();
+        if length <= max_bytes {
+            bytes.extend_from_slice(&chunk);
         } else if length > MAX_DISCARDED_BYTES {
             break;
         }
     }
-    if length > most {
-        let message = format!("Request entity too large: limit is {most}");
+    if length > max_bytes {
+        let message = format!("Request entity too large: limit is {max_bytes}");
         return Err(ApiStatus::new(StatusReason::RequestEntityTooLarge, message));
     }
     Ok(bytes)
 }
 
-/// The media type of a body, without its parameters; JSON where none is given, as some clients send none.
+/// Returns the media type of a body without its parameters. Defaults to JSON, because some clients
+/// send none.
 pub(super) fn media_type(headers: &HeaderMap) -> String {
-    let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let essence = given.and_then(|given| given.split(';').next()).unwrap_or_default().trim();
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let essence = content_type
+        .and_then(|content_type| content_type.split(';').next())
+        .unwrap_or_default()
+        .trim();
     if essence.is_empty() { "application/json".into() } else { essence.to_ascii_lowercase() }
 }
 
-/// An object. An empty body is none.
+/// Decodes a body according to its media type. An empty body is `null`.
 pub(super) fn object(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, ApiStatus> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
     let kind = media_type(headers);
     match &*kind {
-        // Python's client says so with deletions that have a body.
+        // The Python client sends `*/*` for deletions that have a body.
         "application/json" | "*/*" => json(bytes),
         "application/yaml" | "text/yaml" | "application/x-yaml" => yaml(bytes),
         "application/vnd.kubernetes.protobuf" => decode_protobuf(bytes).map_err(|error| {
@@ -61,25 +65,25 @@ pub(super) fn object(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, ApiStat
     }
 }
 
-/// JSON of a patch or an object.
+/// Parses a JSON patch or object.
 pub(super) fn json(bytes: &[u8]) -> Result<Value, ApiStatus> {
     serde_json::from_slice(bytes)
-        .map_err(|error| ApiStatus::bad_request(format!("the body is no JSON: {error}")))
+        .map_err(|error| ApiStatus::bad_request(format!("the body is not valid JSON: {error}")))
 }
 
-/// One document in YAML, of which JSON is a part.
+/// Parses a single YAML document, which may also be JSON.
 pub(super) fn yaml(bytes: &[u8]) -> Result<Value, ApiStatus> {
     let mut documents = parse_documents(bytes)
-        .map_err(|error| ApiStatus::bad_request(format!("the body is no YAML: {error}")))?;
+        .map_err(|error| ApiStatus::bad_request(format!("the body is not valid YAML: {error}")))?;
     match documents.len() {
         1 => Ok(documents.remove(0).value),
-        many => Err(ApiStatus::bad_request(format!(
-            "the body must be one YAML document, and it has {many}"
+        count => Err(ApiStatus::bad_request(format!(
+            "the body must be one YAML document, and it has {count}"
         ))),
     }
 }
 
-/// A content type that is not read.
+/// Builds the error for an unsupported media type.
 pub(super) fn unsupported(found: &str, accepted: &[&str]) -> ApiStatus {
     let message = format!(
         "the body of the request was in an unknown format ({found}) - accepted media types include: {}",

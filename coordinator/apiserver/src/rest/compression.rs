@@ -1,4 +1,5 @@
-//! Large answers are compressed for clients that accept it. Watches and logs are not: each piece has to arrive at once.
+//! Compresses large responses for clients that accept gzip. Watches and logs are not compressed,
+//! because each chunk must arrive immediately.
 
 use std::io::Write as _;
 
@@ -8,12 +9,12 @@ use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, header};
 use muster_apimachinery::{ApiStatus, StatusReason};
 
-use super::answer::Answer;
+use super::response::HttpResponse;
 
-/// Smaller answers are not worth the time. `kube-apiserver` begins at the same size.
-const LEAST: u64 = 128 * 1024;
+/// Smaller responses are not worth compressing. `kube-apiserver` uses the same threshold.
+const MIN_COMPRESSED_BYTES: u64 = 128 * 1024;
 
-/// Whether `Accept-Encoding` has gzip, and not with a weight of 0.
+/// Returns whether `Accept-Encoding` lists gzip with a non-zero weight.
 pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
     let lists = headers.get_all(header::ACCEPT_ENCODING).into_iter();
     lists.filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')).any(|coding| {
@@ -23,12 +24,12 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
     })
 }
 
-pub(super) async fn gzip(answer: Answer) -> Result<Answer, ApiStatus> {
-    if answer.body().size_hint().exact().is_none_or(|size| size < LEAST) {
-        return Ok(answer);
+pub(super) async fn gzip(response: HttpResponse) -> Result<HttpResponse, ApiStatus> {
+    if response.body().size_hint().exact().is_none_or(|size| size < MIN_COMPRESSED_BYTES) {
+        return Ok(response);
     }
-    let (mut head, body) = answer.into_parts();
-    let bytes = to_bytes(body, usize::MAX).await.map_err(failed)?;
+    let (mut head, body) = response.into_parts();
+    let bytes = to_bytes(body, usize::MAX).await.map_err(compression_error)?;
     let compressed = tokio::task::spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(&bytes)?;
@@ -36,9 +37,15 @@ pub(super) async fn gzip(answer: Answer) -> Result<Answer, ApiStatus> {
     });
     head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     head.headers.append(header::VARY, header::ACCEPT_ENCODING.into());
-    Ok(Answer::from_parts(head, compressed.await.map_err(failed)?.map_err(failed)?.into()))
+    Ok(HttpResponse::from_parts(
+        head,
+        compressed.await.map_err(compression_error)?.map_err(compression_error)?.into(),
+    ))
 }
 
-fn failed(error: impl std::fmt::Display) -> ApiStatus {
-    ApiStatus::new(StatusReason::InternalError, format!("the answer cannot be compressed: {error}"))
+fn compression_error(error: impl std::fmt::Display) -> ApiStatus {
+    ApiStatus::new(
+        StatusReason::InternalError,
+        format!("the response cannot be compressed: {error}"),
+    )
 }

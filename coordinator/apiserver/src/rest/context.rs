@@ -1,4 +1,4 @@
-//! What handlers are given: the shared context, and the request.
+//! The shared context and the request types that handlers receive.
 
 use std::sync::Arc;
 
@@ -15,29 +15,29 @@ use super::route::Target;
 use crate::access::{Caller, Guard};
 use crate::write::Writer;
 
-/// What the handlers of every HTTP API work with.
+/// The services shared by the handlers of every HTTP API.
 #[derive(Debug, Clone)]
 pub struct RestContext {
-    /// The replicated state.
+    /// Reads the replicated state and submits commands.
     pub driver: Driver,
-    /// Objects as they are shown.
+    /// The cache of rendered objects.
     pub feed: Arc<Feed>,
-    /// What changes them.
+    /// Creates, changes and deletes objects.
     pub writer: Writer,
-    /// Who hears of changes.
+    /// Notifies watchers of changes.
     pub hub: Arc<Hub>,
-    /// Logs, programs and ports of replicas.
+    /// Calls agents for the logs, processes and ports of replicas.
     pub calls: Arc<AgentCalls>,
-    /// Who may do what.
+    /// Authenticates callers.
     pub guard: Arc<Guard>,
-    /// How other members are reached.
+    /// Connects to other members.
     pub dial: Dial,
-    /// Where connections that go on are looked after.
+    /// Runs the background tasks of streaming responses.
     pub tasks: Tasks,
 }
 
 /// An authenticated request whose body has been read.
-pub struct Received {
+pub struct ReceivedRequest {
     pub caller: Caller,
     pub method: Method,
     /// The path, with its query.
@@ -48,11 +48,11 @@ pub struct Received {
     pub is_forwarded: bool,
 }
 
-impl Received {
-    /// Reads the body of a request. That of a GET request is ignored.
+impl ReceivedRequest {
+    /// Reads the body of a request. The body of a GET request is ignored.
     ///
     /// # Errors
-    /// When the body breaks off or is larger than `max_bytes`.
+    /// When the body cannot be read or is larger than `max_bytes`.
     pub async fn read(
         caller: Caller,
         request: Request,
@@ -74,7 +74,7 @@ impl Received {
         })
     }
 
-    /// The path without its query.
+    /// Returns the path without its query.
     #[must_use]
     pub fn path(&self) -> &str {
         self.target.split_once('?').map_or(&self.target, |(path, _)| path)

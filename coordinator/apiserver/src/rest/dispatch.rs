@@ -10,25 +10,28 @@ use muster_kinds::{Resource, Source};
 use tokio_stream::StreamExt as _;
 
 use super::access::{self, require};
-use super::answer::{self, Answer};
-use super::context::{Received, ResourceRequest, RestContext};
+use super::context::{ReceivedRequest, ResourceRequest, RestContext};
+use super::response::{self, HttpResponse};
 use super::route::{self, Target};
 use super::{eviction, forward, log, nodes, read, review, scale, schemas, tokens, watch, write};
-use crate::access::Wish;
+use crate::access::AccessRequest;
 
-/// Answers a request, or lets the leader answer it.
+/// Handles a request, or forwards it to the leader.
 ///
 /// # Errors
-/// The refusal that the client should get.
-pub async fn respond(context: &RestContext, received: Received) -> Result<Answer, ApiStatus> {
+/// The status to return to the client.
+pub async fn respond(
+    context: &RestContext,
+    received: ReceivedRequest,
+) -> Result<HttpResponse, ApiStatus> {
     let (path, query) = received.target.split_once('?').unwrap_or((&received.target, ""));
     let path = path.trim_end_matches('/');
     let query = Query::parse(query);
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     if received.method == Method::GET
-        && let Some(answer) = described(&segments, &received.headers)
+        && let Some(response) = discovery(&segments, &received.headers)
     {
-        return answer;
+        return response;
     }
     let (group, version, rest) = match &segments[..] {
         ["api", version, rest @ ..] => ("", *version, rest),
@@ -38,22 +41,22 @@ pub async fn respond(context: &RestContext, received: Received) -> Result<Answer
     let target = route::target(group, version, rest)?;
     let is_review = target.source() == Source::Reviews;
     if !is_review && let Some(leader) = forward::destination(context, &received) {
-        // A stream that breaks off ends, as it would on a connection to the leader itself.
-        let answer = forward::to_leader(context, &leader, received).await?;
-        return Ok(
-            answer.map(|body| Body::from_stream(body.into_data_stream().take_while(Result::is_ok)))
-        );
+        // If the leader's stream fails, end the body, as a direct connection to the leader would.
+        let response = forward::to_leader(context, &leader, received).await?;
+        return Ok(response
+            .map(|body| Body::from_stream(body.into_data_stream().take_while(Result::is_ok))));
     }
-    let Received { caller, method, headers, bytes, .. } = received;
-    let asked = ResourceRequest { caller, target, query, headers, bytes };
+    let ReceivedRequest { caller, method, headers, bytes, .. } = received;
+    let request = ResourceRequest { caller, target, query, headers, bytes };
     if method == Method::GET || is_review {
-        return resource(context, &method, asked).await;
+        return handle_resource(context, &method, request).await;
     }
-    let (target, user) = (asked.target.clone(), access::user(&asked.caller));
-    let is_dry = asked.query.get("dryRun").is_some();
-    let answer = resource(context, &method, asked).await;
-    let code = answer.as_ref().map_or_else(ApiStatus::code, |answer| answer.status().as_u16());
-    // Who changed what, or tried to.
+    let (target, user) = (request.target.clone(), access::user(&request.caller));
+    let is_dry_run = request.query.get("dryRun").is_some();
+    let response = handle_resource(context, &method, request).await;
+    let code =
+        response.as_ref().map_or_else(ApiStatus::code, |response| response.status().as_u16());
+    // Audit every attempted change, including those that fail.
     tracing::info!(
         target: "audit",
         user,
@@ -61,34 +64,34 @@ pub async fn respond(context: &RestContext, received: Received) -> Result<Answer
         resource = target.info().qualified(),
         namespace = target.namespace_text(),
         name = target.name,
-        part = target.part,
-        dry_run = is_dry,
+        part = target.subresource,
+        dry_run = is_dry_run,
         code,
     );
-    answer
+    response
 }
 
-/// Discovery and schemas.
-fn described(segments: &[&str], headers: &HeaderMap) -> Option<Result<Answer, ApiStatus>> {
+/// Serves the discovery and OpenAPI paths. Returns `None` for other paths.
+fn discovery(segments: &[&str], headers: &HeaderMap) -> Option<Result<HttpResponse, ApiStatus>> {
     let infos = Resource::infos();
-    let wants_all = read::accepted(headers).any(|parameters| {
+    let wants_aggregated = read::accepted(headers).any(|parameters| {
         parameters.contains(&"as=APIGroupDiscoveryList") && parameters.contains(&"v=v2")
     });
-    let all = |core| {
-        answer::bytes(200, AGGREGATED_CONTENT_TYPE, aggregated(infos, core).to_string().into())
+    let aggregated_response = |core| {
+        response::bytes(200, AGGREGATED_CONTENT_TYPE, aggregated(infos, core).to_string().into())
     };
-    let found = |value: Option<serde_json::Value>| {
-        value.map(|value| answer::json(200, &value)).ok_or_else(ApiStatus::no_such_resource)
+    let json_or_not_found = |value: Option<serde_json::Value>| {
+        value.map(|value| response::json(200, &value)).ok_or_else(ApiStatus::no_such_resource)
     };
     Some(match segments {
-        ["api"] if wants_all => Ok(all(true)),
-        ["apis"] if wants_all => Ok(all(false)),
-        ["api"] => Ok(answer::json(200, &api_versions())),
-        ["apis"] => Ok(answer::json(200, &group_list(infos))),
-        ["api", version] => found(resource_list(infos, "", version)),
-        ["apis", name] => found(group(infos, name)),
-        ["apis", group, version] => found(resource_list(infos, group, version)),
-        ["openapi", "v2"] => Ok(answer::bytes(200, OPENAPI_V2, openapi_v2())),
+        ["api"] if wants_aggregated => Ok(aggregated_response(true)),
+        ["apis"] if wants_aggregated => Ok(aggregated_response(false)),
+        ["api"] => Ok(response::json(200, &api_versions())),
+        ["apis"] => Ok(response::json(200, &group_list(infos))),
+        ["api", version] => json_or_not_found(resource_list(infos, "", version)),
+        ["apis", name] => json_or_not_found(group(infos, name)),
+        ["apis", group, version] => json_or_not_found(resource_list(infos, group, version)),
+        ["openapi", "v2"] => Ok(response::bytes(200, OPENAPI_V2, openapi_v2())),
         ["openapi", "v3"] => Ok(schemas::root()),
         ["openapi", "v3", "api", version] => schemas::document("", version),
         ["openapi", "v3", "apis", group, version] => schemas::document(group, version),
@@ -96,19 +99,19 @@ fn described(segments: &[&str], headers: &HeaderMap) -> Option<Result<Answer, Ap
     })
 }
 
-async fn resource(
+async fn handle_resource(
     context: &RestContext,
     method: &Method,
-    asked: ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let (target, info) = (&asked.target, asked.target.info());
-    let watches = asked.query.flag("watch") && target.is_collection();
+    request: ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let (target, info) = (&request.target, request.target.info());
+    let is_watch = request.query.flag("watch") && target.is_collection();
     let verb = match (method, target.is_collection()) {
-        (&Method::GET, true) if watches => "watch",
+        (&Method::GET, true) if is_watch => "watch",
         (&Method::GET, true) => "list",
         (&Method::GET, false) => "get",
         (&Method::POST, true) => "create",
-        (&Method::POST, false) if !target.part.is_empty() => "create",
+        (&Method::POST, false) if !target.subresource.is_empty() => "create",
         (&Method::PUT, false) => "update",
         (&Method::PATCH, false) => "patch",
         (&Method::DELETE, true) => "deletecollection",
@@ -117,7 +120,7 @@ async fn resource(
     };
     if target.source() == Source::Reviews {
         return if verb == "create" {
-            review::create(context, &asked)
+            review::create(context, &request)
         } else {
             Err(not_allowed(method, target))
         };
@@ -125,44 +128,51 @@ async fn resource(
     if target.namespace.is_none() && info.namespaced && verb == "create" {
         return Err(not_allowed(method, target));
     }
-    // Who may look into a namespace may look at it.
-    let own = muster_model::Namespace::new(target.name.as_str()).ok();
+    // A user who may read within a namespace may also read the namespace object.
+    let named_namespace = muster_model::Namespace::new(target.name.as_str()).ok();
     let namespace = match target.source() {
-        Source::Namespaces if method == Method::GET => own.as_ref(),
+        Source::Namespaces if method == Method::GET => named_namespace.as_ref(),
         _ => target.namespace.as_ref(),
     };
-    // A list or a watch of one name is about that object.
-    let selector = asked.query.get("fieldSelector").filter(|_| matches!(verb, "list" | "watch"));
+    // A list or watch that selects a single name is authorized for that object.
+    let selector = request.query.get("fieldSelector").filter(|_| matches!(verb, "list" | "watch"));
     let selector = selector.and_then(|text| FieldSelector::parse(text).ok());
-    let name = selector.as_ref().and_then(|one| one.get("metadata.name")).unwrap_or(&target.name);
-    let wish = Wish { resource: target.resource, name, part: &target.part, verb, namespace };
-    require(&asked.caller, wish)?;
-    let can = |verb| info.verbs.contains(&verb);
-    match (verb, target.source(), &*target.part) {
-        ("get", _, "log") => log::log(context, &asked).await,
-        ("get", _, "scale") => scale::get(context, &asked).await,
-        ("update", _, "scale") => scale::replace(context, &asked).await,
-        ("patch", _, "scale") => scale::patch(context, &asked).await,
-        ("get", ..) => read::get(context, &asked).await,
-        ("list", ..) => read::list(context, &asked).await,
-        ("watch", ..) => watch::watch(context, asked).await,
-        ("patch", Source::Nodes, "") => nodes::patch(context, &asked).await,
-        ("create", Source::Pods, "eviction") => eviction::create(context, &asked).await,
-        ("create", Source::Stored, "token") => tokens::create(context, &asked).await,
-        ("create", _, "") if can(Verb::Create) => write::create(context, &asked).await,
-        ("update", _, "") if can(Verb::Update) => write::replace(context, &asked).await,
-        ("patch", _, "") if can(Verb::Patch) => write::patch(context, &asked).await,
-        ("delete", _, "") if can(Verb::Delete) => write::delete(context, &asked).await,
-        ("deletecollection", _, "") if can(Verb::DeleteCollection) => {
-            write::delete_all(context, &asked).await
+    let name =
+        selector.as_ref().and_then(|fields| fields.get("metadata.name")).unwrap_or(&target.name);
+    let access_request = AccessRequest {
+        resource: target.resource,
+        name,
+        subresource: &target.subresource,
+        verb,
+        namespace,
+    };
+    require(&request.caller, access_request)?;
+    let supports = |verb| info.verbs.contains(&verb);
+    match (verb, target.source(), &*target.subresource) {
+        ("get", _, "log") => log::log(context, &request).await,
+        ("get", _, "scale") => scale::get(context, &request).await,
+        ("update", _, "scale") => scale::replace(context, &request).await,
+        ("patch", _, "scale") => scale::patch(context, &request).await,
+        ("get", ..) => read::get(context, &request).await,
+        ("list", ..) => read::list(context, &request).await,
+        ("watch", ..) => watch::watch(context, request).await,
+        ("patch", Source::Nodes, "") => nodes::patch(context, &request).await,
+        ("create", Source::Pods, "eviction") => eviction::create(context, &request).await,
+        ("create", Source::Stored, "token") => tokens::create(context, &request).await,
+        ("create", _, "") if supports(Verb::Create) => write::create(context, &request).await,
+        ("update", _, "") if supports(Verb::Update) => write::replace(context, &request).await,
+        ("patch", _, "") if supports(Verb::Patch) => write::patch(context, &request).await,
+        ("delete", _, "") if supports(Verb::Delete) => write::delete(context, &request).await,
+        ("deletecollection", _, "") if supports(Verb::DeleteCollection) => {
+            write::delete_all(context, &request).await
         }
         _ => Err(not_allowed(method, target)),
     }
 }
 
 fn not_allowed(method: &Method, target: &Target) -> ApiStatus {
-    let message = match (target.source(), &*target.part) {
-        (_, "status") => "Muster alone writes the status of what it runs".into(),
+    let message = match (target.source(), &*target.subresource) {
+        (_, "status") => "the status is read-only: only Muster updates it".into(),
         _ => format!("{method} is not allowed on {}", target.info().qualified()),
     };
     ApiStatus::new(StatusReason::MethodNotAllowed, message).about(target.info(), &target.name)

@@ -1,7 +1,7 @@
-//! `pods/eviction`: what `kubectl drain` asks for.
+//! `pods/eviction`, which `kubectl drain` uses.
 //!
-//! A gang leaves as a whole, so that the eviction of one of its pods is that of all; the others find it done. A pod that is a job
-//! of its own is deleted, as one without a controller is by Kubernetes.
+//! Evicting one pod evicts its whole gang, so later evictions of the other pods have nothing left
+//! to do. A standalone pod is deleted, as Kubernetes does with a pod that has no controller.
 
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_driver::DriverError;
@@ -9,55 +9,57 @@ use muster_model::{JobId, Millis, Reason, Uid};
 use muster_state::{Body, EvictGang};
 use serde_json::{Value, json};
 
-use super::answer::{self, Answer, driver_status};
 use super::body;
 use super::context::{ResourceRequest, RestContext};
-use super::read::entry;
-use super::refused::refused;
-use super::write::{is_dry, sent_as, uid};
+use super::read::target_entry;
+use super::response::{self, HttpResponse, driver_status};
+use super::write::{expect_kind, is_dry_run, uid};
+use super::write_status::write_error_status;
 use crate::write::{Deletion, Propagation};
 
 pub(super) async fn create(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let sent = body::object(&asked.headers, &asked.bytes)?;
-    let eviction = sent_as(sent, "policy/v1", "Eviction")?;
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let body_object = body::object(&request.headers, &request.bytes)?;
+    let eviction = expect_kind(body_object, "policy/v1", "Eviction")?;
     let options = &eviction["deleteOptions"];
-    let pod = entry(context, asked).await?;
-    let dry = is_dry(asked)? || options["dryRun"].as_array().is_some_and(|all| !all.is_empty());
-    let done = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
-    // One that has no place has nothing to leave.
-    let node = pod.object["spec"]["nodeName"].as_str().filter(|_| !dry);
-    let Some(node) = node else { return Ok(answer::json(201, &done)) };
+    let pod = target_entry(context, request).await?;
+    let dry_run = is_dry_run(request)?
+        || options["dryRun"].as_array().is_some_and(|values| !values.is_empty());
+    let success =
+        json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
+    // A pod that has not been placed needs no eviction.
+    let node = pod.object["spec"]["nodeName"].as_str().filter(|_| !dry_run);
+    let Some(node) = node else { return Ok(response::json(201, &success)) };
     let Some(replica) = pod.replica else {
-        delete_pod(context, asked, &pod.object, grace_of(options)).await?;
-        return Ok(answer::json(201, &done));
+        delete_pod(context, request, &pod.object, grace_of(options)).await?;
+        return Ok(response::json(201, &success));
     };
     evict(context, replica.job, node, options).await.map_err(|error| match error {
-        // Clients try again by themselves, until it has ended.
+        // Clients retry on this status until the job has finished.
         DriverError::Rejected(reason @ Reason::NotToRestart { .. }) => {
             let message = format!("Cannot evict pod: {reason}");
             let mut status = ApiStatus::new(StatusReason::TooManyRequests, message);
             status.details.causes = Vec::new();
-            status.about(asked.target.info(), &asked.target.name)
+            status.about(request.target.info(), &request.target.name)
         }
         other => driver_status(&other),
     })?;
-    Ok(answer::json(201, &done))
+    Ok(response::json(201, &success))
 }
 
-/// Deletes a pod that is a job of its own.
+/// Deletes a standalone pod.
 async fn delete_pod(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     pod: &Value,
     grace: Option<Millis>,
 ) -> Result<(), ApiStatus> {
     let deletion = Deletion {
-        resource: asked.target.resource,
-        namespace: asked.target.namespace_text().to_owned(),
-        name: asked.target.name.clone(),
+        resource: request.target.resource,
+        namespace: request.target.namespace_text().to_owned(),
+        name: request.target.name.clone(),
         uid: Some(Uid(uid(pod).to_owned())),
         unchanged_since: None,
         propagation: Propagation::Background,
@@ -65,7 +67,9 @@ async fn delete_pod(
         dry_run: false,
     };
     let deleted = context.writer.delete(None, &deletion).await;
-    deleted.map(drop).map_err(|error| refused(asked.target.info(), &asked.target.name, error))
+    deleted
+        .map(drop)
+        .map_err(|error| write_error_status(request.target.info(), &request.target.name, error))
 }
 
 async fn evict(

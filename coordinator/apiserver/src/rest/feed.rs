@@ -1,8 +1,9 @@
-//! Follows the replicated state and keeps every object as it is shown.
+//! Follows the replicated state and caches the rendered form of every object.
 //!
-//! Only the leader has a feed: only it knows why gangs wait. It begins when somebody first asks for an object: to render each
-//! change for nobody would cost as much as to commit it. A member that comes to lead builds it from the state, and watches
-//! that were open elsewhere find that their versions are too old, list again, and go on.
+//! Only the leader runs a feed, because only it knows why jobs are waiting. The feed starts on the
+//! first read, since rendering a change costs about as much as committing it. A new leader rebuilds
+//! the feed from the state; clients that were watching the old leader find that their versions have
+//! expired, list again, and resume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -15,34 +16,34 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use super::history::{History, Key};
-use super::render::{self, PodsBasis, Shown};
+use super::render::{self, PodInputs, RenderedObject};
 use crate::objects::implied_namespace;
 use crate::pending::PendingReasons;
 use muster_driver::{Driver, DriverError};
 
-/// See the module's documentation.
+/// The cache of rendered objects that serves gets, lists and watches.
 #[derive(Debug)]
 pub struct Feed {
     driver: Driver,
     hub: Arc<Hub>,
     waits: Arc<PendingReasons>,
     cluster: String,
-    /// None while this member does not lead.
+    /// `None` while this member is not the leader or the feed has not started.
     history: Mutex<Option<History>>,
-    /// Somebody waits for what is applied.
-    poke: Notify,
-    /// What the pods of each job were shown with last. See [`render::pods_basis`].
-    bases: Arc<Mutex<BTreeMap<JobId, PodsBasis>>>,
-    /// Counts what has been taken up. Whoever waits looks again.
-    moved: watch::Sender<u64>,
+    /// Notified when a reader is waiting, which starts the feed.
+    reader_waiting: Notify,
+    /// The inputs with which each job's pods were last rendered. See [`render::pod_inputs`].
+    pod_inputs: Arc<Mutex<BTreeMap<JobId, PodInputs>>>,
+    /// Incremented after each update of the history, to wake up readers.
+    updates: watch::Sender<u64>,
 }
 
-/// The record that an object shows.
+/// The record from which an object is rendered.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Job(JobId),
     Pod(ReplicaId),
-    /// Why the job waits.
+    /// The event that explains why a job is waiting.
     Wait(JobId),
     Node(NodeId),
     Event((JobId, EventId)),
@@ -50,50 +51,51 @@ enum Origin {
     Object(ObjectKey),
 }
 
-/// Where each record was shown last.
-type Memory = BTreeMap<Origin, Key>;
+/// The history key under which each record was last rendered.
+type KeysByOrigin = BTreeMap<Origin, Key>;
 
-/// What was made of a state.
-struct Rendered {
+/// The objects rendered from one state.
+struct RenderBatch {
     state: Arc<State>,
-    /// Jobs before their pods.
-    shown: Vec<(Origin, Option<Shown>)>,
+    /// Jobs precede their pods. `None` marks a removed record.
+    rendered: Vec<(Origin, Option<RenderedObject>)>,
     namespaces: BTreeSet<String>,
 }
 
-/// Forgets what is gone, and says where it was shown.
-fn forget(memory: &mut Memory, rendered: &Rendered) -> Vec<Key> {
-    let mut gone = Vec::new();
-    for (origin, _) in rendered.shown.iter().filter(|(_, shown)| shown.is_none()) {
-        gone.extend(memory.remove(origin));
+/// Drops removed records from `keys`, including the pods of removed jobs, and returns their
+/// history keys.
+fn take_removed(keys: &mut KeysByOrigin, batch: &RenderBatch) -> Vec<Key> {
+    let mut removed = Vec::new();
+    for (origin, _) in batch.rendered.iter().filter(|(_, rendered)| rendered.is_none()) {
+        removed.extend(keys.remove(origin));
         if let Origin::Job(job) = origin {
             let rank = |rank| Origin::Pod(ReplicaId { job: *job, rank: Rank(rank) });
-            let pods = memory.range(rank(0)..=rank(u32::MAX)).map(|(origin, _)| origin.clone());
+            let pods = keys.range(rank(0)..=rank(u32::MAX)).map(|(origin, _)| origin.clone());
             let pods: Vec<Origin> = pods.collect();
-            gone.extend(pods.iter().filter_map(|origin| memory.remove(origin)));
+            removed.extend(pods.iter().filter_map(|origin| keys.remove(origin)));
         }
     }
-    gone
+    removed
 }
 
 impl Feed {
-    /// A feed that renders nothing yet.
+    /// Creates a feed that has not started yet.
     #[must_use]
     pub fn new(driver: Driver, hub: Arc<Hub>, waits: Arc<PendingReasons>, cluster: String) -> Self {
-        let moved = watch::Sender::new(0);
+        let updates = watch::Sender::new(0);
         Self {
             driver,
             hub,
             waits,
             cluster,
             history: Mutex::new(None),
-            poke: Notify::new(),
-            bases: Arc::default(),
-            moved,
+            reader_waiting: Notify::new(),
+            pod_inputs: Arc::default(),
+            updates,
         }
     }
 
-    /// Follows the state for ever.
+    /// Runs the feed whenever this member is the leader.
     ///
     /// # Errors
     /// When the coordinator stops.
@@ -101,7 +103,7 @@ impl Feed {
         loop {
             self.driver.leads().await?;
             tokio::select! {
-                () = self.poke.notified() => {}
+                () = self.reader_waiting.notified() => {}
                 deposed = self.driver.deposed() => match deposed {
                     DriverError::Stopping => return Err(DriverError::Stopping),
                     _ => continue,
@@ -111,30 +113,30 @@ impl Feed {
                 return Err(error);
             }
             *self.lock() = None;
-            self.moved.send_modify(|count| *count += 1);
+            self.updates.send_modify(|count| *count += 1);
         }
     }
 
     async fn lead(&self) -> Result<(), DriverError> {
         let inbox = self.hub.attach_feed();
-        let led = self.follow(&inbox).await;
-        // Else changes would pile up in it, which are told to everybody.
+        let result = self.follow(&inbox).await;
+        // Otherwise the hub would keep filling an inbox that has no reader.
         self.hub.detach_feed();
-        led
+        result
     }
 
     async fn follow(&self, details: &Arc<Inbox<BTreeSet<JobId>>>) -> Result<(), DriverError> {
-        let mut memory = Memory::default();
+        let mut keys = KeysByOrigin::default();
         let mut states = self.driver.states();
-        self.bases.lock().clear();
-        let everything = self.render(self.driver.snapshot().await?, None, BTreeSet::new()).await?;
-        let mut seen = Arc::clone(&everything.state);
-        let mut history = History::new(seen.applied().0);
-        aside(everything.shown.len(), || {
-            self.take_up(&mut history, &mut memory, everything, true);
+        self.pod_inputs.lock().clear();
+        let initial = self.render(self.driver.snapshot().await?, None, BTreeSet::new()).await?;
+        let mut previous = Arc::clone(&initial.state);
+        let mut history = History::new(previous.applied().0);
+        run_blocking_if_large(initial.rendered.len(), || {
+            self.apply_batch(&mut history, &mut keys, initial, true);
         });
         *self.lock() = Some(history);
-        self.moved.send_modify(|count| *count += 1);
+        self.updates.send_modify(|count| *count += 1);
         loop {
             tokio::select! {
                 changed = states.changed() => changed.map_err(|_| DriverError::Stopping)?,
@@ -142,65 +144,72 @@ impl Feed {
                 _ = self.driver.deposed() => return Ok(()),
             }
             let state = Arc::clone(&states.borrow_and_update());
-            let rendered = self.render(state, Some(seen), details.take_now()).await?;
-            seen = Arc::clone(&rendered.state);
-            aside(rendered.shown.len(), || {
+            let batch = self.render(state, Some(previous), details.take_now()).await?;
+            previous = Arc::clone(&batch.state);
+            run_blocking_if_large(batch.rendered.len(), || {
                 if let Some(history) = self.lock().as_mut() {
-                    self.take_up(history, &mut memory, rendered, false);
+                    self.apply_batch(history, &mut keys, batch, false);
                 }
             });
-            self.moved.send_modify(|count| *count += 1);
+            self.updates.send_modify(|count| *count += 1);
         }
     }
 
-    /// Renders what differs from an older state, or everything, where nothing else waits: it may take seconds.
+    /// Renders the records that differ from `older`, or all records without it. This can take
+    /// seconds, so all but small changes are rendered on a blocking thread.
     async fn render(
         &self,
         state: Arc<State>,
         older: Option<Arc<State>>,
         details: BTreeSet<JobId>,
-    ) -> Result<Rendered, DriverError> {
-        let (waits, bases) = (Arc::clone(&self.waits), Arc::clone(&self.bases));
-        let is_at_once =
-            details.is_empty() && older.as_ref().is_some_and(|one| is_little(one, &state));
+    ) -> Result<RenderBatch, DriverError> {
+        let (waits, pod_inputs) = (Arc::clone(&self.waits), Arc::clone(&self.pod_inputs));
+        let is_inline = details.is_empty()
+            && older.as_ref().is_some_and(|older| is_small_change(older, &state));
         let render = move || {
-            let mut changed = Changed::between(older.as_deref(), &state);
+            let mut changed = ChangedRecords::between(older.as_deref(), &state);
             changed.jobs.extend(details);
-            let (shown, namespaces) = render(&state, &waits, changed, &mut bases.lock());
-            Rendered { state, shown, namespaces }
+            let (rendered, namespaces) = render(&state, &waits, changed, &mut pod_inputs.lock());
+            RenderBatch { state, rendered, namespaces }
         };
-        if is_at_once {
+        if is_inline {
             return Ok(render());
         }
         tokio::task::spawn_blocking(render).await.map_err(|_| DriverError::Stopping)
     }
 
-    fn take_up(&self, history: &mut History, memory: &mut Memory, rendered: Rendered, first: bool) {
-        history.reached(rendered.state.applied().0);
-        // First: what is new may have the name of something that is gone.
-        forget(memory, &rendered).iter().for_each(|key| history.remove(key));
-        let mut put = |shown: Shown| {
-            let Shown { key, object, replica } = shown;
-            if first {
+    fn apply_batch(
+        &self,
+        history: &mut History,
+        keys: &mut KeysByOrigin,
+        batch: RenderBatch,
+        is_initial: bool,
+    ) {
+        history.advance_to(batch.state.applied().0);
+        // Remove first, because a new object may reuse the name of a removed one.
+        take_removed(keys, &batch).iter().for_each(|key| history.remove(key));
+        let mut put = |rendered: RenderedObject| {
+            let RenderedObject { key, object, replica } = rendered;
+            if is_initial {
                 history.load(key.clone(), object, replica);
             } else {
                 history.put(key.clone(), object, replica);
             }
             key
         };
-        if first {
-            // Before those of the same name that were made.
-            render::all_shipped().for_each(|shown| drop(put(shown)));
+        if is_initial {
+            // Load built-in objects first, so that stored objects of the same name replace them.
+            render::all_shipped().for_each(|rendered| drop(put(rendered)));
         }
-        for (origin, shown) in rendered.shown {
-            if let Some(shown) = shown {
-                memory.insert(origin, put(shown));
+        for (origin, rendered) in batch.rendered {
+            if let Some(rendered) = rendered {
+                keys.insert(origin, put(rendered));
             }
         }
         let resource = render::namespaces();
-        for name in rendered.namespaces {
+        for name in batch.namespaces {
             let key = (resource, String::new(), name);
-            // One that was made is there already.
+            // An explicitly created namespace is already in the history.
             if history.get(&key).is_none() {
                 let object = implied_namespace(resource, &key.2, &self.cluster);
                 history.put(key, object, None);
@@ -211,79 +220,82 @@ impl Feed {
     fn lock(&self) -> MutexGuard<'_, Option<History>> {
         match self.history.try_lock() {
             Some(history) => history,
-            // Many objects may just be taken up: other tasks leave this thread meanwhile.
+            // The lock may be held for a large update, so let other tasks move off this thread.
             None => tokio::task::block_in_place(|| self.history.lock()),
         }
     }
 
-    /// Looks at the objects; everything that was acknowledged before is in.
+    /// Reads the history once it includes every acknowledged write.
     ///
     /// # Errors
-    /// When this member does not lead.
+    /// When this member is not the leader.
     pub(super) async fn read<T>(&self, read: impl FnOnce(&History) -> T) -> Result<T, DriverError> {
         let index = self.driver.read_linearizable(|state| state.applied()).await?;
         self.read_from(index, read).await
     }
 
-    /// As [`Feed::read`], with everything up to an entry that this member has applied.
+    /// Like [`Feed::read`], but waits only for `index`, which this member has already applied.
     ///
     /// # Errors
-    /// When this member does not lead.
+    /// When this member is not the leader.
     pub(super) async fn read_from<T>(
         &self,
         Index(index): Index,
         read: impl FnOnce(&History) -> T,
     ) -> Result<T, DriverError> {
-        let mut moved = self.moved.subscribe();
+        let mut updates = self.updates.subscribe();
         loop {
-            moved.borrow_and_update();
+            updates.borrow_and_update();
             if let Some(history) = self.lock().as_ref().filter(|history| history.applied() >= index)
             {
                 return Ok(read(history));
             }
-            // There may be no feed yet.
-            self.poke.notify_one();
+            // The feed may not have started yet.
+            self.reader_waiting.notify_one();
             tokio::select! {
-                // The sender lives as long as this.
-                _ = moved.changed() => {}
+                // This cannot fail, because `self` owns the sender.
+                _ = updates.changed() => {}
                 deposed = self.driver.deposed() => return Err(deposed),
             }
         }
     }
 
-    /// As [`Feed::read`], for a walk over many objects, during which other tasks leave this thread.
+    /// Like [`Feed::read`], for long scans. Other tasks move off this thread meanwhile.
     ///
     /// # Errors
-    /// When this member does not lead.
+    /// When this member is not the leader.
     pub(super) async fn scan<T>(&self, read: impl FnOnce(&History) -> T) -> Result<T, DriverError> {
         self.read(|history| tokio::task::block_in_place(|| read(history))).await
     }
 
-    /// Looks at the objects as they are here; none while this member does not lead.
+    /// Reads the history without waiting for recent writes. Returns `None` if the feed is
+    /// not running.
     pub(super) fn peek<T>(&self, read: impl FnOnce(&History) -> T) -> Option<T> {
         self.lock().as_ref().map(read)
     }
 
-    /// Tells whenever something may have changed.
-    pub(super) fn moved(&self) -> watch::Receiver<u64> {
-        self.moved.subscribe()
+    /// Returns a receiver that is notified whenever the history may have changed.
+    pub(super) fn updates(&self) -> watch::Receiver<u64> {
+        self.updates.subscribe()
     }
 }
 
-/// So many objects take long enough to hold up what else a thread has to do, such as messages between members.
-const MANY: usize = 1000;
+/// Processing this many objects would delay the thread's other tasks, such as messages
+/// between members.
+const BLOCKING_THRESHOLD: usize = 1000;
 
-/// Does something with so many objects. Where that takes long, other tasks leave this thread first.
-pub(super) fn aside<T>(objects: usize, work: impl FnOnce() -> T) -> T {
-    if objects < MANY { work() } else { tokio::task::block_in_place(work) }
+/// Runs `work` on a number of objects. If there are many, other tasks move off this thread first.
+pub(super) fn run_blocking_if_large<T>(objects: usize, work: impl FnOnce() -> T) -> T {
+    if objects < BLOCKING_THRESHOLD { work() } else { tokio::task::block_in_place(work) }
 }
 
-/// Whether a state differs from an older one by a few objects that run nothing. To wake a thread for these takes longer than
-/// to render them.
-fn is_little(older: &State, state: &State) -> bool {
-    const FEW: usize = 16;
+/// Returns whether only a few stored objects changed, and no jobs. Rendering those inline is faster
+/// than waking a thread.
+fn is_small_change(older: &State, state: &State) -> bool {
+    const MAX_INLINE_OBJECTS: usize = 16;
     let (old, new) = (older.tables(), state.tables());
-    new.objects.changed_since(&old.objects).take(FEW + 1).count() <= FEW
+    new.objects.changed_since(&old.objects).take(MAX_INLINE_OBJECTS + 1).count()
+        <= MAX_INLINE_OBJECTS
         && new.jobs.changed_since(&old.jobs).next().is_none()
         && new.statuses.changed_since(&old.statuses).next().is_none()
         && new.gangs.changed_since(&old.gangs).next().is_none()
@@ -291,9 +303,9 @@ fn is_little(older: &State, state: &State) -> bool {
         && new.events.changed_since(&old.events).next().is_none()
 }
 
-/// Records that are to be rendered anew, or are gone.
-struct Changed {
-    is_first: bool,
+/// The records that must be rendered again or were removed.
+struct ChangedRecords {
+    is_initial: bool,
     jobs: BTreeSet<JobId>,
     replicas: BTreeSet<ReplicaId>,
     nodes: BTreeSet<NodeId>,
@@ -302,13 +314,13 @@ struct Changed {
     object_events: Vec<(ObjectKey, EventId)>,
 }
 
-impl Changed {
-    /// What differs from an older state; without one, everything.
+impl ChangedRecords {
+    /// Collects the records that differ from `older`, or all records without it.
     fn between(older: Option<&State>, state: &State) -> Self {
         let tables = state.tables();
         let Some(older) = older else {
             return Self {
-                is_first: true,
+                is_initial: true,
                 jobs: tables.jobs.iter().map(|(id, _)| *id).collect(),
                 replicas: BTreeSet::new(),
                 nodes: tables.nodes.iter().map(|(id, _)| *id).collect(),
@@ -324,23 +336,23 @@ impl Changed {
             jobs.chain(tables.gangs.changed_since(&old.gangs)).copied().collect();
         let replicas: BTreeSet<ReplicaId> =
             tables.replicas.changed_since(&old.replicas).copied().collect();
-        // A node is shown with what is free there.
-        let places = |state: &State| {
+        // A node shows its free resources, which change with its replicas.
+        let nodes_of_replicas = |state: &State| {
             let node = |id: &ReplicaId| state.replica(*id).map(|replica| replica.node);
             replicas.iter().filter_map(node).collect::<Vec<_>>()
         };
         let mut nodes: BTreeSet<NodeId> = tables.nodes.changed_since(&old.nodes).copied().collect();
-        nodes.extend(places(older));
-        nodes.extend(places(state));
+        nodes.extend(nodes_of_replicas(older));
+        nodes.extend(nodes_of_replicas(state));
         let mut objects: BTreeSet<ObjectKey> =
             tables.objects.changed_since(&old.objects).cloned().collect();
-        // What jobs come to is shown with the quotas of their namespaces.
+        // A quota shows the usage of the jobs in its namespace.
         let namespace = |id: &JobId| Some(&state.job(*id).or(older.job(*id))?.key.namespace);
         let namespaces: BTreeSet<_> = jobs.iter().filter_map(namespace).collect();
         let quotas = namespaces.into_iter().flat_map(|namespace| state.quotas(namespace.as_str()));
         objects.extend(quotas.map(|(key, _)| key.clone()));
         Self {
-            is_first: false,
+            is_initial: false,
             jobs,
             replicas,
             nodes,
@@ -358,50 +370,57 @@ impl Changed {
 fn render(
     state: &State,
     waits: &PendingReasons,
-    changed: Changed,
-    bases: &mut BTreeMap<JobId, PodsBasis>,
-) -> (Vec<(Origin, Option<Shown>)>, BTreeSet<String>) {
-    let Changed { is_first, mut jobs, mut replicas, nodes, events, objects, object_events } =
-        changed;
-    let (mut shown, mut namespaces) = (Vec::new(), BTreeSet::new());
-    if is_first {
+    changed: ChangedRecords,
+    pod_inputs: &mut BTreeMap<JobId, PodInputs>,
+) -> (Vec<(Origin, Option<RenderedObject>)>, BTreeSet<String>) {
+    let ChangedRecords {
+        is_initial,
+        mut jobs,
+        mut replicas,
+        nodes,
+        events,
+        objects,
+        object_events,
+    } = changed;
+    let (mut rendered, mut namespaces) = (Vec::new(), BTreeSet::new());
+    if is_initial {
         namespaces.insert("default".to_owned());
     }
-    // A job that is a pod shows what its replica does.
+    // A standalone pod shows the status of its replica.
     jobs.extend(replicas.iter().map(|id| id.job).filter(|id| render::is_pod(state, *id)));
     for id in jobs {
         let object = render::job(state, id);
-        let basis = render::pods_basis(state, waits, id);
-        if let Some((job, basis)) = object.as_ref().zip(basis) {
+        let inputs = render::pod_inputs(state, waits, id);
+        if let Some((job, inputs)) = object.as_ref().zip(inputs) {
             namespaces.insert(job.key.1.clone());
-            if bases.get(&id) != Some(&basis) {
-                // A gang that has shrunk had more pods.
-                let size = bases.get(&id).map_or(0, |old| old.size).max(basis.size);
+            if pod_inputs.get(&id) != Some(&inputs) {
+                // If the gang has shrunk, its former pods must be removed too.
+                let size = pod_inputs.get(&id).map_or(0, |old| old.size).max(inputs.size);
                 replicas.extend((0..size).map(|rank| ReplicaId { job: id, rank: Rank(rank) }));
-                bases.insert(id, basis);
+                pod_inputs.insert(id, inputs);
             }
         } else {
-            bases.remove(&id);
+            pod_inputs.remove(&id);
         }
-        shown.push((Origin::Job(id), object));
-        shown.push((Origin::Wait(id), render::waiting(state, waits, id)));
+        rendered.push((Origin::Job(id), object));
+        rendered.push((Origin::Wait(id), render::waiting(state, waits, id)));
     }
     let pods = replicas.into_iter().map(|id| (Origin::Pod(id), render::pod(state, waits, id)));
-    shown.extend(pods);
+    rendered.extend(pods);
     let nodes = nodes.into_iter().map(|id| (Origin::Node(id), render::node(state, id)));
-    shown.extend(nodes);
+    rendered.extend(nodes);
     let events = events.into_iter().map(|id| (Origin::Event(id), render::event(state, id)));
-    shown.extend(events);
+    rendered.extend(events);
     for key in objects {
         let object = render::object(state, &key).or_else(|| render::shipped(&key));
         if object.is_some() && !key.namespace.is_empty() {
             namespaces.insert(key.namespace.clone());
         }
-        shown.push((Origin::Object(key), object));
+        rendered.push((Origin::Object(key), object));
     }
     for id in object_events {
         let object = render::object_event(state, &id);
-        shown.push((Origin::ObjectEvent(id), object));
+        rendered.push((Origin::ObjectEvent(id), object));
     }
-    (shown, namespaces)
+    (rendered, namespaces)
 }

@@ -1,5 +1,5 @@
-//! Requests that come to a member that does not lead go on to the one that does, and its answers come back: clients
-//! know one address.
+//! Forwards requests from a follower to the leader and relays the responses, so that clients need
+//! only one address.
 
 use std::convert::Infallible;
 
@@ -14,25 +14,26 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::answer::{self, Answer};
 use super::compression;
-use super::context::{Received, RestContext};
+use super::context::{ReceivedRequest, RestContext};
+use super::response::{self, HttpResponse};
 use crate::access::Caller;
 
-/// How many pieces of an answer may be on their way.
-const OUTBOUND: usize = 64;
+/// Number of response chunks that can be buffered.
+const CHANNEL_CAPACITY: usize = 64;
 
-/// What of a request's head the leader needs.
-const TOLD: [HeaderName; 4] =
+/// The request headers that the leader needs.
+const FORWARDED_HEADERS: [HeaderName; 4] =
     [header::ACCEPT, header::ACCEPT_ENCODING, header::CONTENT_TYPE, header::USER_AGENT];
 
-/// The groups of an impersonated user, as JSON. Members set it; a client's own is not passed on.
-const GROUPS: &str = "muster-groups";
+/// The header with the groups of an impersonated user, as JSON. Only members set it; a client's
+/// value is not forwarded.
+const GROUPS_HEADER: &str = "muster-groups";
 
-const FORWARD: TaskKind =
+const FORWARD_TASK: TaskKind =
     TaskKind { name: "rest-forward", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// Where the leader is, when that is another member.
+/// Returns the leader's address if another member is the leader.
 pub(super) fn leader(context: &RestContext) -> Option<String> {
     match context.driver.led_by_another()? {
         DriverError::NotLeader { address, .. } => address,
@@ -40,9 +41,9 @@ pub(super) fn leader(context: &RestContext) -> Option<String> {
     }
 }
 
-/// The address to forward a request to, unless this member has to answer it.
+/// Returns the address to forward a request to, or `None` if this member must handle it.
 #[must_use]
-pub fn destination(context: &RestContext, received: &Received) -> Option<String> {
+pub fn destination(context: &RestContext, received: &ReceivedRequest) -> Option<String> {
     leader(context).filter(|_| !received.is_forwarded)
 }
 
@@ -53,100 +54,108 @@ pub fn destination(context: &RestContext, received: &Received) -> Option<String>
 pub async fn to_leader(
     context: &RestContext,
     address: &str,
-    received: Received,
-) -> Result<Answer, ApiStatus> {
-    let unreachable = |why: &dyn std::fmt::Display| {
-        ApiStatus::unavailable(format!("the leader at {address} cannot be reached: {why}"), 1)
+    received: ReceivedRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let unreachable = |reason: &dyn std::fmt::Display| {
+        ApiStatus::unavailable(format!("the leader at {address} cannot be reached: {reason}"), 1)
     };
     let user = match &received.caller {
         Caller::Owner => String::new(),
         Caller::User { name, .. } => name.clone(),
-        other => return Err(ApiStatus::bad_request(format!("{other} has no business here"))),
+        other => {
+            return Err(ApiStatus::bad_request(format!("{other} is not allowed to use this API")));
+        }
     };
-    let text = |name: &HeaderName| {
+    let header_pair = |name: &HeaderName| {
         let value = received.headers.get(name)?.to_str().ok()?;
         Some((name.as_str().to_owned(), value.to_owned()))
     };
-    let groups = (GROUPS.to_owned(), serde_json::json!(received.caller.named_groups()).to_string());
+    let groups = (
+        GROUPS_HEADER.to_owned(),
+        serde_json::json!(received.caller.impersonated_groups()).to_string(),
+    );
     let request = wire::ForwardRequest {
         user,
         method: received.method.to_string(),
         path: received.target.clone(),
-        headers: TOLD.iter().filter_map(text).chain([groups]).collect(),
+        headers: FORWARDED_HEADERS.iter().filter_map(header_pair).chain([groups]).collect(),
         body: received.bytes,
     };
     let mut client = context.dial.client(address).map_err(|error| unreachable(&error))?;
-    let answers = client.forward(request).await.map_err(|status| unreachable(&status.message()))?;
-    let mut answers = answers.into_inner();
-    let first = answers.message().await.map_err(|status| unreachable(&status.message()))?;
-    let head = first.and_then(|first| first.head).ok_or_else(|| unreachable(&"it said nothing"))?;
-    let pieces = answers.map(|answer| answer.map(|answer| Bytes::from(answer.body)));
-    let mut answer = Response::new(Body::from_stream(pieces));
+    let messages =
+        client.forward(request).await.map_err(|status| unreachable(&status.message()))?;
+    let mut messages = messages.into_inner();
+    let first = messages.message().await.map_err(|status| unreachable(&status.message()))?;
+    let head =
+        first.and_then(|first| first.head).ok_or_else(|| unreachable(&"it sent no response"))?;
+    let chunks = messages.map(|result| result.map(|message| Bytes::from(message.body)));
+    let mut response = Response::new(Body::from_stream(chunks));
     let status = u16::try_from(head.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
-    *answer.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
-    for one in head.headers {
+    *response.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
+    for header in head.headers {
         if let (Ok(name), Ok(value)) =
-            (HeaderName::try_from(one.name), HeaderValue::from_bytes(&one.value))
+            (HeaderName::try_from(header.name), HeaderValue::from_bytes(&header.value))
         {
-            answer.headers_mut().append(name, value);
+            response.headers_mut().append(name, value);
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Answers another member's client with `respond`.
+/// Handles a request forwarded by another member with `respond`, and streams the response back.
 ///
 /// # Errors
-/// When the request makes no sense.
-pub async fn forwarded<F: Future<Output = Result<Answer, ApiStatus>>>(
+/// When the method or headers are invalid.
+pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>>(
     context: &RestContext,
     request: wire::ForwardRequest,
-    respond: impl FnOnce(Received) -> F,
+    respond: impl FnOnce(ReceivedRequest) -> F,
 ) -> Result<ReceiverStream<Result<wire::ForwardAnswer, Status>>, Status> {
-    let invalid = |_| Status::invalid_argument("this is no request");
+    let invalid =
+        |_| Status::invalid_argument("the forwarded request has an invalid method or header");
     let groups: Option<Vec<String>> =
-        request.headers.get(GROUPS).and_then(|text| serde_json::from_str(text).ok());
+        request.headers.get(GROUPS_HEADER).and_then(|text| serde_json::from_str(text).ok());
     let mut headers = HeaderMap::new();
     for (name, value) in request.headers {
         let name = HeaderName::try_from(name).map_err(|_| invalid(()))?;
         headers.insert(name, HeaderValue::try_from(value).map_err(|_| invalid(()))?);
     }
-    let received = Received {
-        caller: context.guard.vouched(&request.user, &groups.unwrap_or_default()),
+    let received = ReceivedRequest {
+        caller: context.guard.forwarded_caller(&request.user, &groups.unwrap_or_default()),
         method: Method::try_from(&*request.method).map_err(|_| invalid(()))?,
         target: request.path,
         headers,
         bytes: request.body,
         is_forwarded: true,
     };
-    let takes_gzip = compression::is_accepted(&received.headers);
-    let answer = match respond(received).await {
-        Ok(answer) if takes_gzip => compression::gzip(answer).await,
+    let accepts_gzip = compression::is_accepted(&received.headers);
+    let response = match respond(received).await {
+        Ok(response) if accepts_gzip => compression::gzip(response).await,
         other => other,
     };
-    let answer = answer.unwrap_or_else(|status| answer::refusal(&status));
-    let (parts, body) = answer.into_parts();
+    let response = response.unwrap_or_else(|status| response::error(&status));
+    let (parts, body) = response.into_parts();
     let headers = parts.headers.iter().map(|(name, value)| wire::ForwardHeader {
         name: name.to_string(),
         value: value.as_bytes().to_vec(),
     });
     let head =
         wire::ForwardHead { status: parts.status.as_u16().into(), headers: headers.collect() };
-    let (answers, stream) = mpsc::channel(OUTBOUND);
-    context.tasks.spawn(FORWARD, async move {
+    let (sender, stream) = mpsc::channel(CHANNEL_CAPACITY);
+    context.tasks.spawn(FORWARD_TASK, async move {
         let first = wire::ForwardAnswer { head: Some(head), body: Bytes::new().into() };
-        let mut pieces = body.into_data_stream();
-        if answers.send(Ok(first)).await.is_err() {
+        let mut chunks = body.into_data_stream();
+        if sender.send(Ok(first)).await.is_err() {
             return Ok::<(), Infallible>(());
         }
         loop {
-            let piece = tokio::select! {
-                piece = pieces.next() => piece,
-                () = answers.closed() => return Ok(()),
+            let chunk = tokio::select! {
+                chunk = chunks.next() => chunk,
+                () = sender.closed() => return Ok(()),
             };
-            let Some(piece) = piece else { return Ok(()) };
-            let next = piece.map(|piece| wire::ForwardAnswer { head: None, body: piece.into() });
-            if answers.send(next.map_err(|error| Status::aborted(error.to_string()))).await.is_err()
+            let Some(chunk) = chunk else { return Ok(()) };
+            let next = chunk.map(|chunk| wire::ForwardAnswer { head: None, body: chunk.into() });
+            if sender.send(next.map_err(|error| Status::aborted(error.to_string()))).await.is_err()
             {
                 return Ok(());
             }

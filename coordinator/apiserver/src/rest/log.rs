@@ -15,54 +15,56 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::answer::{Answer, driver_status};
 use super::context::{ResourceRequest, RestContext};
-use super::read::{bad, entry};
+use super::read::{bad_request, target_entry};
+use super::response::{HttpResponse, driver_status};
 use super::write::uid;
 
-/// How many pieces may be on their way before the agent has to wait.
-const OUTBOUND: usize = 64;
+/// Number of chunks buffered before backpressure reaches the agent.
+const CHANNEL_CAPACITY: usize = 64;
 
-const LOG: TaskKind = TaskKind { name: "rest-log", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const LOG_TASK: TaskKind =
+    TaskKind { name: "rest-log", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// The container that reads metrics from a program's output.
-const COLLECTOR: &str = "metrics-logger-and-collector";
+/// The name of Katib's metrics collector sidecar.
+const KATIB_COLLECTOR: &str = "metrics-logger-and-collector";
 
-/// What of a log is wanted, and how.
+/// The filtering and formatting options of a log request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Options {
+struct LogOptions {
     timestamps: bool,
-    /// Lines before this are left out, in nanoseconds since the Unix epoch.
+    /// Earlier lines are skipped. In nanoseconds since the Unix epoch.
     since_ns: u64,
-    /// So many bytes at most.
+    /// Maximum number of bytes to send.
     limit: Option<u64>,
-    /// The container; empty: the main one. Those of a pod share a log.
+    /// The container name, or empty for the main container. The containers of a pod share one log.
     container: String,
 }
 
-/// A log that can be read.
-struct Place {
+/// The replica whose log is read, and its node.
+struct LogSource {
     job_uid: String,
     replica: String,
     generation: u32,
     node: NodeId,
-    ordered: bool,
+    is_prepared: bool,
     containers: Vec<String>,
     main: String,
 }
 
 pub(super) async fn log(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let (query, name) = (&asked.query, &asked.target.name);
-    let mut options = Options::of(query)?;
-    let tail = query.number("tailLines").map_err(bad)?;
-    let entry = entry(context, asked).await?;
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let (query, name) = (&request.query, &request.target.name);
+    let mut options = LogOptions::from_query(query)?;
+    let tail = query.number("tailLines").map_err(bad_request)?;
+    let entry = target_entry(context, request).await?;
     let uid = uid(&entry.object).to_owned();
     let replica = entry.replica;
-    let place = context.driver.read_linearizable(move |state| place(state, replica, &uid)).await;
-    let place = place.map_err(|error| driver_status(&error))?;
+    let source =
+        context.driver.read_linearizable(move |state| find_source(state, replica, &uid)).await;
+    let source = source.map_err(|error| driver_status(&error))?;
     let containers: Vec<&str> = entry.object["spec"]["containers"]
         .as_array()
         .into_iter()
@@ -72,82 +74,89 @@ pub(super) async fn log(
     let first = containers.first().copied().unwrap_or("main").to_owned();
     let is_trial = entry.object["metadata"]["labels"]["katib.kubeflow.org/trial"].is_string();
     let container = match query.get("container") {
-        // With Katib it is in the pods of trials, and its log is the program's.
-        Some(COLLECTOR) if is_trial => &first,
+        // Katib's clients read a trial's output from this sidecar, so serve the main container's
+        // log.
+        Some(KATIB_COLLECTOR) if is_trial => &first,
         Some(named) => named,
         None => &first,
     };
-    let waiting = |why: &str| {
+    let waiting = |reason: &str| {
         ApiStatus::bad_request(format!(
-            "container {container:?} in pod {name:?} is waiting to start: {why}"
+            "container {container:?} in pod {name:?} is waiting to start: {reason}"
         ))
     };
-    let place = place.ok_or_else(|| waiting("the pod has no place yet"))?;
-    if !place.containers.iter().any(|known| known == container) {
+    let source = source.ok_or_else(|| waiting("the pod has not been scheduled yet"))?;
+    if !source.containers.iter().any(|candidate| candidate == container) {
         return Err(ApiStatus::bad_request(format!(
             "container {container} is not valid for pod {name}; it has: {}",
-            place.containers.join(", ")
+            source.containers.join(", ")
         )));
     }
-    options.container = if *container == place.main { String::new() } else { container.to_owned() };
+    options.container =
+        if *container == source.main { String::new() } else { container.to_owned() };
     let generation = if query.flag("previous") {
-        place.generation.checked_sub(1).filter(|generation| *generation > 0).ok_or_else(|| {
+        source.generation.checked_sub(1).filter(|generation| *generation > 0).ok_or_else(|| {
             ApiStatus::bad_request(format!(
                 "previous terminated container {container:?} in pod {name:?} not found"
             ))
         })?
-    } else if place.ordered {
-        place.generation
+    } else if source.is_prepared {
+        source.generation
     } else {
         return Err(waiting("ContainerCreating"));
     };
     let follow = query.flag("follow");
-    let request = LogCall {
-        job_uid: place.job_uid,
-        replica: place.replica,
+    let call = LogCall {
+        job_uid: source.job_uid,
+        replica: source.replica,
         generation,
         follow,
         tail,
         container: Some(options.container.clone()),
     };
-    let mut reader = context.calls.read_log(Some(place.node), request);
-    // The first lines say whether there is a log at all.
+    let mut reader = context.calls.read_log(Some(source.node), call);
+    // Read the first lines before responding, so that a failure becomes an error status.
     let first = reader.next().await.map_err(|error| ApiStatus {
-        // Clients would try again for long, and the node may never come back: only whoever follows waits.
+        // Clients retry for a long time and the node may never return, so set `retry_after` only
+        // when the log is being followed.
         retry_after: follow.then_some(1),
         ..ApiStatus::new(
             StatusReason::ServiceUnavailable,
             format!("the log of pod {name:?} cannot be read: {error}"),
         )
     })?;
-    let (pieces, stream) = mpsc::channel(OUTBOUND);
-    context.tasks.spawn(LOG, async move {
-        send(first, reader, options, pieces).await;
+    let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
+    context.tasks.spawn(LOG_TASK, async move {
+        send(first, reader, options, chunks).await;
         Ok::<(), Infallible>(())
     });
-    let mut answer =
+    let mut response =
         Response::new(Body::from_stream(ReceiverStream::new(stream).map(Ok::<_, Infallible>)));
-    let kind = HeaderValue::from_static("text/plain");
-    answer.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Ok(answer)
+    let content_type = HeaderValue::from_static("text/plain");
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    Ok(response)
 }
 
-fn place(state: &State, replica: Option<muster_model::ReplicaId>, uid: &str) -> Option<Place> {
-    // A job that is a pod has one replica.
+fn find_source(
+    state: &State,
+    replica: Option<muster_model::ReplicaId>,
+    uid: &str,
+) -> Option<LogSource> {
+    // A standalone pod has exactly one replica.
     let replica = replica.or_else(|| {
         let job = state.job_by_uid(&muster_model::Uid(uid.to_owned()))?;
         state.replicas_of(job).next().map(|(id, _)| id)
     })?;
     let (job, record) = (state.job(replica.job)?, state.replica(replica)?);
     let pod = &job.gang.role(record.role).pod;
-    let all = pod.init_containers.iter().chain(&pod.containers);
-    Some(Place {
+    let containers = pod.init_containers.iter().chain(&pod.containers);
+    Some(LogSource {
         job_uid: job.uid.to_string(),
         replica: job.gang.rank_name(replica.rank),
         generation: record.fence.generation.0,
         node: record.node,
-        ordered: !matches!(record.phase, ReplicaPhase::Assigned),
-        containers: all.map(|container| container.name.clone()).collect(),
+        is_prepared: !matches!(record.phase, ReplicaPhase::Assigned),
+        containers: containers.map(|container| container.name.clone()).collect(),
         main: pod.containers.get(pod.main).map(|main| main.name.clone()).unwrap_or_default(),
     })
 }
@@ -155,60 +164,61 @@ fn place(state: &State, replica: Option<muster_model::ReplicaId>, uid: &str) -> 
 async fn send(
     mut lines: Option<Vec<LogLine>>,
     mut reader: LogReader,
-    options: Options,
-    pieces: mpsc::Sender<Bytes>,
+    options: LogOptions,
+    chunks: mpsc::Sender<Bytes>,
 ) {
-    let mut left = options.limit.unwrap_or(u64::MAX);
+    let mut remaining = options.limit.unwrap_or(u64::MAX);
     while let Some(batch) = lines {
         let mut text = Vec::new();
         batch.iter().for_each(|line| options.write(line, &mut text));
-        let fits = usize::try_from(left).unwrap_or(usize::MAX);
-        text.truncate(fits);
-        left -= text.len() as u64;
-        if !text.is_empty() && pieces.send(text.into()).await.is_err() {
+        let max_len = usize::try_from(remaining).unwrap_or(usize::MAX);
+        text.truncate(max_len);
+        remaining -= text.len() as u64;
+        if !text.is_empty() && chunks.send(text.into()).await.is_err() {
             return;
         }
-        if left == 0 {
+        if remaining == 0 {
             return;
         }
         let next = tokio::select! {
             next = reader.next() => next,
-            () = pieces.closed() => return,
+            () = chunks.closed() => return,
         };
-        // One that breaks off ends, as a container's log does when its node goes away; clients ask again.
+        // If the stream fails, end the log, as Kubernetes does when a node disappears. Clients
+        // reconnect.
         lines = next.unwrap_or_default();
     }
 }
 
-impl Options {
-    fn of(query: &Query) -> Result<Self, ApiStatus> {
+impl LogOptions {
+    fn from_query(query: &Query) -> Result<Self, ApiStatus> {
         let now_ns = Clock.now().0.saturating_mul(1_000_000);
-        let seconds = query.number("sinceSeconds").map_err(bad)?;
-        let by_span =
+        let seconds = query.number("sinceSeconds").map_err(bad_request)?;
+        let from_seconds =
             seconds.map(|seconds| now_ns.saturating_sub(seconds.saturating_mul(1_000_000_000)));
-        let by_time = match query.get("sinceTime") {
+        let from_time = match query.get("sinceTime") {
             None => None,
             Some(text) => Some(time_ns(text).ok_or_else(|| {
                 ApiStatus::bad_request(format!(
-                    "sinceTime must be a time such as 2026-11-23T09:35:06Z, and {text:?} is none"
+                    "sinceTime must be a time such as 2026-11-23T09:35:06Z, but is {text:?}"
                 ))
             })?),
         };
-        if by_span.is_some() && by_time.is_some() {
+        if from_seconds.is_some() && from_time.is_some() {
             let message = "at most one of sinceTime or sinceSeconds may be specified";
             return Err(ApiStatus::bad_request(message));
         }
         Ok(Self {
             timestamps: query.flag("timestamps"),
-            since_ns: by_span.or(by_time).unwrap_or(0),
-            limit: query.number("limitBytes").map_err(bad)?,
+            since_ns: from_seconds.or(from_time).unwrap_or(0),
+            limit: query.number("limitBytes").map_err(bad_request)?,
             container: String::new(),
         })
     }
 
-    /// Whether a line is one of the container's: agents of version 0.1 send those of all. The source of the main one's is a
-    /// rank or empty.
-    fn is_wanted(&self, line: &LogLine) -> bool {
+    /// Returns whether a line belongs to the requested container. Agents of version 0.1 send the
+    /// lines of all containers. The main container's `source` is a rank number or empty.
+    fn matches_container(&self, line: &LogLine) -> bool {
         let is_main = line.source.bytes().all(|byte| byte.is_ascii_digit());
         match &*self.container {
             "" => is_main,
@@ -217,7 +227,7 @@ impl Options {
     }
 
     fn write(&self, line: &LogLine, text: &mut Vec<u8>) {
-        if line.time_ns < self.since_ns || !self.is_wanted(line) {
+        if line.time_ns < self.since_ns || !self.matches_container(line) {
             return;
         }
         if self.timestamps {
@@ -233,7 +243,7 @@ impl Options {
     }
 }
 
-/// A time of RFC 3339 in nanoseconds since the Unix epoch.
+/// Parses an RFC 3339 time into nanoseconds since the Unix epoch.
 fn time_ns(text: &str) -> Option<u64> {
     let seconds = muster_apimachinery::parse_time(text)?;
     seconds.checked_mul(1_000_000_000)
@@ -259,15 +269,19 @@ mod tests {
             LogLine { partial: true, ..line(second + 6, "half ", "") },
             line(second + 7, "whole", ""),
         ];
-        let options =
-            Options { timestamps: false, since_ns: second, limit: None, container: String::new() };
-        let written = |options: &Options| {
+        let options = LogOptions {
+            timestamps: false,
+            since_ns: second,
+            limit: None,
+            container: String::new(),
+        };
+        let written = |options: &LogOptions| {
             let mut text = Vec::new();
             lines.iter().for_each(|line| options.write(line, &mut text));
             String::from_utf8(text).unwrap()
         };
         assert_eq!(written(&options), "rank\nhalf whole\n");
-        let dated = Options { timestamps: true, container: "init".into(), ..options };
+        let dated = LogOptions { timestamps: true, container: "init".into(), ..options };
         assert_eq!(written(&dated), "2023-11-14T22:13:20.000000000Z setup\n");
     }
 }

@@ -1,11 +1,10 @@
-//! The Kubernetes-style API: kubectl and the SDKs of Kubeflow work against it unmodified.
+//! The Kubernetes-style API, against which kubectl and the Kubeflow SDKs work unmodified.
 //!
-//! Everything that is shown comes from the [`Feed`], which follows the replicated state and keeps each object rendered,
-//! with a history for watches. Everything that is written goes through Raft, as what comes over gRPC does.
-//! What is served and what is not: `docs/kubernetes-api.md`.
+//! Reads are served from the [`Feed`], which follows the replicated state and caches rendered
+//! objects with a history for watches. Writes go through Raft, like those over gRPC.
+//! `docs/kubernetes-api.md` lists what is supported.
 
 mod access;
-pub mod answer;
 mod authentication;
 pub mod body;
 mod compression;
@@ -20,9 +19,9 @@ mod middleware;
 mod nodes;
 mod object_watch;
 mod read;
-mod refused;
 mod remote;
 mod render;
+pub mod response;
 mod review;
 mod route;
 mod scale;
@@ -31,14 +30,15 @@ mod serve;
 mod tokens;
 mod watch;
 mod write;
+mod write_status;
 
 pub use access::{require, user};
 pub use authentication::authenticate;
-pub use context::{Received, RestContext};
+pub use context::{ReceivedRequest, RestContext};
 pub use dispatch::respond;
 pub use feed::Feed;
 pub use middleware::with_middleware;
-pub use object_watch::{ObjectChange, ObjectNews, ObjectWatch};
-pub use refused::refused;
-pub use remote::forwarded_program;
+pub use object_watch::{ObjectChange, ObjectUpdate, ObjectWatch};
+pub use remote::serve_forwarded_exec;
 pub use serve::serve;
+pub use write_status::write_error_status;

@@ -1,4 +1,4 @@
-//! Objects of a resource as they change, for watches of other APIs than HTTP's.
+//! Watches of a resource for APIs other than the HTTP one.
 
 use std::sync::Arc;
 
@@ -9,78 +9,80 @@ use tokio::sync::watch;
 
 use super::feed::Feed;
 
-/// How many changes are taken together.
-const BATCH: usize = 64;
+/// Maximum number of changes in one update.
+const MAX_BATCH_CHANGES: usize = 64;
 
 /// Follows the objects of a resource.
 #[derive(Debug)]
 pub struct ObjectWatch {
     feed: Arc<Feed>,
     resource: Resource,
-    moved: watch::Receiver<u64>,
-    /// Everything up to here was told. `None`: nothing was.
+    updates: watch::Receiver<u64>,
+    /// The version up to which changes were delivered. `None` before the first snapshot.
     version: Option<u64>,
 }
 
-/// What a watch has found.
+/// An update from an [`ObjectWatch`].
 #[derive(Debug, Clone)]
-pub enum ObjectNews {
-    /// All objects as they are now: others are gone.
-    All(Vec<Arc<Value>>),
-    /// Objects that were made or changed, and those that are gone, in the order of events.
+pub enum ObjectUpdate {
+    /// All current objects. Objects that are not listed have been deleted.
+    Snapshot(Vec<Arc<Value>>),
+    /// Creations, modifications and deletions, in order.
     Changes(Vec<ObjectChange>),
 }
 
-/// One change.
+/// The creation, modification or deletion of an object.
 #[derive(Debug, Clone)]
 pub struct ObjectChange {
-    /// The object, or what it was last.
+    /// The object, or its last version if it was deleted.
     pub object: Arc<Value>,
-    /// Whether it is gone.
-    pub is_gone: bool,
+    pub is_deleted: bool,
 }
 
 impl ObjectWatch {
-    /// A watch that begins with all objects.
+    /// Creates a watch whose first update is a snapshot.
     #[must_use]
     pub fn new(feed: Arc<Feed>, resource: Resource) -> Self {
-        Self { moved: feed.moved(), feed, resource, version: None }
+        Self { updates: feed.updates(), feed, resource, version: None }
     }
 
-    /// Waits for news.
+    /// Waits for the next update.
     ///
     /// # Errors
-    /// When this member does not lead.
-    pub async fn next(&mut self) -> Result<ObjectNews, DriverError> {
+    /// When this member is not the leader.
+    pub async fn next(&mut self) -> Result<ObjectUpdate, DriverError> {
         loop {
-            self.moved.borrow_and_update();
+            self.updates.borrow_and_update();
             let (resource, version) = (self.resource, self.version);
             let found = self.feed.read(|history| {
-                let changes = version.and_then(|after| history.since(resource, after, BATCH).ok());
-                // Who is too slow begins anew.
+                let changes = version
+                    .and_then(|after| history.since(resource, after, MAX_BATCH_CHANGES).ok());
+                // A watcher whose version has expired starts over with a snapshot.
                 changes.ok_or_else(|| {
-                    let all = history.list(resource, None).map(|(_, entry)| &entry.object);
-                    (all.map(Arc::clone).collect(), history.version())
+                    let objects = history.list(resource, None).map(|(_, entry)| &entry.object);
+                    (objects.map(Arc::clone).collect(), history.version())
                 })
             });
             match found.await? {
                 Ok((changes, reached)) => {
                     self.version = Some(reached);
                     if !changes.is_empty() {
-                        let change = |one: Arc<super::history::Change>| ObjectChange {
-                            object: Arc::clone(&one.object),
-                            is_gone: one.gone,
+                        let to_object_change = |change: Arc<super::history::Change>| ObjectChange {
+                            object: Arc::clone(&change.object),
+                            is_deleted: change.is_deleted,
                         };
-                        return Ok(ObjectNews::Changes(changes.into_iter().map(change).collect()));
+                        return Ok(ObjectUpdate::Changes(
+                            changes.into_iter().map(to_object_change).collect(),
+                        ));
                     }
                 }
-                Err((all, version)) => {
+                Err((objects, version)) => {
                     self.version = Some(version);
-                    return Ok(ObjectNews::All(all));
+                    return Ok(ObjectUpdate::Snapshot(objects));
                 }
             }
             // The sender lives as long as the feed.
-            let _ = self.moved.changed().await;
+            let _ = self.updates.changed().await;
         }
     }
 }

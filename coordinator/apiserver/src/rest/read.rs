@@ -1,4 +1,4 @@
-//! GET of objects and of lists.
+//! GET requests for single objects and lists.
 
 use std::sync::Arc;
 
@@ -11,51 +11,52 @@ use muster_kinds::{Resource, Source};
 use muster_state::Index;
 use serde_json::{Value, json};
 
-use super::answer::{self, Answer, driver_status};
 use super::context::{ResourceRequest, RestContext};
-use super::feed::aside;
+use super::feed::run_blocking_if_large;
 use super::history::{Entry, History, Key};
 use super::render;
+use super::response::{self, HttpResponse, driver_status};
 use crate::access::Caller;
 
-/// What objects a list or a watch is about.
+/// The label and field selectors of a list or watch.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Filter {
     labels: LabelSelector,
     fields: FieldSelector,
 }
 
-/// How objects are to be shown.
+/// The representation in which a client wants objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
-    Whole,
-    /// Only their metadata.
+pub(super) enum OutputFormat {
+    Full,
+    /// Only the metadata (`PartialObjectMetadata`).
     Metadata,
-    /// As rows, each with as much of its object.
+    /// Table rows, each including the given part of its object.
     Table(Include),
 }
 
-pub(super) fn bad(error: impl std::fmt::Display) -> ApiStatus {
+pub(super) fn bad_request(error: impl std::fmt::Display) -> ApiStatus {
     ApiStatus::bad_request(error.to_string())
 }
 
 impl Filter {
-    pub(super) fn of(query: &Query) -> Result<Self, ApiStatus> {
+    pub(super) fn from_query(query: &Query) -> Result<Self, ApiStatus> {
         Ok(Self {
             labels: LabelSelector::parse(query.get("labelSelector").unwrap_or_default())
-                .map_err(bad)?,
+                .map_err(bad_request)?,
             fields: FieldSelector::parse(query.get("fieldSelector").unwrap_or_default())
-                .map_err(bad)?,
+                .map_err(bad_request)?,
         })
     }
 
-    /// The same, with the events of its job for those of a replica's pod: what happens to one happens to the whole gang.
-    fn with_events_of_gang(&self, history: &History, asked: &ResourceRequest) -> Self {
-        let about = |field: &str| self.fields.get(&format!("involvedObject.{field}"));
-        let is_of_pod = asked.target.source() == Source::Events
-            && about("kind").is_none_or(|kind| kind == "Pod");
-        let pod = about("name").filter(|_| is_of_pod).and_then(|name| {
-            let namespace = asked.target.namespace_text().to_owned();
+    /// Redirects a filter for the events of a replica's pod to the events of its job, because
+    /// events are recorded for the whole gang.
+    fn with_events_of_gang(&self, history: &History, request: &ResourceRequest) -> Self {
+        let involved = |field: &str| self.fields.get(&format!("involvedObject.{field}"));
+        let is_pod_events = request.target.source() == Source::Events
+            && involved("kind").is_none_or(|kind| kind == "Pod");
+        let pod = involved("name").filter(|_| is_pod_events).and_then(|name| {
+            let namespace = request.target.namespace_text().to_owned();
             history.get(&(render::pods(), namespace, name.to_owned()))
         });
         let owner =
@@ -68,7 +69,7 @@ impl Filter {
         }
     }
 
-    /// The only name that matches, as with `kubectl wait`.
+    /// Returns the name if the filter selects a single one, as `kubectl wait` does.
     pub(super) fn name(&self) -> Option<&str> {
         self.fields.get("metadata.name")
     }
@@ -78,18 +79,18 @@ impl Filter {
     }
 }
 
-/// The media types that a client accepts, in its order, each with its parameters.
+/// Returns the media types in the `Accept` header, in order, each split at its parameters.
 pub(super) fn accepted(headers: &HeaderMap) -> impl Iterator<Item = Vec<&str>> {
     let accepts = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let types = accepts.unwrap_or_default().split(',');
-    types.map(|one| one.split(';').map(str::trim).collect())
+    types.map(|media_type| media_type.split(';').map(str::trim).collect())
 }
 
-impl Form {
-    /// What a client asks for, in the first type that it accepts.
-    pub(super) fn of(headers: &HeaderMap, query: &Query) -> Self {
+impl OutputFormat {
+    /// Selects the first representation in the `Accept` header that is supported.
+    pub(super) fn negotiate(headers: &HeaderMap, query: &Query) -> Self {
         for parameters in accepted(headers) {
-            let has = |wanted: &str| parameters.contains(&wanted);
+            let has = |requested: &str| parameters.contains(&requested);
             if !has("g=meta.k8s.io") || !has("v=v1") {
                 continue;
             }
@@ -104,16 +105,21 @@ impl Form {
                 return Self::Metadata;
             }
         }
-        Self::Whole
+        Self::Full
     }
 
-    /// One object in this form. The columns of a table are told once.
-    pub(super) fn one(self, resource: Resource, object: &Value, with_columns: bool) -> Value {
+    /// Renders one object in this format. A watch sends the columns of a table only once.
+    pub(super) fn render_object(
+        self,
+        resource: Resource,
+        object: &Value,
+        with_columns: bool,
+    ) -> Value {
         match self {
-            Self::Whole => object.clone(),
+            Self::Full => object.clone(),
             Self::Metadata => metadata(object),
             Self::Table(include) => {
-                let mut table = render_table(resource.columns(), &[object], now_s(), include);
+                let mut table = render_table(resource.columns(), &[object], now_secs(), include);
                 if !with_columns {
                     table["columnDefinitions"] = json!([]);
                 }
@@ -124,35 +130,42 @@ impl Form {
         }
     }
 
-    /// A list as JSON. Its objects are written as they are kept: there may be many.
-    fn list(self, resource: Resource, objects: &[Arc<Value>], about: Value) -> Answer {
+    /// Renders a list as JSON. Objects are serialized without being copied, because there may
+    /// be many.
+    fn list(
+        self,
+        resource: Resource,
+        objects: &[Arc<Value>],
+        list_metadata: Value,
+    ) -> HttpResponse {
         let info = resource.info();
         let (kind, version) = match self {
-            Self::Whole => (info.list_kind(), info.api_version()),
+            Self::Full => (info.list_kind(), info.api_version()),
             Self::Metadata => ("PartialObjectMetadataList".into(), "meta.k8s.io/v1".into()),
             Self::Table(include) => {
                 let objects: Vec<&Value> = objects.iter().map(|object| &**object).collect();
-                let mut table = render_table(resource.columns(), &objects, now_s(), include);
-                table["metadata"] = about;
-                return answer::json(200, &table);
+                let mut table = render_table(resource.columns(), &objects, now_secs(), include);
+                table["metadata"] = list_metadata;
+                return response::json(200, &table);
             }
         };
-        let mut text = json!({"kind": kind, "apiVersion": version, "metadata": about}).to_string();
+        let mut text =
+            json!({"kind": kind, "apiVersion": version, "metadata": list_metadata}).to_string();
         text.pop();
         text.push_str(",\"items\":[");
         let mut bytes = text.into_bytes();
-        for (place, object) in objects.iter().enumerate() {
-            if place > 0 {
+        for (index, object) in objects.iter().enumerate() {
+            if index > 0 {
                 bytes.push(b',');
             }
             let written = match self {
-                Self::Whole => serde_json::to_writer(&mut bytes, &**object),
+                Self::Full => serde_json::to_writer(&mut bytes, &**object),
                 _ => serde_json::to_writer(&mut bytes, &metadata(object)),
             };
-            written.expect("memory takes it, and all keys are texts");
+            written.expect("writing JSON with string keys to memory cannot fail");
         }
         bytes.extend_from_slice(b"]}");
-        answer::bytes(200, "application/json", bytes)
+        response::bytes(200, "application/json", bytes)
     }
 }
 
@@ -164,51 +177,51 @@ fn metadata(object: &Value) -> Value {
     })
 }
 
-fn now_s() -> u64 {
+fn now_secs() -> u64 {
     Clock.now().0 / 1000
 }
 
-/// What there is of a name in the collection that a path names.
-pub(super) async fn named(
+/// Looks up `name` in the collection that the request targets.
+pub(super) async fn find_entry(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     name: &str,
 ) -> Result<Option<Entry>, ApiStatus> {
-    let target = &asked.target;
+    let target = &request.target;
     let key: Key = (target.resource.collection(), target.namespace_text().into(), name.to_owned());
     let entry = context.feed.read(|history| history.get(&key).cloned()).await;
     entry.map_err(|error| driver_status(&error))
 }
 
-/// As [`named`], as it is with everything up to an entry that this member has applied.
-pub(super) async fn named_at(
+/// Like [`find_entry`], but waits only for `index`, which this member has already applied.
+pub(super) async fn find_entry_at(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     name: &str,
     index: Index,
 ) -> Result<Option<Entry>, ApiStatus> {
-    let target = &asked.target;
+    let target = &request.target;
     let key: Key = (target.resource.collection(), target.namespace_text().into(), name.to_owned());
     let entry = context.feed.read_from(index, |history| history.get(&key).cloned()).await;
     entry.map_err(|error| driver_status(&error))
 }
 
-/// What a path names.
-pub(super) async fn entry(
+/// Returns the entry that the request targets, or a `NotFound` status.
+pub(super) async fn target_entry(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
 ) -> Result<Entry, ApiStatus> {
-    let name = &asked.target.name;
-    let found = named(context, asked, name).await?;
-    found.ok_or_else(|| ApiStatus::not_found(asked.target.info(), name))
+    let name = &request.target.name;
+    let found = find_entry(context, request, name).await?;
+    found.ok_or_else(|| ApiStatus::not_found(request.target.info(), name))
 }
 
-/// The object that a path names, and the index at which it was so.
-pub(super) async fn found_at(
+/// Returns the object that the request targets, and the index at which it was read.
+pub(super) async fn target_object_at(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
 ) -> Result<(Arc<Value>, Index), ApiStatus> {
-    let target = &asked.target;
+    let target = &request.target;
     let key: Key =
         (target.resource.collection(), target.namespace_text().into(), target.name.clone());
     let read = context.feed.read(|history| {
@@ -219,120 +232,124 @@ pub(super) async fn found_at(
     found.ok_or_else(|| ApiStatus::not_found(target.info(), &target.name))
 }
 
-/// The object that a path names.
-pub(super) async fn found(
+/// Returns the object that the request targets, or a `NotFound` status.
+pub(super) async fn target_object(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
 ) -> Result<Arc<Value>, ApiStatus> {
-    Ok(found_at(context, asked).await?.0)
+    Ok(target_object_at(context, request).await?.0)
 }
 
-/// What a list without pages would show.
-pub(super) async fn matching(
+/// Returns all entries that match the request's selectors, without pagination.
+pub(super) async fn matching_entries(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
 ) -> Result<Vec<(Key, Entry)>, ApiStatus> {
-    let filter = Filter::of(&asked.query)?;
-    let target = &asked.target;
+    let filter = Filter::from_query(&request.query)?;
+    let target = &request.target;
     let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
     let found = context.feed.scan(|history| {
-        let all = history.list(target.resource.collection(), namespace);
-        let wanted = all.filter(|(_, entry)| filter.matches(&entry.object));
-        wanted.map(|(key, entry)| (key.clone(), entry.clone())).collect()
+        let entries = history.list(target.resource.collection(), namespace);
+        let matches = entries.filter(|(_, entry)| filter.matches(&entry.object));
+        matches.map(|(key, entry)| (key.clone(), entry.clone())).collect()
     });
     found.await.map_err(|error| driver_status(&error))
 }
 
-/// The answer to the deletion of a collection: what is gone, or on its way.
-pub(super) fn deleted_all(resource: Resource, objects: impl Iterator<Item = Arc<Value>>) -> Answer {
+/// Builds the response to a collection deletion, which lists the deleted objects.
+pub(super) fn deleted_list_response(
+    resource: Resource,
+    objects: impl Iterator<Item = Arc<Value>>,
+) -> HttpResponse {
     let objects: Vec<Arc<Value>> = objects.collect();
-    Form::Whole.list(resource, &objects, json!({}))
+    OutputFormat::Full.list(resource, &objects, json!({}))
 }
 
 pub(super) async fn get(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let object = found(context, asked).await?;
-    let form = Form::of(&asked.headers, &asked.query);
-    if form == Form::Whole {
-        return Ok(answer::json(200, &object));
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let object = target_object(context, request).await?;
+    let format = OutputFormat::negotiate(&request.headers, &request.query);
+    if format == OutputFormat::Full {
+        return Ok(response::json(200, &object));
     }
-    Ok(answer::json(200, &form.one(asked.target.resource, &object, true)))
+    Ok(response::json(200, &format.render_object(request.target.resource, &object, true)))
 }
 
-/// One page of a list, and where the next begins.
+/// One page of a list. `next` is the key after which the next page starts.
 struct Page {
     objects: Vec<Arc<Value>>,
     next: Option<Key>,
-    /// How many objects all pages have together, without selectors.
+    /// The number of objects in all pages, ignoring selectors.
     total: usize,
     version: u64,
 }
 
-/// The objects that a request is about, as far as its caller may see them.
+/// Reads one page of the objects that match `filter`.
 fn page(
     history: &History,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     filter: &Filter,
     limit: usize,
-    after: Option<&Continue>,
+    after: Option<&ContinueToken>,
 ) -> Page {
-    let target = &asked.target;
-    let filter = filter.with_events_of_gang(history, asked);
+    let target = &request.target;
+    let filter = filter.with_events_of_gang(history, request);
     let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
     let resource = target.resource.collection();
-    let all = history.list_after(
+    let entries = history.list_after(
         resource,
         namespace,
         filter.name(),
         after.map(|after| after.last.clone()),
     );
-    let mut wanted = all.filter(|(_, entry)| filter.matches(&entry.object));
+    let mut matches = entries.filter(|(_, entry)| filter.matches(&entry.object));
     let (mut objects, mut last) = (Vec::new(), None);
-    for (key, entry) in wanted.by_ref().take(limit) {
+    for (key, entry) in matches.by_ref().take(limit) {
         last = Some(key);
         objects.push(Arc::clone(&entry.object));
     }
-    let next = wanted.next().and(last).cloned();
+    let next = matches.next().and(last).cloned();
     Page { objects, next, total: history.count(resource, namespace), version: history.version() }
 }
 
-/// Where a list goes on.
-struct Continue {
-    /// The version of its first page.
+/// A parsed `continue` token.
+struct ContinueToken {
+    /// The version of the first page.
     version: u64,
-    /// The last object of the page before.
+    /// The key of the last object on the previous page.
     last: Key,
-    /// How many objects came before. With it a page tells how many remain without walking over them.
+    /// The number of objects on earlier pages, which gives `remainingItemCount` without a scan.
     listed: usize,
 }
 
-fn go_on(text: &str, resource: Resource) -> Option<Continue> {
+fn parse_continue_token(text: &str, resource: Resource) -> Option<ContinueToken> {
     let mut parts = text.splitn(4, '/');
-    Some(Continue {
+    Some(ContinueToken {
         version: parts.next()?.parse().ok()?,
         last: (resource, parts.next()?.into(), parts.next()?.into()),
-        // Tokens of version 0.1 end here.
+        // Tokens issued by version 0.1 have no count.
         listed: parts.next().unwrap_or("0").parse().ok()?,
     })
 }
 
-/// Refuses options that say nothing together, as API servers do.
-fn check_options(asked: &ResourceRequest) -> Result<(), ApiStatus> {
-    let query = &asked.query;
-    let forbidden = |field: &str, why: &str| {
-        let (reason, message) = ("FieldValueForbidden".into(), format!("Forbidden: {field} {why}"));
+/// Rejects invalid combinations of list options, as `kube-apiserver` does.
+fn check_options(request: &ResourceRequest) -> Result<(), ApiStatus> {
+    let query = &request.query;
+    let forbidden = |field: &str, detail: &str| {
+        let (reason, message) =
+            ("FieldValueForbidden".into(), format!("Forbidden: {field} {detail}"));
         let cause = Cause { reason, message, field: field.into() };
-        Err(ApiStatus::invalid(asked.target.info(), "", vec![cause]))
+        Err(ApiStatus::invalid(request.target.info(), "", vec![cause]))
     };
-    match query.get("resourceVersionMatch").filter(|wanted| !wanted.is_empty()) {
+    match query.get("resourceVersionMatch").filter(|requested| !requested.is_empty()) {
         Some(_) if query.get("resourceVersion").is_none_or(str::is_empty) => {
             forbidden("resourceVersionMatch", "is forbidden unless resourceVersion is provided")
         }
         Some(other) if !["Exact", "NotOlderThan"].contains(&other) => {
-            let known = ["Exact", "NotOlderThan"];
-            Err(unsupported_value(asked, "resourceVersionMatch", other, &known))
+            let supported = ["Exact", "NotOlderThan"];
+            Err(unsupported_value(request, "resourceVersionMatch", other, &supported))
         }
         _ if query.get("sendInitialEvents").is_some() => {
             forbidden("sendInitialEvents", "is forbidden for list")
@@ -343,69 +360,78 @@ fn check_options(asked: &ResourceRequest) -> Result<(), ApiStatus> {
 
 pub(super) async fn list(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    check_options(asked)?;
-    let filter = Filter::of(&asked.query)?;
-    let form = Form::of(&asked.headers, &asked.query);
-    let limit = asked.query.number("limit").map_err(bad)?.filter(|limit| *limit > 0);
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    check_options(request)?;
+    let filter = Filter::from_query(&request.query)?;
+    let format = OutputFormat::negotiate(&request.headers, &request.query);
+    let limit = request.query.number("limit").map_err(bad_request)?.filter(|limit| *limit > 0);
     let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
-    let after = match asked.query.get("continue") {
+    let after = match request.query.get("continue") {
         None => None,
-        Some(text) => Some(go_on(text, asked.target.resource.collection()).ok_or_else(|| {
-            ApiStatus::bad_request("continue: this is no token that a list of Muster gave")
-        })?),
+        Some(text) => Some(
+            parse_continue_token(text, request.target.resource.collection()).ok_or_else(|| {
+                ApiStatus::bad_request(
+                    "continue: this token was not issued by Muster; start the list again",
+                )
+            })?,
+        ),
     };
-    let read = context.feed.scan(|history| page(history, asked, &filter, limit, after.as_ref()));
+    let read = context.feed.scan(|history| page(history, request, &filter, limit, after.as_ref()));
     let page = read.await.map_err(|error| driver_status(&error))?;
     if after.is_none()
-        && let Some(wanted) = since(&asked.query)?
+        && let Some(requested) = requested_version(&request.query)?
     {
-        if wanted > page.version {
-            return Err(too_new(wanted, page.version));
+        if requested > page.version {
+            return Err(version_too_large(requested, page.version));
         }
-        // Objects are kept as they are now.
-        if wanted < page.version && asked.query.get("resourceVersionMatch") == Some("Exact") {
-            return Err(ApiStatus::expired(wanted, page.version));
+        // Only the current version of each object is kept.
+        if requested < page.version && request.query.get("resourceVersionMatch") == Some("Exact") {
+            return Err(ApiStatus::expired(requested, page.version));
         }
     }
     let version = after.as_ref().map_or(page.version, |after| after.version);
     let listed = after.map_or(0, |after| after.listed).saturating_add(page.objects.len());
-    let mut about = json!({"resourceVersion": version.to_string()});
+    let mut list_metadata = json!({"resourceVersion": version.to_string()});
     if let Some((_, namespace, name)) = &page.next {
-        about["continue"] = format!("{version}/{namespace}/{name}/{listed}").into();
-        if !["labelSelector", "fieldSelector"].iter().any(|one| asked.query.get(one).is_some()) {
-            about["remainingItemCount"] = page.total.saturating_sub(listed).max(1).into();
+        list_metadata["continue"] = format!("{version}/{namespace}/{name}/{listed}").into();
+        if !["labelSelector", "fieldSelector"].iter().any(|name| request.query.get(name).is_some())
+        {
+            list_metadata["remainingItemCount"] = page.total.saturating_sub(listed).max(1).into();
         }
     }
-    Ok(aside(page.objects.len(), || {
-        let objects = visible(&asked.caller, asked, page.objects);
-        form.list(asked.target.resource, &objects, about)
+    Ok(run_blocking_if_large(page.objects.len(), || {
+        let objects = visible(&request.caller, request, page.objects);
+        format.list(request.target.resource, &objects, list_metadata)
     }))
 }
 
-/// Without those namespaces that a caller may not know of.
-fn visible(caller: &Caller, asked: &ResourceRequest, objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
-    if asked.target.source() != Source::Namespaces {
+/// Removes the namespaces that the caller may not see from a list of namespaces.
+fn visible(
+    caller: &Caller,
+    request: &ResourceRequest,
+    objects: Vec<Arc<Value>>,
+) -> Vec<Arc<Value>> {
+    if request.target.source() != Source::Namespaces {
         return objects;
     }
-    let may = |object: &Arc<Value>| {
+    let is_visible = |object: &Arc<Value>| {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let namespace = muster_model::Namespace::new(name).ok();
         caller.require(muster_model::AccessRole::Viewer, namespace.as_ref(), "get").is_ok()
     };
-    objects.into_iter().filter(may).collect()
+    objects.into_iter().filter(is_visible).collect()
 }
 
-/// The version that a watch begins behind; `None`: with everything that there is.
-pub(super) fn since(query: &Query) -> Result<Option<u64>, ApiStatus> {
-    let version = query.number("resourceVersion").map_err(bad)?;
+/// Returns the `resourceVersion` parameter, or `None` if it is unset or 0.
+pub(super) fn requested_version(query: &Query) -> Result<Option<u64>, ApiStatus> {
+    let version = query.number("resourceVersion").map_err(bad_request)?;
     Ok(version.filter(|version| *version > 0))
 }
 
-/// A version that is not there yet. Clients know it by its cause.
-pub(super) fn too_new(wanted: u64, now: u64) -> ApiStatus {
-    let message = format!("Too large resource version: {wanted}, current: {now}");
+/// Builds the error for a version that does not exist yet. Clients recognize it by its cause.
+pub(super) fn version_too_large(requested: u64, current: u64) -> ApiStatus {
+    let message = format!("Too large resource version: {requested}, current: {current}");
     let mut status = ApiStatus::new(StatusReason::Timeout, message.clone());
     status.details.causes =
         vec![Cause { reason: "ResourceVersionTooLarge".into(), message, field: String::new() }];
@@ -413,18 +439,21 @@ pub(super) fn too_new(wanted: u64, now: u64) -> ApiStatus {
     status
 }
 
-/// A value of an option that is none of those that there are.
+/// Builds the error for an unsupported value of a query option.
 pub(super) fn unsupported_value(
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     option: &str,
     value: &str,
-    known: &[&str],
+    supported: &[&str],
 ) -> ApiStatus {
-    let known: Vec<String> = known.iter().map(|one| format!("{one:?}")).collect();
+    let supported: Vec<String> = supported.iter().map(|option| format!("{option:?}")).collect();
     let cause = Cause {
         reason: "FieldValueNotSupported".into(),
-        message: format!("Unsupported value: {value:?}: supported values: {}", known.join(", ")),
+        message: format!(
+            "Unsupported value: {value:?}: supported values: {}",
+            supported.join(", ")
+        ),
         field: option.into(),
     };
-    ApiStatus::invalid(asked.target.info(), &asked.target.name, vec![cause])
+    ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause])
 }

@@ -1,7 +1,7 @@
-//! `pods/exec`, `pods/attach` and `pods/portforward`: a WebSocket on the client's side, a program or a port in a replica on
-//! the other.
+//! `pods/exec`, `pods/attach` and `pods/portforward`, which connect a client's WebSocket to a
+//! process or port in a replica.
 //!
-//! Everything that can be refused is refused before the connection changes its protocol, so that clients see why.
+//! All checks run before the protocol upgrade, so that clients can show the reason for a failure.
 
 mod attach;
 mod channels;
@@ -19,30 +19,32 @@ use muster_trust::Peer;
 
 use self::request::ConnectRequest;
 use super::access::{self, require};
-use super::answer::Answer;
 use super::authentication::authenticate;
 use super::context::RestContext;
-use super::read::bad;
+use super::read::bad_request;
+use super::response::HttpResponse;
 use super::route;
-use crate::access::Wish;
+use crate::access::AccessRequest;
 
-pub use self::exec::forwarded_program;
+pub use self::exec::serve_forwarded_exec;
 
-/// The parts of a pod that are talked with.
-const PARTS: [&str; 3] = ["exec", "attach", "portforward"];
+/// The pod subresources that open a connection.
+const CONNECT_SUBRESOURCES: [&str; 3] = ["exec", "attach", "portforward"];
 
-/// Whether a request wants another protocol than HTTP.
+/// Returns whether a request is a protocol upgrade for such a subresource.
 pub(super) fn is_remote(path: &str, headers: &HeaderMap) -> bool {
-    let part = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    PARTS.contains(&part) && path.contains("/pods/") && headers.contains_key(header::UPGRADE)
+    let subresource = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    CONNECT_SUBRESOURCES.contains(&subresource)
+        && path.contains("/pods/")
+        && headers.contains_key(header::UPGRADE)
 }
 
-/// Answers such a request.
+/// Authorizes an upgrade request and passes it to the handler of its subresource.
 pub(super) async fn serve(
     context: &RestContext,
     peer: &Peer,
     mut request: Request,
-) -> Result<Answer, ApiStatus> {
+) -> Result<HttpResponse, ApiStatus> {
     let caller = authenticate(context, peer, &request)?;
     let path = request.uri().path().trim_end_matches('/').to_owned();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
@@ -51,14 +53,14 @@ pub(super) async fn serve(
     };
     let target = route::target("", version, rest)?;
     let query = Query::parse(request.uri().query().unwrap_or_default());
-    let wish = Wish {
+    let access_request = AccessRequest {
         resource: target.resource,
         name: &target.name,
-        part: &target.part,
+        subresource: &target.subresource,
         verb: "create",
         namespace: target.namespace.as_ref(),
     };
-    require(&caller, wish)?;
+    require(&caller, access_request)?;
     tracing::info!(
         target: "audit",
         user = access::user(&caller),
@@ -66,23 +68,24 @@ pub(super) async fn serve(
         resource = target.info().qualified(),
         namespace = target.namespace_text(),
         name = target.name,
-        part = target.part,
+        part = target.subresource,
     );
     if request.method() != Method::GET {
-        // Clients try SPDY when a WebSocket is refused, and show what is said here.
+        // Clients fall back to SPDY when a WebSocket is rejected, and show the error from this
+        // attempt.
         if super::forward::leader(context).is_none() {
-            exec::place(context, &caller, &exec::target_of(&target)).await?;
+            exec::locate_pod(context, &caller, &exec::target_of(&target)).await?;
         }
         return Err(ApiStatus::new(
             StatusReason::BadRequest,
             "programs in pods are reached over WebSockets only; kubectl has them since 1.30",
         ));
     }
-    let upgrade = request.extract_parts::<WebSocketUpgrade>().await.map_err(bad)?;
-    let wanted = ConnectRequest { caller, target, query };
-    match &*wanted.target.part {
-        "exec" => exec::serve(context, wanted, upgrade).await,
-        "portforward" => forward::serve(context, wanted, upgrade).await,
-        _ => attach::serve(context, wanted, upgrade).await,
+    let upgrade = request.extract_parts::<WebSocketUpgrade>().await.map_err(bad_request)?;
+    let connect_request = ConnectRequest { caller, target, query };
+    match &*connect_request.target.subresource {
+        "exec" => exec::serve(context, connect_request, upgrade).await,
+        "portforward" => forward::serve(context, connect_request, upgrade).await,
+        _ => attach::serve(context, connect_request, upgrade).await,
     }
 }

@@ -1,4 +1,4 @@
-//! What each record of the state is shown as.
+//! Renders each kind of state record as an object with its history key.
 
 use muster_kinds::Resource;
 use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
@@ -7,131 +7,132 @@ use serde_json::Value;
 
 use super::history::Key;
 use crate::objects::{
-    event_object, managed_object, node_object, pod_name, shipped_object, shipped_objects,
-    shown_pod, stored_object, waiting_event,
+    job_event, managed_object, node_object, pod_name, replica_pod, shipped_object, shipped_objects,
+    stored_object, waiting_event,
 };
 use crate::pending::PendingReasons;
 
-/// An object, and where it is shown.
-pub(super) struct Shown {
+/// A rendered object and its key in the history.
+pub(super) struct RenderedObject {
     pub(super) key: Key,
     pub(super) object: Value,
     pub(super) replica: Option<ReplicaId>,
 }
 
-/// A resource that is always there.
+/// Returns a core resource, which is always registered.
 fn core(kind: &str) -> Resource {
     Resource::of_kind("v1", kind).expect("pods, nodes, events and namespaces are registered")
 }
 
-/// The resource of pods.
+/// Returns the `pods` resource.
 pub(super) fn pods() -> Resource {
     core("Pod")
 }
 
-/// The resource of namespaces.
+/// Returns the `namespaces` resource.
 pub(super) fn namespaces() -> Resource {
     core("Namespace")
 }
 
-/// Where a job is shown.
+/// Returns the history key of a job.
 fn job_key(job: &Job, object: &Value) -> Key {
     let version = object["apiVersion"].as_str().unwrap_or_default();
-    let shown = Resource::of_kind(version, &job.key.kind.0);
-    let resource = shown.unwrap_or_else(|| core("Pod"));
+    let registered = Resource::of_kind(version, &job.key.kind.0);
+    let resource = registered.unwrap_or_else(|| core("Pod"));
     (resource.collection(), job.key.namespace.to_string(), job.key.name.to_string())
 }
 
-pub(super) fn job(state: &State, id: JobId) -> Option<Shown> {
+pub(super) fn job(state: &State, id: JobId) -> Option<RenderedObject> {
     let job = state.job(id)?;
     let object = managed_object(state, id)?;
     let key = job_key(job, &object);
-    Some(Shown { key, object, replica: None })
+    Some(RenderedObject { key, object, replica: None })
 }
 
-/// Whether a job is a pod that is no part of another job.
+/// Returns whether a job is a standalone pod.
 pub(super) fn is_pod(state: &State, id: JobId) -> bool {
     state.job(id).is_some_and(|job| job.gang.is_own_replica())
 }
 
-/// What a job's pods look like apart from their own records: when this is another, all look another way.
+/// The job-level inputs to rendering a job's pods. When they change, all its pods must be
+/// rendered again.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct PodsBasis {
+pub(super) struct PodInputs {
     pub(super) size: u32,
-    look: String,
+    fingerprint: String,
 }
 
-pub(super) fn pods_basis(state: &State, waits: &PendingReasons, id: JobId) -> Option<PodsBasis> {
+pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Option<PodInputs> {
     let (job, gang) = (state.job(id)?, state.gang(id)?);
     let wait = waits.get(id).map(|wait| wait.to_string()).unwrap_or_default();
     let fence = gang.fence();
-    let look = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
-    Some(PodsBasis { size: job.gang.size(), look })
+    let fingerprint = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
+    Some(PodInputs { size: job.gang.size(), fingerprint })
 }
 
-/// A replica's pod. Before it has a place it waits for one.
-pub(super) fn pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<Shown> {
+/// Renders the pod of a replica, which is pending until the replica is placed.
+pub(super) fn pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<RenderedObject> {
     let job = state.job(id.job)?;
     let key = pod_key(job, id.rank);
-    let object = shown_pod(state, waits, id)?;
-    Some(Shown { key, object, replica: Some(id) })
+    let object = replica_pod(state, waits, id)?;
+    Some(RenderedObject { key, object, replica: Some(id) })
 }
 
 pub(super) fn pod_key(job: &Job, rank: Rank) -> Key {
     (core("Pod"), job.key.namespace.to_string(), pod_name(job, rank))
 }
 
-pub(super) fn node(state: &State, id: NodeId) -> Option<Shown> {
-    Some(Shown {
+pub(super) fn node(state: &State, id: NodeId) -> Option<RenderedObject> {
+    Some(RenderedObject {
         key: (core("Node"), String::new(), state.node(id)?.name.to_string()),
         object: node_object(state, id)?,
         replica: None,
     })
 }
 
-/// An event under its own name.
-fn event_shown(object: Value) -> Option<Shown> {
+/// Keys an event object by its own namespace and name.
+fn keyed_event(object: Value) -> Option<RenderedObject> {
     let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
     let key = (core("Event"), text("namespace")?, text("name")?);
-    Some(Shown { key, object, replica: None })
+    Some(RenderedObject { key, object, replica: None })
 }
 
-pub(super) fn event(state: &State, id: (JobId, EventId)) -> Option<Shown> {
-    event_shown(event_object(state, id)?)
+pub(super) fn event(state: &State, id: (JobId, EventId)) -> Option<RenderedObject> {
+    keyed_event(job_event(state, id)?)
 }
 
-pub(super) fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<Shown> {
-    event_shown(crate::objects::object_event(state, id)?)
+pub(super) fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<RenderedObject> {
+    keyed_event(crate::objects::object_event(state, id)?)
 }
 
-/// Why a job has no place, as Kubernetes' scheduler says it of a pod.
-pub(super) fn waiting(state: &State, waits: &PendingReasons, id: JobId) -> Option<Shown> {
-    event_shown(waiting_event(state, waits, id)?)
+/// Renders the event that explains why a job has not been placed.
+pub(super) fn waiting(state: &State, waits: &PendingReasons, id: JobId) -> Option<RenderedObject> {
+    keyed_event(waiting_event(state, waits, id)?)
 }
 
-/// An object that is stored as it was sent. One of a resource that this version does not have is not shown.
-pub(super) fn object(state: &State, key: &ObjectKey) -> Option<Shown> {
+/// Renders a stored object. Objects of resources that this version does not know are skipped.
+pub(super) fn object(state: &State, key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
-    Some(Shown {
+    Some(RenderedObject {
         key: (resource, key.namespace.clone(), key.name.clone()),
         object: stored_object(state, resource, key)?,
         replica: None,
     })
 }
 
-/// One of the objects that come with Muster: seen again once one of the same name that was made is gone.
-pub(super) fn shipped(key: &ObjectKey) -> Option<Shown> {
+/// Renders a built-in object, which reappears when a stored object of the same name is deleted.
+pub(super) fn shipped(key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
     let object = shipped_object(resource, &key.name).filter(|_| key.namespace.is_empty())?;
-    Some(Shown { key: (resource, String::new(), key.name.clone()), object, replica: None })
+    Some(RenderedObject { key: (resource, String::new(), key.name.clone()), object, replica: None })
 }
 
-/// What comes with Muster: the runtimes that a TrainJob can name, and the roles that a binding can.
-pub(super) fn all_shipped() -> impl Iterator<Item = Shown> {
+/// Renders all built-in objects: the runtimes for TrainJobs and the roles for bindings.
+pub(super) fn all_shipped() -> impl Iterator<Item = RenderedObject> {
     Resource::all().flat_map(|resource| {
         shipped_objects(resource).into_iter().map(move |object| {
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            Shown { key: (resource, String::new(), name), object, replica: None }
+            RenderedObject { key: (resource, String::new(), name), object, replica: None }
         })
     })
 }

@@ -1,21 +1,24 @@
-//! What somebody may do, and who somebody is: `kubectl auth can-i` and `kubectl auth whoami`, and the same about others for
-//! services that ask.
+//! Access and token reviews: `kubectl auth can-i` and `kubectl auth whoami`, and the same queries
+//! about other users.
 
 use muster_apimachinery::{ApiStatus, ResourceInfo, Verb};
 use muster_kinds::Resource;
 use muster_model::Namespace;
 use serde_json::{Value, json};
 
-use super::access::{OWNER, groups, require, user};
-use super::answer::{self, Answer};
-use super::authentication::PATH;
+use super::access::{OWNER_USER, groups, require, user};
+use super::authentication::GUARD_PATH;
 use super::body;
 use super::context::{ResourceRequest, RestContext};
-use crate::access::{Caller, Wish};
+use super::response::{self, HttpResponse};
+use crate::access::{AccessRequest, Caller};
 
-pub(super) fn create(context: &RestContext, asked: &ResourceRequest) -> Result<Answer, ApiStatus> {
-    let mut review = body::object(&asked.headers, &asked.bytes)?;
-    let info = asked.target.info();
+pub(super) fn create(
+    context: &RestContext,
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let mut review = body::object(&request.headers, &request.bytes)?;
+    let info = request.target.info();
     if !review.is_object() {
         return Err(ApiStatus::bad_request(format!("the body must be a {}", info.kind)));
     }
@@ -23,110 +26,118 @@ pub(super) fn create(context: &RestContext, asked: &ResourceRequest) -> Result<A
     review["apiVersion"] = info.api_version().into();
     let spec = &review["spec"];
     if !info.kind.starts_with("Self") {
-        // What others may do is not everybody's business.
-        let (resource, namespace) = (asked.target.resource, asked.target.namespace.as_ref());
-        let wish = Wish { resource, name: "", part: "", verb: "create", namespace };
-        require(&asked.caller, wish)?;
+        // Reviews of other users need permission.
+        let (resource, namespace) = (request.target.resource, request.target.namespace.as_ref());
+        let access_request =
+            AccessRequest { resource, name: "", subresource: "", verb: "create", namespace };
+        require(&request.caller, access_request)?;
     }
     review["status"] = match info.kind {
-        "SelfSubjectAccessReview" => access(&asked.caller, spec, None),
+        "SelfSubjectAccessReview" => access(&request.caller, spec, None),
         "SubjectAccessReview" | "LocalSubjectAccessReview" => {
             let other = subject(context, spec)?;
-            access(&other, spec, asked.target.namespace.as_ref())
+            access(&other, spec, request.target.namespace.as_ref())
         }
-        "TokenReview" => match context.guard.admit(None, spec["token"].as_str(), PATH) {
+        "TokenReview" => match context.guard.admit(None, spec["token"].as_str(), GUARD_PATH) {
             Ok(caller) => json!({"authenticated": true, "user": {
                 "username": user(&caller),
                 "groups": groups(&caller),
             }}),
-            Err(refused) => json!({"authenticated": false, "error": refused.message()}),
+            Err(status) => json!({"authenticated": false, "error": status.message()}),
         },
-        "SelfSubjectRulesReview" => rules(asked, &review["spec"]),
+        "SelfSubjectRulesReview" => rules(request, &review["spec"]),
         _ => json!({"userInfo": {
-            "username": user(&asked.caller),
-            "groups": groups(&asked.caller),
+            "username": user(&request.caller),
+            "groups": groups(&request.caller),
         }}),
     };
-    Ok(answer::json(201, &review))
+    Ok(response::json(201, &review))
 }
 
 fn namespace_of(value: &Value) -> Option<Namespace> {
     Namespace::new(value["namespace"].as_str()?).ok()
 }
 
-/// Whom a review is about.
+/// Returns the user that a review is about.
 fn subject(context: &RestContext, spec: &Value) -> Result<Caller, ApiStatus> {
     let groups = spec["groups"].as_array().into_iter().flatten();
     let groups: Vec<String> = groups.filter_map(Value::as_str).map(str::to_owned).collect();
     match spec["user"].as_str().unwrap_or_default() {
-        OWNER => Ok(Caller::Owner),
+        OWNER_USER => Ok(Caller::Owner),
         "" if groups.is_empty() => Err(ApiStatus::bad_request("spec: name a user or groups")),
-        name => Ok(context.guard.user_named(name, &groups)),
+        name => Ok(context.guard.user_by_name(name, &groups)),
     }
 }
 
-/// Whether somebody may do what a review asks for, in its namespace or in a given one.
-fn access(caller: &Caller, spec: &Value, within: Option<&Namespace>) -> Value {
+/// Evaluates an access review. `scope` overrides the namespace in its attributes.
+fn access(caller: &Caller, spec: &Value, scope: Option<&Namespace>) -> Value {
     let attributes = &spec["resourceAttributes"];
     let text = |field: &str| attributes[field].as_str().unwrap_or_default();
     let (group, resource, verb) = (text("group"), text("resource"), text("verb"));
-    let (part, name) = (text("subresource"), text("name"));
+    let (subresource, name) = (text("subresource"), text("name"));
     if spec["nonResourceAttributes"].is_object() {
-        let reads = spec["nonResourceAttributes"]["verb"] == "get";
-        return json!({"allowed": reads});
+        let is_read = spec["nonResourceAttributes"]["verb"] == "get";
+        return json!({"allowed": is_read});
     }
-    let matches = |one: &Resource| {
-        let info = one.info();
+    let matches = |candidate: &Resource| {
+        let info = candidate.info();
         (resource == "*" || info.plural == resource) && (group == "*" || info.group == group)
     };
-    let found: Vec<Resource> = Resource::all().filter(matches).collect();
-    let namespace = within.cloned().or_else(|| namespace_of(attributes));
-    let allowed = !found.is_empty()
-        && found.iter().all(|resource| {
+    let resources: Vec<Resource> = Resource::all().filter(matches).collect();
+    let namespace = scope.cloned().or_else(|| namespace_of(attributes));
+    let allowed = !resources.is_empty()
+        && resources.iter().all(|resource| {
             let info = resource.info();
-            let known = match part {
+            let supported = match subresource {
                 "" => info.verbs,
-                part => info.subresource(part).map_or(&[][..], |part| part.verbs),
+                subresource => {
+                    info.subresource(subresource).map_or(&[][..], |subresource| subresource.verbs)
+                }
             };
-            let mut wanted = known
+            let mut verbs = supported
                 .iter()
-                .map(|one| one.name())
-                .filter(|one| verb == "*" || *one == verb)
+                .map(|verb| verb.name())
+                .filter(|candidate| verb == "*" || *candidate == verb)
                 .peekable();
-            wanted.peek().is_some()
-                && wanted.all(|verb| {
+            verbs.peek().is_some()
+                && verbs.all(|verb| {
                     let namespace = namespace.as_ref();
-                    Wish { resource: *resource, name, part, verb, namespace }.is_allowed(caller)
+                    AccessRequest { resource: *resource, name, subresource, verb, namespace }
+                        .is_allowed(caller)
                 })
         });
-    // Scripts compare the answer of `kubectl auth can-i` with `no`, which a reason would follow.
-    let reason = if found.is_empty() { "Muster has no such resource" } else { "" };
+    // Omit the reason for an ordinary denial: `kubectl auth can-i` would print it after `no`, which
+    // breaks scripts that compare the output.
+    let reason = if resources.is_empty() { "Muster has no such resource" } else { "" };
     json!({"allowed": allowed, "reason": reason})
 }
 
-fn rules(asked: &ResourceRequest, spec: &Value) -> Value {
+fn rules(request: &ResourceRequest, spec: &Value) -> Value {
     let namespace = namespace_of(spec);
     let mut rules = Vec::new();
-    let mut by_role = asked.caller.clone();
+    let mut by_role = request.caller.clone();
     if let Caller::User { rules, .. } = &mut by_role {
         *rules = [].into();
     }
-    let parts = |info: &'static ResourceInfo| {
-        let parts = info.subresources.iter().map(|part| (part.name, part.verbs));
-        std::iter::once(("", info.verbs)).chain(parts)
+    let subresources = |info: &'static ResourceInfo| {
+        let subresources =
+            info.subresources.iter().map(|subresource| (subresource.name, subresource.verbs));
+        std::iter::once(("", info.verbs)).chain(subresources)
     };
     for resource in Resource::all() {
         let info = resource.info();
-        for (part, verbs) in parts(info) {
-            let may = |verb: &&Verb| {
+        for (subresource, verbs) in subresources(info) {
+            let is_allowed = |verb: &&Verb| {
                 let (verb, namespace) = (verb.name(), namespace.as_ref());
-                Wish { resource, name: "", part, verb, namespace }.is_allowed(&by_role)
+                AccessRequest { resource, name: "", subresource, verb, namespace }
+                    .is_allowed(&by_role)
             };
-            let verbs: Vec<&str> = verbs.iter().filter(may).map(|verb| verb.name()).collect();
+            let verbs: Vec<&str> =
+                verbs.iter().filter(is_allowed).map(|verb| verb.name()).collect();
             if !verbs.is_empty() {
-                let resource = match part {
+                let resource = match subresource {
                     "" => info.plural.to_owned(),
-                    part => format!("{}/{part}", info.plural),
+                    subresource => format!("{}/{subresource}", info.plural),
                 };
                 let rule =
                     json!({"verbs": verbs, "apiGroups": [info.group], "resources": [resource]});
@@ -134,8 +145,8 @@ fn rules(asked: &ResourceRequest, spec: &Value) -> Value {
             }
         }
     }
-    if let Caller::User { rules: own, .. } = &asked.caller {
-        rules.extend(own.iter().filter_map(|rule| rule.shown(namespace.as_ref())));
+    if let Caller::User { rules: granted, .. } = &request.caller {
+        rules.extend(granted.iter().filter_map(|rule| rule.to_resource_rule(namespace.as_ref())));
     }
     json!({
         "resourceRules": rules,

@@ -1,19 +1,20 @@
-//! Paths.
+//! Parses resource paths.
 
 use muster_apimachinery::{ApiStatus, ResourceInfo, StatusReason};
 use muster_kinds::{Resource, Source};
 use muster_model::Namespace;
 
-/// What a path under `/api/v1` or `/apis/GROUP/VERSION` names.
+/// The collection, object or subresource that a path under `/api/v1` or
+/// `/apis/GROUP/VERSION` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) resource: Resource,
-    /// None: in all namespaces, or something that is in none.
+    /// `None` for all namespaces and for cluster-scoped resources.
     pub(super) namespace: Option<Namespace>,
-    /// Empty: the collection.
+    /// Empty if the path names the collection.
     pub(super) name: String,
-    /// `status`, `log` and so on, or empty.
-    pub(super) part: String,
+    /// A subresource such as `status` or `log`, or empty.
+    pub(super) subresource: String,
 }
 
 impl Target {
@@ -29,16 +30,16 @@ impl Target {
         self.name.is_empty()
     }
 
-    /// The namespace in keys.
+    /// Returns the namespace as used in keys, which is empty if there is none.
     pub(super) fn namespace_text(&self) -> &str {
         self.namespace.as_ref().map_or("", |namespace| namespace.as_str())
     }
 }
 
-/// Reads the segments of a path behind the group and version.
+/// Parses the path segments that follow the group and version.
 pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Target, ApiStatus> {
     let missing = ApiStatus::no_such_resource;
-    // A namespace has objects below it, and is one itself.
+    // `namespaces/NAME` is both an object and the prefix of namespaced paths.
     let (namespace, rest) = match segments {
         ["namespaces", namespace, resource, rest @ ..] if *resource != "status" => {
             let named = Namespace::new(*namespace).map_err(|error| {
@@ -48,31 +49,31 @@ pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Ta
         }
         other => (None, other.to_vec()),
     };
-    let (plural, name, part) = match &rest[..] {
+    let (plural, name, subresource) = match &rest[..] {
         [plural] => (*plural, "", ""),
         [plural, name] => (*plural, *name, ""),
-        [plural, name, part] => (*plural, *name, *part),
+        [plural, name, subresource] => (*plural, *name, *subresource),
         _ => return Err(missing()),
     };
     let resource = Resource::at(group, version, plural).ok_or_else(missing)?;
     let info = resource.info();
-    let fits = match (info.namespaced, &namespace) {
+    let is_scope_valid = match (info.namespaced, &namespace) {
         (true, None) => name.is_empty(),
         (false, Some(_)) => false,
         _ => true,
     };
-    if fits
-        && part == "scale"
+    if is_scope_valid
+        && subresource == "scale"
         && resource.source() == Source::Jobs
-        && info.subresource(part).is_none()
+        && info.subresource(subresource).is_none()
     {
-        let message = "the number of replicas describes the gang, and does not change: create a new job with the number that you want";
+        let message = "the number of replicas of this kind of job cannot be changed: create a new job with the number that you want";
         return Err(ApiStatus::new(StatusReason::MethodNotAllowed, message).about(info, name));
     }
-    if !fits || (!part.is_empty() && info.subresource(part).is_none()) {
+    if !is_scope_valid || (!subresource.is_empty() && info.subresource(subresource).is_none()) {
         return Err(missing());
     }
-    Ok(Target { resource, namespace, name: name.into(), part: part.into() })
+    Ok(Target { resource, namespace, name: name.into(), subresource: subresource.into() })
 }
 
 #[cfg(test)]
@@ -83,12 +84,12 @@ mod tests {
     fn paths_name_collections_objects_and_their_parts() {
         let core = |path: &str| target("", "v1", &path.split('/').collect::<Vec<_>>());
         let log = core("namespaces/team/pods/p/log").unwrap();
-        assert_eq!((log.namespace_text(), &*log.name, &*log.part), ("team", "p", "log"));
+        assert_eq!((log.namespace_text(), &*log.name, &*log.subresource), ("team", "p", "log"));
         assert!(core("pods").unwrap().is_collection());
         assert_eq!(core("namespaces/team").unwrap().source(), Source::Namespaces);
         assert_eq!(core("nodes/n").unwrap().source(), Source::Nodes);
-        for wrong in ["pods/p", "namespaces/a/nodes", "namespaces/a/pods/p/x", "things", ""] {
-            assert_eq!(core(wrong).unwrap_err().code(), 404, "{wrong}");
+        for path in ["pods/p", "namespaces/a/nodes", "namespaces/a/pods/p/x", "things", ""] {
+            assert_eq!(core(path).unwrap_err().code(), 404, "{path}");
         }
         assert_eq!(core("namespaces/A_B/pods").unwrap_err().code(), 400);
     }

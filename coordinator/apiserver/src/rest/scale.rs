@@ -3,50 +3,51 @@
 use muster_apimachinery::{ApiStatus, json_patch, merge_patch};
 use serde_json::{Value, json};
 
-use super::answer::{self, Answer};
 use super::body;
 use super::context::{ResourceRequest, RestContext};
-use super::read::entry;
-use super::write::{sent_as, write};
+use super::read::target_entry;
+use super::response::{self, HttpResponse};
+use super::write::{expect_kind, write};
 use crate::write::{Change, Patch};
 
 pub(super) async fn get(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    Ok(answer::json(200, &read(context, asked).await?))
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    Ok(response::json(200, &read(context, request).await?))
 }
 
 pub(super) async fn replace(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let scale = sent_as(body::object(&asked.headers, &asked.bytes)?, "autoscaling/v1", "Scale")?;
-    set(context, asked, &scale).await
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let scale =
+        expect_kind(body::object(&request.headers, &request.bytes)?, "autoscaling/v1", "Scale")?;
+    set(context, request, &scale).await
 }
 
 pub(super) async fn patch(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    const JSON: &str = "application/json-patch+json";
-    const MERGE: &str = "application/merge-patch+json";
-    let mut scale = read(context, asked).await?;
-    // Only a version that the patch names is a condition.
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    const JSON_PATCH: &str = "application/json-patch+json";
+    const MERGE_PATCH: &str = "application/merge-patch+json";
+    let mut scale = read(context, request).await?;
+    // Only a version that the patch itself sets is a precondition.
     scale["metadata"]["resourceVersion"].take();
-    match &*body::media_type(&asked.headers) {
-        MERGE => merge_patch(&mut scale, &body::json(&asked.bytes)?),
-        JSON => {
-            scale = json_patch(&scale, &body::json(&asked.bytes)?)
+    match &*body::media_type(&request.headers) {
+        MERGE_PATCH => merge_patch(&mut scale, &body::json(&request.bytes)?),
+        JSON_PATCH => {
+            scale = json_patch(&scale, &body::json(&request.bytes)?)
                 .map_err(|error| ApiStatus::bad_request(error.to_string()))?;
         }
-        other => return Err(body::unsupported(other, &[JSON, MERGE])),
+        other => return Err(body::unsupported(other, &[JSON_PATCH, MERGE_PATCH])),
     }
-    set(context, asked, &scale).await
+    set(context, request, &scale).await
 }
 
-async fn read(context: &RestContext, asked: &ResourceRequest) -> Result<Value, ApiStatus> {
-    let job = entry(context, asked).await?.object;
+async fn read(context: &RestContext, request: &ResourceRequest) -> Result<Value, ApiStatus> {
+    let job = target_entry(context, request).await?.object;
     let (spec, status) = (
         &job["spec"]["pytorchReplicaSpecs"]["Worker"],
         &job["status"]["replicaStatuses"]["Worker"],
@@ -69,21 +70,21 @@ async fn read(context: &RestContext, asked: &ResourceRequest) -> Result<Value, A
 
 async fn set(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     scale: &Value,
-) -> Result<Answer, ApiStatus> {
-    // Clients in Go leave a zero out.
+) -> Result<HttpResponse, ApiStatus> {
+    // Go clients omit a zero.
     let replicas =
-        scale["spec"].get("replicas").filter(|one| !one.is_null()).cloned().unwrap_or(0.into());
+        scale["spec"].get("replicas").filter(|value| !value.is_null()).cloned().unwrap_or(0.into());
     let mut patch = json!({"spec": {"pytorchReplicaSpecs": {"Worker": {"replicas": replicas}}}});
     for field in ["uid", "resourceVersion"] {
         if let Some(expected) = scale["metadata"][field].as_str().filter(|text| !text.is_empty()) {
             patch["metadata"][field] = expected.into();
         }
     }
-    write(context, asked, Change::Patch(Patch::Merge(patch))).await?;
-    let mut scale = read(context, asked).await?;
-    // A dry run has changed nothing.
+    write(context, request, Change::Patch(Patch::Merge(patch))).await?;
+    let mut scale = read(context, request).await?;
+    // After a dry run, the stored job still has the old number.
     scale["spec"]["replicas"] = replicas;
-    Ok(answer::json(200, &scale))
+    Ok(response::json(200, &scale))
 }

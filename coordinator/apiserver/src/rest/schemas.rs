@@ -1,4 +1,4 @@
-//! OpenAPI documents of version 3: written once, and kept by clients.
+//! OpenAPI v3 documents, which are generated once and cached by clients.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -8,9 +8,9 @@ use muster_apimachinery::{ApiStatus, ResourceInfo, openapi_v3, openapi_v3_root};
 use muster_kinds::Resource;
 use serde_json::{Map, Value};
 
-use super::answer::{self, Answer};
+use super::response::{self, HttpResponse};
 
-/// By group and version.
+/// The documents by group and version.
 static DOCUMENTS: LazyLock<BTreeMap<(&str, &str), String>> = LazyLock::new(|| {
     let infos = Resource::infos();
     let versions = infos.iter().map(|info| (info.group, info.version));
@@ -21,25 +21,25 @@ static DOCUMENTS: LazyLock<BTreeMap<(&str, &str), String>> = LazyLock::new(|| {
     versions.filter_map(document).collect()
 });
 
-/// What the fields of a kind are.
+/// Returns the schemas of a resource's types.
 fn types(info: &ResourceInfo, prefix: &str) -> Map<String, Value> {
     let resource = Resource::at(info.group, info.version, info.plural);
     resource.map(|resource| resource.schemas(prefix)).unwrap_or_default()
 }
 
-/// The list of the documents.
-pub(super) fn root() -> Answer {
-    // The documents are part of the program.
+/// Serves the index of the documents.
+pub(super) fn root() -> HttpResponse {
+    // The documents are compiled in, so the program version and their size serve as the cache key.
     let edition = env!("CARGO_PKG_VERSION").replace('.', "-");
     let length: usize = DOCUMENTS.values().map(String::len).sum();
-    answer::json(200, &openapi_v3_root(Resource::infos(), &format!("{edition}-{length}")))
+    response::json(200, &openapi_v3_root(Resource::infos(), &format!("{edition}-{length}")))
 }
 
-/// The document of a group and version.
-pub(super) fn document(group: &str, version: &str) -> Result<Answer, ApiStatus> {
-    let found = DOCUMENTS.get(&(group, version)).ok_or_else(ApiStatus::no_such_resource)?;
-    let mut answer = answer::bytes(200, "application/json", found.clone().into_bytes());
-    let keep = HeaderValue::from_static("public, max-age=31536000, immutable");
-    answer.headers_mut().insert(header::CACHE_CONTROL, keep);
-    Ok(answer)
+/// Serves the document of a group and version.
+pub(super) fn document(group: &str, version: &str) -> Result<HttpResponse, ApiStatus> {
+    let document = DOCUMENTS.get(&(group, version)).ok_or_else(ApiStatus::no_such_resource)?;
+    let mut response = response::bytes(200, "application/json", document.clone().into_bytes());
+    let cache_control = HeaderValue::from_static("public, max-age=31536000, immutable");
+    response.headers_mut().insert(header::CACHE_CONTROL, cache_control);
+    Ok(response)
 }

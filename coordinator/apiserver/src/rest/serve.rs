@@ -6,27 +6,31 @@ use muster_apimachinery::ApiStatus;
 use muster_trust::Peer;
 use serde_json::json;
 
-use super::answer::{self, Answer};
 use super::authentication::authenticate;
-use super::context::{Received, RestContext};
+use super::context::{ReceivedRequest, RestContext};
 use super::dispatch::respond;
 use super::middleware::with_middleware;
+use super::response::{self, HttpResponse};
 use super::{body, remote};
 
-/// Authenticates and answers a client's request.
-pub async fn serve(context: &RestContext, peer: &Peer, request: Request) -> Answer {
-    let answer = if remote::is_remote(request.uri().path(), request.headers()) {
+/// Authenticates and handles a client's request.
+pub async fn serve(context: &RestContext, peer: &Peer, request: Request) -> HttpResponse {
+    let response = if remote::is_remote(request.uri().path(), request.headers()) {
         remote::serve(context, peer, request).await
     } else {
         with_middleware(request, |request| handle(context, peer, request)).await
     };
-    answer.unwrap_or_else(|status| answer::refusal(&status))
+    response.unwrap_or_else(|status| response::error(&status))
 }
 
-async fn handle(context: &RestContext, peer: &Peer, request: Request) -> Result<Answer, ApiStatus> {
+async fn handle(
+    context: &RestContext,
+    peer: &Peer,
+    request: Request,
+) -> Result<HttpResponse, ApiStatus> {
     let path = request.uri().path().trim_end_matches('/');
     if path == "/version" && request.method() == Method::GET {
-        return Ok(answer::json(200, &version()));
+        return Ok(response::json(200, &version()));
     }
     let is_api = ["/api", "/apis", "/openapi"].iter().any(|root| {
         path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -35,7 +39,7 @@ async fn handle(context: &RestContext, peer: &Peer, request: Request) -> Result<
         return Err(ApiStatus::no_such_resource());
     }
     let caller = authenticate(context, peer, &request)?;
-    respond(context, Received::read(caller, request, body::MAX_BODY_BYTES).await?).await
+    respond(context, ReceivedRequest::read(caller, request, body::MAX_BODY_BYTES).await?).await
 }
 
 fn version() -> serde_json::Value {

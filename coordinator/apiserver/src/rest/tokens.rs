@@ -1,4 +1,4 @@
-//! Tokens of service accounts: `kubectl create token`.
+//! Service account tokens: `kubectl create token`.
 
 use muster_apimachinery::{ApiStatus, Cause};
 use muster_driver::Clock;
@@ -7,74 +7,75 @@ use muster_model::{Millis, Timestamp, TokenId};
 use muster_state::{Body, CreateToken, TokenPurpose};
 use muster_trust::{Fingerprint, Seed, UserToken};
 
-use super::answer::{self, Answer, driver_status};
 use super::body;
 use super::context::{ResourceRequest, RestContext};
-use super::read::found;
-use super::write::{is_dry, sent_as, uid};
+use super::read::target_object;
+use super::response::{self, HttpResponse, driver_status};
+use super::write::{expect_kind, is_dry_run, uid};
 use crate::access::{AccountToken, account_user};
 use crate::random::name_suffix;
 
-/// How long a token lives when nobody says, in seconds.
-const USUAL: u64 = 3600;
-/// The shortest and the longest life, in seconds. The first is that of Kubernetes.
-const LIVES: std::ops::RangeInclusive<u64> = 600..=365 * 86_400;
+/// The lifetime of a token if the request sets none.
+const DEFAULT_LIFETIME_SECS: u64 = 3600;
+/// The allowed lifetimes. The minimum is the same as in Kubernetes.
+const LIFETIME_RANGE_SECS: std::ops::RangeInclusive<u64> = 600..=365 * 86_400;
 
 pub(super) async fn create(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let account = found(context, asked).await?;
-    let mut request = sent_as(
-        body::object(&asked.headers, &asked.bytes)?,
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let account = target_object(context, request).await?;
+    let mut token_request = expect_kind(
+        body::object(&request.headers, &request.bytes)?,
         "authentication.k8s.io/v1",
         "TokenRequest",
     )?;
-    let bound = &request["spec"]["boundObjectRef"];
+    let bound = &token_request["spec"]["boundObjectRef"];
     if !bound.is_null() {
         let cause = Cause {
             reason: "FieldValueForbidden".into(),
             message: "Forbidden: tokens are bound to their service account only".into(),
             field: "spec.boundObjectRef".into(),
         };
-        return Err(ApiStatus::invalid(asked.target.info(), &asked.target.name, vec![cause]));
+        return Err(ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause]));
     }
-    let wanted = &request["spec"]["expirationSeconds"];
-    let life = if wanted.is_null() { Some(USUAL) } else { wanted.as_u64() };
-    let Some(life) = life.filter(|life| LIVES.contains(life)) else {
-        let (shortest, longest) = (LIVES.start(), LIVES.end());
+    let requested = &token_request["spec"]["expirationSeconds"];
+    let lifetime =
+        if requested.is_null() { Some(DEFAULT_LIFETIME_SECS) } else { requested.as_u64() };
+    let Some(lifetime) = lifetime.filter(|secs| LIFETIME_RANGE_SECS.contains(secs)) else {
+        let (min, max) = (LIFETIME_RANGE_SECS.start(), LIFETIME_RANGE_SECS.end());
         let cause = Cause {
             reason: "FieldValueInvalid".into(),
-            message: format!("Invalid value: {wanted}: must be between {shortest} and {longest}"),
+            message: format!("Invalid value: {requested}: must be between {min} and {max}"),
             field: "spec.expirationSeconds".into(),
         };
-        return Err(ApiStatus::invalid(asked.target.info(), &asked.target.name, vec![cause]));
+        return Err(ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause]));
     };
-    let user = account_user(asked.target.namespace_text(), &asked.target.name);
+    let user = account_user(request.target.namespace_text(), &request.target.name);
     let name = AccountToken { user, uid: uid(&account).to_owned() }.name(&name_suffix());
-    // Whoever shows it trusts the authority of his own configuration.
+    // No CA fingerprint is needed, because clients trust the CA in their kubeconfig.
     let token = UserToken::new(&name, &Seed::random(), Fingerprint::of(&[]));
-    if !is_dry(asked)? {
+    if !is_dry_run(request)? {
         let create = CreateToken {
             id: TokenId(format!("user-{name}")),
             hash: token.hash().0,
             purpose: TokenPurpose::User { grants: Vec::new() },
-            life: Some(Millis(life * 1000)),
+            life: Some(Millis(lifetime * 1000)),
         };
-        let done = context.driver.submit(None, Body::CreateToken(create)).await;
-        done.map_err(|error| driver_status(&error))?;
+        let result = context.driver.submit(None, Body::CreateToken(create)).await;
+        result.map_err(|error| driver_status(&error))?;
         context.driver.spread_commit().await.map_err(|error| driver_status(&error))?;
     }
-    let end = Timestamp(Clock.now().0).plus(Millis(life * 1000));
-    request["spec"]["expirationSeconds"] = life.into();
-    request["status"] = serde_json::json!({
+    let expiry = Timestamp(Clock.now().0).plus(Millis(lifetime * 1000));
+    token_request["spec"]["expirationSeconds"] = lifetime.into();
+    token_request["status"] = serde_json::json!({
         "token": token.shown(),
-        "expirationTimestamp": rfc3339(end),
+        "expirationTimestamp": rfc3339(expiry),
     });
-    let mut answer = answer::json(201, &request);
-    if !request["spec"]["audiences"][0].is_null() {
-        let warning = "spec.audiences: not acted on; whoever has the token can use it at this API";
-        answer::warn(&mut answer, &[warning.into()]);
+    let mut response = response::json(201, &token_request);
+    if !token_request["spec"]["audiences"][0].is_null() {
+        let warning = "spec.audiences: ignored; anyone who has the token can use it with this API";
+        response::warn(&mut response, &[warning.into()]);
     }
-    Ok(answer)
+    Ok(response)
 }

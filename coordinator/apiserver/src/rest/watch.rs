@@ -1,7 +1,7 @@
-//! Watches: one JSON document per line, for as long as the client listens.
+//! Watches, which stream one JSON event per line until the client disconnects.
 //!
-//! A watcher has a place in the history and no queue of its own: one that is too slow finds that its place is not kept any
-//! more, is told so (410), and lists again.
+//! A watcher has a position in the shared history instead of its own queue. If it falls too far
+//! behind, its position expires and it receives a 410 error, after which the client lists again.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,129 +18,151 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::answer::{Answer, driver_status};
 use super::context::{ResourceRequest, RestContext};
 use super::history::Change;
-use super::read::{Filter, Form, bad, since, too_new};
+use super::read::{Filter, OutputFormat, bad_request, requested_version, version_too_large};
+use super::response::{HttpResponse, driver_status};
 
-/// How many pieces may be on their way to a watcher before it has to keep up.
-const OUTBOUND: usize = 2;
-/// Events are sent together until they have so many bytes.
-const PIECE: usize = 64 * 1024;
-/// How many changes are looked at together.
-const BATCH: usize = 64;
-/// How long a watch lasts when the client does not say.
-const LASTS: Duration = Duration::from_secs(3600);
-/// How much longer it may take until its end is said.
-const LATE: Duration = Duration::from_secs(10);
-/// How often a client that wants bookmarks gets one.
-const BOOKMARKS: Duration = Duration::from_secs(60);
+/// Number of chunks buffered for a watcher before backpressure applies.
+const CHANNEL_CAPACITY: usize = 2;
+/// Events are batched into chunks of about this size.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// Maximum number of changes read from the history at a time.
+const MAX_BATCH_CHANGES: usize = 64;
+/// The default and maximum duration of a watch.
+const MAX_WATCH_DURATION: Duration = Duration::from_secs(3600);
+/// Extra time for sending the last events after a watch has timed out.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between bookmarks, for clients that request them.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
-const WATCH: TaskKind = TaskKind { name: "rest-watch", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const WATCH_TASK: TaskKind =
+    TaskKind { name: "rest-watch", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 struct Watch {
     context: RestContext,
-    asked: ResourceRequest,
+    request: ResourceRequest,
     filter: Filter,
-    form: Form,
-    /// Whether the columns of a table were told.
-    told_columns: bool,
+    format: OutputFormat,
+    /// Whether the column definitions of a table have been sent.
+    sent_columns: bool,
     bookmarks: bool,
-    /// Everything up to here was sent.
+    /// The version up to which changes have been sent.
     version: u64,
     events: mpsc::Sender<Bytes>,
-    /// Events that are not sent yet.
+    /// Serialized events that have not been flushed yet.
     unsent: Vec<u8>,
 }
 
-/// What a watcher is told.
+/// One line of a watch response.
 #[derive(Serialize)]
 struct Event<'e> {
     r#type: &'e str,
     object: &'e Value,
 }
 
-/// Nobody listens any more.
-struct Gone;
+/// The client has disconnected, or the feed has stopped.
+struct Closed;
 
 pub(super) async fn watch(
     context: &RestContext,
-    asked: ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let query = &asked.query;
-    let initial = query.flag("sendInitialEvents");
+    request: ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let query = &request.query;
+    let send_initial_events = query.flag("sendInitialEvents");
     let bookmarks = query.flag("allowWatchBookmarks");
-    if initial && (!bookmarks || query.get("resourceVersionMatch") != Some("NotOlderThan")) {
+    if send_initial_events
+        && (!bookmarks || query.get("resourceVersionMatch") != Some("NotOlderThan"))
+    {
         return Err(ApiStatus::bad_request(
             "sendInitialEvents needs resourceVersionMatch=NotOlderThan and allowWatchBookmarks=true",
         ));
     }
-    let since = since(query)?;
-    let filter = Filter::of(query)?;
-    let lasts = query.number("timeoutSeconds").map_err(bad)?.filter(|seconds| *seconds > 0);
-    let lasts = lasts.map_or(LASTS, Duration::from_secs).min(LASTS);
-    let form = Form::of(&asked.headers, query);
-    // What a watch begins with is as new as a list.
-    let now = context.feed.read(|history| history.version()).await;
-    let now = now.map_err(|error| driver_status(&error))?;
-    if let Some(since) = since.filter(|since| *since > now) {
-        return Err(too_new(since, now));
+    let since = requested_version(query)?;
+    let filter = Filter::from_query(query)?;
+    let duration =
+        query.number("timeoutSeconds").map_err(bad_request)?.filter(|seconds| *seconds > 0);
+    let duration = duration.map_or(MAX_WATCH_DURATION, Duration::from_secs).min(MAX_WATCH_DURATION);
+    let format = OutputFormat::negotiate(&request.headers, query);
+    // A watch must start from a state that is as recent as a list would be.
+    let current_version = context.feed.read(|history| history.version()).await;
+    let current_version = current_version.map_err(|error| driver_status(&error))?;
+    if let Some(since) = since.filter(|since| *since > current_version) {
+        return Err(version_too_large(since, current_version));
     }
-    let (events, stream) = mpsc::channel(OUTBOUND);
-    let replays = initial || since.is_none() && asked.query.get("sendInitialEvents").is_none();
+    let (events, stream) = mpsc::channel(CHANNEL_CAPACITY);
+    let send_existing =
+        send_initial_events || since.is_none() && request.query.get("sendInitialEvents").is_none();
     let watch = Watch {
         context: context.clone(),
-        asked,
+        request,
         filter,
-        form,
-        told_columns: false,
+        format,
+        sent_columns: false,
         bookmarks,
-        version: since.unwrap_or(now),
+        version: since.unwrap_or(current_version),
         events,
         unsent: Vec::new(),
     };
     let follower = context.hub.follow();
-    context.tasks.spawn(WATCH, async move {
+    context.tasks.spawn(WATCH_TASK, async move {
         let _follower = follower;
-        let end = Instant::now() + lasts;
-        // One that does not read is not waited for longer than others.
-        let _ = tokio::time::timeout_at(end + LATE, watch.run(replays, initial, end)).await;
+        let deadline = Instant::now() + duration;
+        // The timeout also ends a watch whose client has stopped reading.
+        let _ = tokio::time::timeout_at(
+            deadline + CLOSE_TIMEOUT,
+            watch.run(send_existing, send_initial_events, deadline),
+        )
+        .await;
         Ok::<(), Infallible>(())
     });
     let lines = ReceiverStream::new(stream).map(Ok::<_, Infallible>);
-    let mut answer = Response::new(Body::from_stream(lines));
+    let mut response = Response::new(Body::from_stream(lines));
     let kind = HeaderValue::from_static("application/json");
-    answer.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Ok(answer)
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    Ok(response)
 }
 
 impl Watch {
-    async fn run(mut self, replays: bool, initial: bool, end: Instant) -> Result<(), Gone> {
-        self.follow(replays, initial, end).await?;
+    async fn run(
+        mut self,
+        send_existing: bool,
+        send_initial_events: bool,
+        deadline: Instant,
+    ) -> Result<(), Closed> {
+        self.follow(send_existing, send_initial_events, deadline).await?;
         self.flush().await
     }
 
-    async fn follow(&mut self, replays: bool, initial: bool, end: Instant) -> Result<(), Gone> {
-        let mut moved = self.context.feed.moved();
-        if replays {
+    async fn follow(
+        &mut self,
+        send_existing: bool,
+        send_initial_events: bool,
+        deadline: Instant,
+    ) -> Result<(), Closed> {
+        let mut updates = self.context.feed.updates();
+        if send_existing {
             self.replay().await?;
         }
-        if initial {
+        if send_initial_events {
             self.bookmark(true).await?;
         }
-        let mut next_bookmark = Instant::now() + BOOKMARKS;
+        let mut next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
         loop {
-            moved.borrow_and_update();
-            let (resource, version) = (self.asked.target.resource.collection(), self.version);
-            let found = self.context.feed.peek(|history| history.since(resource, version, BATCH));
+            updates.borrow_and_update();
+            let (resource, version) = (self.request.target.resource.collection(), self.version);
+            let found = self
+                .context
+                .feed
+                .peek(|history| history.since(resource, version, MAX_BATCH_CHANGES));
             let (changes, reached) = match found {
                 Some(Ok(found)) => found,
                 Some(Err(status)) => return self.error(&status).await,
-                // Another member leads now.
+                // This member is no longer the leader.
                 None => return Ok(()),
             };
             for change in &changes {
-                self.tell(change).await?;
+                self.send_change(change).await?;
             }
             self.version = reached;
             if !changes.is_empty() {
@@ -148,26 +170,27 @@ impl Watch {
             }
             self.flush().await?;
             tokio::select! {
-                changed = moved.changed() => {
+                changed = updates.changed() => {
                     if changed.is_err() {
                         return Ok(());
                     }
                 }
-                () = tokio::time::sleep_until(end) => {
+                () = tokio::time::sleep_until(deadline) => {
                     return if self.bookmarks { self.bookmark(false).await } else { Ok(()) };
                 }
                 () = tokio::time::sleep_until(next_bookmark), if self.bookmarks => {
                     self.bookmark(false).await?;
-                    next_bookmark = Instant::now() + BOOKMARKS;
+                    next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
                 }
-                () = self.events.closed() => return Err(Gone),
+                () = self.events.closed() => return Err(Closed),
             }
         }
     }
 
-    /// Everything that there is, the oldest change first, so that a client can go on behind any of it.
-    async fn replay(&mut self) -> Result<(), Gone> {
-        let target = &self.asked.target;
+    /// Sends all matching objects as `ADDED` events in version order, so that a client can resume
+    /// after any of them.
+    async fn replay(&mut self) -> Result<(), Closed> {
+        let target = &self.request.target;
         let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
         let found = self.context.feed.peek(|history| {
             let entries = history.list_after(
@@ -176,13 +199,13 @@ impl Watch {
                 self.filter.name(),
                 None,
             );
-            let wanted = entries.filter(|(_, entry)| self.wants(&entry.object));
+            let matching = entries.filter(|(_, entry)| self.matches(&entry.object));
             let mut found: Vec<(u64, Arc<Value>)> =
-                wanted.map(|(_, entry)| (entry.version, Arc::clone(&entry.object))).collect();
+                matching.map(|(_, entry)| (entry.version, Arc::clone(&entry.object))).collect();
             found.sort_by_key(|(version, _)| *version);
             (found, history.version())
         });
-        let Some((found, version)) = found else { return Err(Gone) };
+        let Some((found, version)) = found else { return Err(Closed) };
         for (_, object) in found {
             self.event("ADDED", &object).await?;
         }
@@ -190,17 +213,19 @@ impl Watch {
         Ok(())
     }
 
-    fn wants(&self, object: &Value) -> bool {
-        let namespace = self.asked.target.namespace.as_ref();
-        let is_there = namespace.is_none_or(|one| object["metadata"]["namespace"] == one.as_str());
-        is_there && self.filter.matches(object)
+    fn matches(&self, object: &Value) -> bool {
+        let namespace = self.request.target.namespace.as_ref();
+        let is_in_namespace =
+            namespace.is_none_or(|name| object["metadata"]["namespace"] == name.as_str());
+        is_in_namespace && self.filter.matches(object)
     }
 
-    /// A change, as it looks through the selectors: what does not match any more is gone.
-    async fn tell(&mut self, change: &Change) -> Result<(), Gone> {
-        let was = change.before.as_ref().is_some_and(|before| self.wants(before));
-        let is = !change.gone && self.wants(&change.object);
-        let kind = match (was, is) {
+    /// Sends a change as seen through the selectors: an object that stops matching is reported
+    /// as deleted.
+    async fn send_change(&mut self, change: &Change) -> Result<(), Closed> {
+        let matched_before = change.before.as_ref().is_some_and(|before| self.matches(before));
+        let matches_now = !change.is_deleted && self.matches(&change.object);
+        let kind = match (matched_before, matches_now) {
             (false, false) => return Ok(()),
             (false, true) => "ADDED",
             (true, true) => "MODIFIED",
@@ -209,47 +234,48 @@ impl Watch {
         self.event(kind, &change.object).await
     }
 
-    async fn event(&mut self, kind: &str, object: &Value) -> Result<(), Gone> {
-        if self.form == Form::Whole {
-            // Without a copy: every watcher is told of a change.
+    async fn event(&mut self, kind: &str, object: &Value) -> Result<(), Closed> {
+        if self.format == OutputFormat::Full {
+            // Avoid a copy, because every watcher receives each change.
             return self.send(kind, object).await;
         }
-        let object = self.form.one(self.asked.target.resource, object, !self.told_columns);
-        self.told_columns = true;
+        let object =
+            self.format.render_object(self.request.target.resource, object, !self.sent_columns);
+        self.sent_columns = true;
         self.send(kind, &object).await
     }
 
-    async fn bookmark(&mut self, ends_initial: bool) -> Result<(), Gone> {
-        let info = self.asked.target.info();
+    async fn bookmark(&mut self, ends_initial: bool) -> Result<(), Closed> {
+        let info = self.request.target.info();
         let mut metadata = json!({"resourceVersion": self.version.to_string()});
         if ends_initial {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let object =
             json!({"kind": info.kind, "apiVersion": info.api_version(), "metadata": metadata});
-        let object = match self.form {
-            Form::Whole => object,
-            form => form.one(self.asked.target.resource, &object, false),
+        let object = match self.format {
+            OutputFormat::Full => object,
+            format => format.render_object(self.request.target.resource, &object, false),
         };
         self.send("BOOKMARK", &object).await
     }
 
-    async fn error(&mut self, status: &ApiStatus) -> Result<(), Gone> {
+    async fn error(&mut self, status: &ApiStatus) -> Result<(), Closed> {
         self.send("ERROR", &status.to_value()).await
     }
 
-    async fn send(&mut self, r#type: &str, object: &Value) -> Result<(), Gone> {
-        // Writing to memory does not fail, and values have text as keys.
+    async fn send(&mut self, r#type: &str, object: &Value) -> Result<(), Closed> {
+        // Writing JSON with string keys to memory cannot fail.
         let _ = serde_json::to_writer(&mut self.unsent, &Event { r#type, object });
         self.unsent.push(b'\n');
-        if self.unsent.len() < PIECE { Ok(()) } else { self.flush().await }
+        if self.unsent.len() < CHUNK_BYTES { Ok(()) } else { self.flush().await }
     }
 
-    async fn flush(&mut self) -> Result<(), Gone> {
+    async fn flush(&mut self) -> Result<(), Closed> {
         if self.unsent.is_empty() {
             return Ok(());
         }
-        let piece = std::mem::take(&mut self.unsent);
-        self.events.send(piece.into()).await.map_err(|_| Gone)
+        let chunk = std::mem::take(&mut self.unsent);
+        self.events.send(chunk.into()).await.map_err(|_| Closed)
     }
 }

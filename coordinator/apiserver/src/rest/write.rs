@@ -1,4 +1,4 @@
-//! POST, PUT, PATCH and DELETE: from requests to writes, and from refusals to the words that clients compare.
+//! POST, PUT, PATCH and DELETE: converts requests to writes, and their results to responses.
 
 use std::sync::Arc;
 
@@ -8,35 +8,37 @@ use muster_kinds::Source;
 use muster_model::{Millis, Namespace, Uid};
 use serde_json::{Value, json};
 
-use super::answer::{self, Answer, warn};
 use super::body;
 use super::context::{ResourceRequest, RestContext};
-use super::read::{deleted_all, matching, named, named_at, unsupported_value};
-use super::refused::refused;
+use super::read::{
+    deleted_list_response, find_entry, find_entry_at, matching_entries, unsupported_value,
+};
+use super::response::{self, HttpResponse, warn};
+use super::write_status::write_error_status;
 use crate::objects::index_of_version;
 use crate::write::{
     Change, Deletion, Outcome, Patch, Propagation, Refusal, UnknownFields, Write, WriteError,
     WriteOptions, object_at,
 };
 
-/// The content type of configurations that the server applies.
-const APPLY: &str = "application/apply-patch+yaml";
+/// The content type of server-side apply.
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// Of these, clients get the object that they have deleted, and not a `Status`.
-const DELETED_ARE_SHOWN: [&str; 4] =
+/// Deleting an object of these resources returns the object instead of a `Status`.
+const RETURNS_DELETED_OBJECT: [&str; 4] =
     ["persistentvolumeclaims", "pods", "resourcequotas", "serviceaccounts"];
 
-/// Whether nothing shall change.
-pub(super) fn is_dry(asked: &ResourceRequest) -> Result<bool, ApiStatus> {
-    match asked.query.get("dryRun") {
+/// Returns whether the request is a dry run.
+pub(super) fn is_dry_run(request: &ResourceRequest) -> Result<bool, ApiStatus> {
+    match request.query.get("dryRun") {
         None => Ok(false),
         Some("All") => Ok(true),
-        Some(other) => Err(unsupported_value(asked, "dryRun", other, &["All"])),
+        Some(other) => Err(unsupported_value(request, "dryRun", other, &["All"])),
     }
 }
 
-/// The body of a part of an object, which has a kind of its own.
-pub(super) fn sent_as(
+/// Checks or fills in the kind and API version of a subresource's body, such as an `Eviction`.
+pub(super) fn expect_kind(
     mut object: Value,
     api_version: &str,
     kind: &str,
@@ -44,8 +46,10 @@ pub(super) fn sent_as(
     if object.is_null() {
         object = json!({});
     }
-    let is = |field: &str, expected: &str| object[field].is_null() || object[field] == expected;
-    if !object.is_object() || !is("kind", kind) || !is("apiVersion", api_version) {
+    let is_unset_or =
+        |field: &str, expected: &str| object[field].is_null() || object[field] == expected;
+    if !object.is_object() || !is_unset_or("kind", kind) || !is_unset_or("apiVersion", api_version)
+    {
         return Err(ApiStatus::bad_request(format!("the body must be a {kind} of {api_version}")));
     }
     object["kind"] = kind.into();
@@ -53,9 +57,9 @@ pub(super) fn sent_as(
     Ok(object)
 }
 
-/// An object that was sent, as what its path says.
-fn sent(asked: &ResourceRequest, mut object: Value) -> Result<Value, ApiStatus> {
-    let info = asked.target.info();
+/// Checks a submitted object against the request path, and fills in a missing kind and API version.
+fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Value, ApiStatus> {
+    let info = request.target.info();
     if !object.is_object() || !(object["metadata"].is_null() || object["metadata"].is_object()) {
         return Err(ApiStatus::bad_request(format!("the body must be a {}", info.kind)));
     }
@@ -70,7 +74,7 @@ fn sent(asked: &ResourceRequest, mut object: Value) -> Result<Value, ApiStatus> 
             }
         }
     }
-    let namespace = asked.target.namespace_text();
+    let namespace = request.target.namespace_text();
     match object["metadata"]["namespace"].as_str().unwrap_or_default() {
         "" => {}
         same if same == namespace => {}
@@ -83,22 +87,22 @@ fn sent(asked: &ResourceRequest, mut object: Value) -> Result<Value, ApiStatus> 
     Ok(object)
 }
 
-/// How a request wants objects to be written.
-fn options(asked: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
-    let agent = asked.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+/// Reads the write options of a request.
+fn options(request: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
+    let agent = request.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
     let agent = agent.and_then(|agent| agent.split('/').next()).unwrap_or("unknown");
-    let unknown_fields = match asked.query.get("fieldValidation") {
+    let unknown_fields = match request.query.get("fieldValidation") {
         None | Some("Warn") => UnknownFields::Warn,
         Some("Ignore") => UnknownFields::Ignore,
         Some("Strict") => UnknownFields::Refuse,
         Some(other) => {
-            let known = ["Ignore", "Strict", "Warn"];
-            return Err(unsupported_value(asked, "fieldValidation", other, &known));
+            let supported = ["Ignore", "Strict", "Warn"];
+            return Err(unsupported_value(request, "fieldValidation", other, &supported));
         }
     };
     Ok(WriteOptions {
-        manager: asked.query.get("fieldManager").unwrap_or(agent).to_owned(),
-        dry_run: is_dry(asked)?,
+        manager: request.query.get("fieldManager").unwrap_or(agent).to_owned(),
+        dry_run: is_dry_run(request)?,
         unknown_fields,
         submit_dir: String::new(),
         virtual_environment: String::new(),
@@ -106,127 +110,128 @@ fn options(asked: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
     })
 }
 
-/// The object of a body. Whoever wants to know of mistakes hears of fields that stand twice: one of them would be lost.
-fn received(asked: &ResourceRequest) -> Result<Value, ApiStatus> {
-    let object = body::object(&asked.headers, &asked.bytes)?;
-    let is_strict = asked.query.get("fieldValidation") == Some("Strict");
-    if is_strict && body::media_type(&asked.headers) == "application/json" {
-        body::yaml(&asked.bytes)?;
+/// Decodes the object in the request body. Strict validation also rejects duplicate JSON fields,
+/// which only the YAML parser detects.
+fn body_object(request: &ResourceRequest) -> Result<Value, ApiStatus> {
+    let object = body::object(&request.headers, &request.bytes)?;
+    let is_strict = request.query.get("fieldValidation") == Some("Strict");
+    if is_strict && body::media_type(&request.headers) == "application/json" {
+        body::yaml(&request.bytes)?;
     }
-    sent(asked, object)
+    check_against_path(request, object)
 }
 
 pub(super) async fn create(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let object = received(asked)?;
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let object = body_object(request)?;
     if object["metadata"]["resourceVersion"].as_str().is_some_and(|version| !version.is_empty()) {
         return Err(ApiStatus::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
     }
-    write(context, asked, Change::Create(object)).await
+    write(context, request, Change::Create(object)).await
 }
 
 pub(super) async fn replace(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let object = received(asked)?;
-    write(context, asked, Change::Replace(object)).await
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let object = body_object(request)?;
+    write(context, request, Change::Replace(object)).await
 }
 
 pub(super) async fn patch(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let kind = body::media_type(&asked.headers);
-    let is_builtin = asked.target.info().is_builtin();
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let kind = body::media_type(&request.headers);
+    let is_builtin = request.target.info().is_builtin();
     let patch = match &*kind {
-        APPLY => return write(context, asked, applied(asked)?).await,
+        APPLY_PATCH => return write(context, request, apply_change(request)?).await,
         "application/merge-patch+json" => {
-            let patch = body::json(&asked.bytes)?;
+            let patch = body::json(&request.bytes)?;
             if !patch.is_object() {
                 let message = "the patch cannot be applied: a merge patch is a JSON object";
                 return Err(ApiStatus::bad_request(message));
             }
             Patch::Merge(patch)
         }
-        "application/json-patch+json" => Patch::Json(body::json(&asked.bytes)?),
+        "application/json-patch+json" => Patch::Json(body::json(&request.bytes)?),
         "application/strategic-merge-patch+json" if is_builtin => {
-            Patch::Strategic(body::json(&asked.bytes)?)
+            Patch::Strategic(body::json(&request.bytes)?)
         }
         other => {
             let mut accepted =
-                vec!["application/json-patch+json", "application/merge-patch+json", APPLY];
+                vec!["application/json-patch+json", "application/merge-patch+json", APPLY_PATCH];
             if is_builtin {
                 accepted.push("application/strategic-merge-patch+json");
             }
             return Err(body::unsupported(other, &accepted));
         }
     };
-    write(context, asked, Change::Patch(patch)).await
+    write(context, request, Change::Patch(patch)).await
 }
 
-/// A configuration that the server applies.
-fn applied(asked: &ResourceRequest) -> Result<Change, ApiStatus> {
-    if asked.query.get("fieldManager").is_none() {
+/// Reads a server-side apply request.
+fn apply_change(request: &ResourceRequest) -> Result<Change, ApiStatus> {
+    if request.query.get("fieldManager").is_none() {
         let message = "Required value: is required for apply patch".into();
         let reason = "FieldValueRequired".into();
         let cause = Cause { reason, message, field: "fieldManager".into() };
-        return Err(ApiStatus::invalid(asked.target.info(), &asked.target.name, vec![cause]));
+        return Err(ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause]));
     }
-    let config = sent(asked, body::yaml(&asked.bytes)?)?;
-    if config["metadata"]["managedFields"].as_array().is_some_and(|all| !all.is_empty()) {
+    let config = check_against_path(request, body::yaml(&request.bytes)?)?;
+    if config["metadata"]["managedFields"].as_array().is_some_and(|fields| !fields.is_empty()) {
         return Err(ApiStatus::bad_request("metadata.managedFields must be nil"));
     }
-    Ok(Change::Apply { config, force: asked.query.flag("force"), creates: true })
+    Ok(Change::Apply { config, force: request.query.flag("force"), allow_create: true })
 }
 
 pub(super) async fn write(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     change: Change,
-) -> Result<Answer, ApiStatus> {
-    let (target, info) = (&asked.target, asked.target.info());
-    let options = options(asked)?;
+) -> Result<HttpResponse, ApiStatus> {
+    let (target, info) = (&request.target, request.target.info());
+    let options = options(request)?;
     let write = Write {
         resource: target.resource,
         namespace: target.namespace.clone().unwrap_or_else(Namespace::default_namespace),
         name: target.name.clone(),
         change,
     };
-    let name = write.place().1.unwrap_or_default().to_owned();
+    let name = write.namespace_and_name().1.unwrap_or_default().to_owned();
     let key = (target.resource.collection(), target.namespace_text().into(), target.name.clone());
     let before = context.feed.peek(|history| history.get(&key).map(|entry| entry.object.clone()));
-    let done = match context.writer.write(None, &[write], &options).await {
-        Ok(done) => done,
+    let result = match context.writer.write(None, &[write], &options).await {
+        Ok(result) => result,
         Err(error) => {
-            return Err(only_a_replica(context, asked, &error, "changed")
+            return Err(explain_replica_error(context, request, &error, "changed")
                 .await?
-                .unwrap_or_else(|| refused(info, &name, error)));
+                .unwrap_or_else(|| write_error_status(info, &name, error)));
         }
     };
-    let Some(written) = done.written.first() else {
+    let Some(written) = result.written.first() else {
         return Err(ApiStatus::new(StatusReason::InternalError, "nothing was written"));
     };
     let name = &written.name;
-    // A dry run has applied nothing.
-    let now = match options.dry_run {
-        true => named(context, asked, name).await?,
-        false => named_at(context, asked, name, done.state.applied()).await?,
+    // A dry run has no applied index to wait for.
+    let current = match options.dry_run {
+        true => find_entry(context, request, name).await?,
+        false => find_entry_at(context, request, name, result.state.applied()).await?,
     };
-    let now = now.map(|entry| entry.object);
+    let current = current.map(|entry| entry.object);
     let object = if options.dry_run {
         let cluster = context.writer.cluster();
         let mut object =
-            object_at(&done.state, cluster, target.resource, target.namespace_text(), name)
+            object_at(&result.state, cluster, target.resource, target.namespace_text(), name)
                 .unwrap_or_default();
-        // It has the version of the one that it would take the place of.
-        match (object["metadata"].as_object_mut(), now) {
-            (Some(metadata), Some(now)) => {
-                let version = now["metadata"]["resourceVersion"].clone();
+        // A dry run reports the version of the object that it would replace.
+        match (object["metadata"].as_object_mut(), current) {
+            (Some(metadata), Some(current)) => {
+                let version = current["metadata"]["resourceVersion"].clone();
                 metadata.insert("resourceVersion".into(), version);
             }
             (Some(metadata), None) => drop(metadata.shift_remove("resourceVersion")),
@@ -234,17 +239,18 @@ pub(super) async fn write(
         }
         Arc::new(object)
     } else {
-        // One that was being deleted is gone with its last finalizer.
-        now.or_else(|| before.flatten().map(without_finalizers))
-            .unwrap_or_else(|| Arc::new(answer::deleted(info, name, &written.uid.0)))
+        // An object that was being deleted disappears when its last finalizer is removed.
+        current
+            .or_else(|| before.flatten().map(without_finalizers))
+            .unwrap_or_else(|| Arc::new(response::deleted(info, name, &written.uid.0)))
     };
     let code = if written.outcome == Outcome::Created { 201 } else { 200 };
-    let mut answer = answer::json(code, &object);
-    warn(&mut answer, &written.warnings);
-    Ok(answer)
+    let mut response = response::json(code, &object);
+    warn(&mut response, &written.warnings);
+    Ok(response)
 }
 
-/// An object as it was when its last finalizer was taken off.
+/// Returns the object without its finalizers.
 fn without_finalizers(mut object: Arc<Value>) -> Arc<Value> {
     if let Some(metadata) = Arc::make_mut(&mut object)["metadata"].as_object_mut() {
         metadata.shift_remove("finalizers");
@@ -252,120 +258,129 @@ fn without_finalizers(mut object: Arc<Value>) -> Arc<Value> {
     object
 }
 
-/// An object's uid.
+/// Returns the uid of an object.
 pub(super) fn uid(object: &Value) -> &str {
     object["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
-/// What a deletion asks for, in its body or its query.
-fn deletion(asked: &ResourceRequest, name: &str) -> Result<Deletion, ApiStatus> {
-    let options = body::object(&asked.headers, &asked.bytes)?;
-    let policy = options["propagationPolicy"].as_str().or(asked.query.get("propagationPolicy"));
+/// Reads the deletion options from the body or the query.
+fn deletion(request: &ResourceRequest, name: &str) -> Result<Deletion, ApiStatus> {
+    let options = body::object(&request.headers, &request.bytes)?;
+    let policy = options["propagationPolicy"].as_str().or(request.query.get("propagationPolicy"));
     let propagation = match policy {
         Some("Orphan") => Propagation::Orphan,
         Some("Foreground") => Propagation::Foreground,
         Some(other) if other != "Background" => {
-            let known = ["Foreground", "Background", "Orphan"];
-            return Err(unsupported_value(asked, "propagationPolicy", other, &known));
+            let supported = ["Foreground", "Background", "Orphan"];
+            return Err(unsupported_value(request, "propagationPolicy", other, &supported));
         }
         _ if options["orphanDependents"] == true => Propagation::Orphan,
         _ => Propagation::Background,
     };
-    let dry = options["dryRun"].as_array().is_some_and(|values| !values.is_empty());
+    let dry_run = options["dryRun"].as_array().is_some_and(|values| !values.is_empty());
     let grace = options["gracePeriodSeconds"].as_u64();
-    let grace = grace.or(asked.query.number("gracePeriodSeconds").map_err(super::read::bad)?);
+    let grace =
+        grace.or(request.query.number("gracePeriodSeconds").map_err(super::read::bad_request)?);
     let precondition = |field: &str| options["preconditions"][field].as_str();
     Ok(Deletion {
-        resource: asked.target.resource,
-        namespace: asked.target.namespace_text().to_owned(),
+        resource: request.target.resource,
+        namespace: request.target.namespace_text().to_owned(),
         name: name.to_owned(),
         uid: precondition("uid").map(|uid| Uid(uid.to_owned())),
         unchanged_since: precondition("resourceVersion").map(index_of_version),
         propagation,
         grace: grace.map(Millis::from_secs),
-        dry_run: dry || is_dry(asked)?,
+        dry_run: dry_run || is_dry_run(request)?,
     })
 }
 
 pub(super) async fn delete(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let (info, name) = (asked.target.info(), &*asked.target.name);
-    let deletion = deletion(asked, name)?;
-    let before = match DELETED_ARE_SHOWN.contains(&info.plural) {
-        true => named(context, asked, name).await?,
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let (info, name) = (request.target.info(), &*request.target.name);
+    let deletion = deletion(request, name)?;
+    let before = match RETURNS_DELETED_OBJECT.contains(&info.plural) {
+        true => find_entry(context, request, name).await?,
         false => None,
     };
     let deleted = match context.writer.delete(None, &deletion).await {
         Ok(uid) => uid,
         Err(error) => {
-            return Err(only_a_replica(context, asked, &error, "deleted")
+            return Err(explain_replica_error(context, request, &error, "deleted")
                 .await?
-                .unwrap_or_else(|| refused(info, name, error)));
+                .unwrap_or_else(|| write_error_status(info, name, error)));
         }
     };
     if !deletion.dry_run {
-        // What has its name now may be another one: a runtime that comes with Muster is there again.
-        let left = named(context, asked, name).await?;
-        if let Some(held) = left.filter(|left| uid(&left.object) == deleted.0) {
-            return Ok(answer::json(200, &held.object));
+        // Compare uids, because a built-in runtime of the same name may have reappeared.
+        let remaining = find_entry(context, request, name).await?;
+        if let Some(held) = remaining.filter(|remaining| uid(&remaining.object) == deleted.0) {
+            return Ok(response::json(200, &held.object));
         }
     }
-    let gone = before.filter(|before| uid(&before.object) == deleted.0);
-    let gone = gone.map(|before| (*before.object).clone());
-    Ok(answer::json(200, &gone.unwrap_or_else(|| answer::deleted(info, name, &deleted.0))))
+    let last_version = before.filter(|before| uid(&before.object) == deleted.0);
+    let last_version = last_version.map(|before| (*before.object).clone());
+    Ok(response::json(
+        200,
+        &last_version.unwrap_or_else(|| response::deleted(info, name, &deleted.0)),
+    ))
 }
 
-/// Deletes what a list would show, except for what comes with Muster and for replicas. What is gone meanwhile is gone.
+/// Deletes the objects that match the request, except for built-in objects and the pods of
+/// replicas. Objects that have disappeared in the meantime are skipped.
 pub(super) async fn delete_all(
     context: &RestContext,
-    asked: &ResourceRequest,
-) -> Result<Answer, ApiStatus> {
-    let info = asked.target.info();
-    let mut gone = Vec::new();
-    for ((_, namespace, name), entry) in matching(context, asked).await? {
+    request: &ResourceRequest,
+) -> Result<HttpResponse, ApiStatus> {
+    let info = request.target.info();
+    let mut deleted = Vec::new();
+    for ((_, namespace, name), entry) in matching_entries(context, request).await? {
         if entry.replica.is_some() {
             continue;
         }
         let uid = Some(Uid(uid(&entry.object).to_owned()));
-        let deletion = Deletion { namespace, uid, ..deletion(asked, &name)? };
+        let deletion = Deletion { namespace, uid, ..deletion(request, &name)? };
         match context.writer.delete(None, &deletion).await {
-            Ok(_) => gone.push(entry.object),
+            Ok(_) => deleted.push(entry.object),
             Err(WriteError::Refused(refusals))
-                if refusals.values().all(|one| {
-                    matches!(one, Refusal::NotFound | Refusal::Shipped | Refusal::OtherUid { .. })
+                if refusals.values().all(|refusal| {
+                    matches!(
+                        refusal,
+                        Refusal::NotFound | Refusal::Shipped | Refusal::UidMismatch { .. }
+                    )
                 }) => {}
-            Err(error) => return Err(refused(info, &name, error)),
+            Err(error) => return Err(write_error_status(info, &name, error)),
         }
     }
-    Ok(deleted_all(asked.target.resource, gone.into_iter()))
+    Ok(deleted_list_response(request.target.resource, deleted.into_iter()))
 }
 
-/// Why something cannot be done to the pod of a replica, if that is why it was not found.
-async fn only_a_replica(
+/// Returns a more helpful error if a write failed with `NotFound` because its target is the pod of
+/// a replica.
+async fn explain_replica_error(
     context: &RestContext,
-    asked: &ResourceRequest,
+    request: &ResourceRequest,
     error: &WriteError,
-    what: &str,
+    operation: &str,
 ) -> Result<Option<ApiStatus>, ApiStatus> {
-    let is_missing = matches!(error, WriteError::Refused(all) if all.values().all(|one| matches!(one, Refusal::NotFound)));
-    if !is_missing || asked.target.source() != Source::Pods {
+    let is_missing = matches!(error, WriteError::Refused(refusals) if refusals.values().all(|refusal| matches!(refusal, Refusal::NotFound)));
+    if !is_missing || request.target.source() != Source::Pods {
         return Ok(None);
     }
-    let (info, name) = (asked.target.info(), &*asked.target.name);
-    let Some(pod) = named(context, asked, name).await? else { return Ok(None) };
-    Ok(Some(replica_refusal(info, name, &pod.object, what)))
+    let (info, name) = (request.target.info(), &*request.target.name);
+    let Some(pod) = find_entry(context, request, name).await? else { return Ok(None) };
+    Ok(Some(replica_refusal(info, name, &pod.object, operation)))
 }
 
-fn replica_refusal(info: &ResourceInfo, name: &str, pod: &Value, what: &str) -> ApiStatus {
+fn replica_refusal(info: &ResourceInfo, name: &str, pod: &Value, operation: &str) -> ApiStatus {
     let owner = &pod["metadata"]["ownerReferences"][0];
     let kind = owner["kind"].as_str().unwrap_or("a job");
     let owner = owner["name"].as_str().unwrap_or_default();
-    let instead = match what {
-        "deleted" => "whose gang lives and dies together: delete that, or suspend it",
-        _ => "and is shown as its job says: change that, for instance its labels",
+    let advice = match operation {
+        "deleted" => "whose pods start and stop together: delete or suspend the job instead",
+        _ => "and is derived from it: change the job instead, for example its labels",
     };
-    let message = format!("pod {name:?} is a replica of {kind} {owner}, {instead}");
+    let message = format!("pod {name:?} is a replica of {kind} {owner}, {advice}");
     ApiStatus::new(StatusReason::MethodNotAllowed, message).about(info, name)
 }

@@ -1,4 +1,4 @@
-//! The command that stores an accepted manifest.
+//! Builds the command that stores an accepted manifest.
 
 use muster_controllers::{creation, is_held};
 use muster_kinds::{Admission, AdmittedObject, Resource, Source};
@@ -9,18 +9,18 @@ use serde_json::Value;
 use super::existing::Existing;
 use crate::objects::{object_key, quota_of};
 
-/// An accepted object, ready to be stored.
+/// An object that passed admission and is ready to be stored.
 pub(super) struct Accepted {
     pub(super) resource: Resource,
     pub(super) admission: Admission,
-    /// Who has set what; null: see [`super::managers`].
+    /// `metadata.managedFields`. See [`super::managers`] for the meaning of null.
     pub(super) managed: Value,
     pub(super) uid: Uid,
     pub(super) warnings: Vec<String>,
 }
 
 impl Accepted {
-    /// The command that stores it in the place of an old one, if there is one.
+    /// Builds the command that stores the object, replacing `old` if there is one.
     pub(super) fn command(self, old: Option<&Existing>) -> Apply {
         let Self { resource, admission, managed, uid, warnings } = self;
         let managed_text = if managed.is_null() { String::new() } else { managed.to_string() };
@@ -37,9 +37,10 @@ impl Accepted {
                 managed: Some(managed_text),
                 spec_changed: old.manifest["spec"] != admission.manifest()["spec"],
                 gang: match admission {
-                    // What the job was made from, such as its runtime, may be another one by now.
+                    // Keep the existing gang, because its sources, such as the runtime, may have
+                    // changed since.
                     Admission::Job(new) if resource.keeps_gang(&old.manifest, &new.manifest) => {
-                        // A job of version 0.1 becomes elastic when it is scaled.
+                        // A job stored by version 0.1 becomes elastic when it is scaled.
                         let is_elastic =
                             job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
                         let elastic = new.gang.elastic.filter(|_| is_elastic);
@@ -52,7 +53,7 @@ impl Accepted {
             (Admission::Object(AdmittedObject { mut manifest, .. }), None) => {
                 let text = |field: &str| manifest["metadata"][field].as_str().unwrap_or_default();
                 let key = object_key(resource, text("namespace"), text("name"));
-                // A namespace is held by what is in it.
+                // The contents of a namespace delay its deletion, as a finalizer does.
                 let held = is_held(&manifest) || resource.source() == Source::Namespaces;
                 let quota = quota_of(resource, &manifest);
                 if !managed.is_null() {

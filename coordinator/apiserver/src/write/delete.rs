@@ -1,4 +1,4 @@
-//! Deletions: of anything, with the same preconditions, and with or without what the object owns.
+//! Deletes objects of any resource, with preconditions and a propagation policy.
 
 use std::sync::Arc;
 
@@ -13,46 +13,44 @@ use serde_json::{Value, json};
 use super::existing::{self, Existing, job_key};
 use super::refusal::Refusal;
 use super::request::{Change, Patch, UnknownFields, Write, WriteError, WriteOptions};
-use super::{ATTEMPTS, Writer, is_stale, try_out};
+use super::{MAX_ATTEMPTS, Writer, is_stale, simulate};
 use crate::objects::object_key;
 
-/// The finalizer of an object that goes after what it owns.
-const FOREGROUND: &str = "foregroundDeletion";
+/// The finalizer that keeps an object until its dependents are deleted.
+const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
-/// What is to go.
+/// A request to delete an object.
 #[derive(Debug, Clone)]
 pub struct Deletion {
-    /// Its resource.
     pub resource: Resource,
-    /// Its namespace; not looked at for what belongs to the whole cluster.
+    /// Ignored for cluster-scoped resources.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// The uid that it must have, if the caller cares.
+    /// Precondition: the uid that the object must have.
     pub uid: Option<Uid>,
-    /// The index after which it must not have changed, if the caller cares.
+    /// Precondition: the object must not have changed after this index.
     pub unchanged_since: Option<Index>,
-    /// What becomes of what it owns.
     pub propagation: Propagation,
-    /// How long the ranks of a job have to end, if not as long as they say.
+    /// Overrides the termination grace period of a job's ranks.
     pub grace: Option<Millis>,
-    /// Whether everything is checked and nothing changed.
+    /// Runs all checks without changing anything.
     pub dry_run: bool,
 }
 
-/// What becomes of what a deleted object owns.
+/// What happens to the dependents of a deleted object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
-    /// It goes afterwards.
+    /// They are deleted after the owner.
     Background,
-    /// It goes first.
+    /// They are deleted before the owner.
     Foreground,
-    /// It stays, without its owner.
+    /// They are kept, and lose their owner reference.
     Orphan,
 }
 
 impl Writer {
-    /// Deletes an object. What holds it, such as a finalizer or ranks that have to stop, keeps it for a while. Answers its uid.
+    /// Deletes an object and returns its uid. Finalizers, or ranks that must stop first, can delay
+    /// its removal.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -65,9 +63,9 @@ impl Writer {
         let state = self.driver.snapshot().await?;
         let old = existing::find(&state, &self.cluster, *resource, namespace, name);
         let old = old.ok_or(Refusal::NotFound)?;
-        if let Some(wanted) = deletion.uid.as_ref().filter(|uid| **uid != old.uid) {
-            let (wanted, is) = (wanted.0.clone(), old.uid.clone());
-            return Err(Refusal::OtherUid { wanted, is }.into());
+        if let Some(expected) = deletion.uid.as_ref().filter(|uid| **uid != old.uid) {
+            let (expected, actual) = (expected.0.clone(), old.uid.clone());
+            return Err(Refusal::UidMismatch { expected, actual }.into());
         }
         let is_namespace = resource.source() == Source::Namespaces;
         if is_namespace && name == "default" {
@@ -76,10 +74,10 @@ impl Writer {
         if old.version.is_none() && !is_namespace {
             return Err(Refusal::Shipped.into());
         }
-        let body = body(deletion, &old)?;
+        let body = delete_command(deletion, &old)?;
         if deletion.dry_run {
             if old.version.is_some() {
-                try_out(&state, body)?;
+                simulate(&state, body)?;
             }
             return Ok(old.uid);
         }
@@ -88,8 +86,8 @@ impl Writer {
         }
         match deletion.propagation {
             Propagation::Background => {}
-            Propagation::Foreground => self.hold(deletion, &old).await?,
-            Propagation::Orphan => self.release(state, &old.uid).await?,
+            Propagation::Foreground => self.add_foreground_finalizer(deletion, &old).await?,
+            Propagation::Orphan => self.orphan_dependents(state, &old.uid).await?,
         }
         match self.driver.submit(request, body).await {
             Ok(_) | Err(DriverError::Rejected(Reason::BeingDeleted { .. })) => Ok(old.uid),
@@ -97,13 +95,13 @@ impl Writer {
                 Reason::JobNotFound { .. } | Reason::ObjectNotFound { .. },
             )) => Err(Refusal::NotFound.into()),
             Err(DriverError::Rejected(Reason::StalePlan { .. })) => {
-                Err(Refusal::OtherVersion.into())
+                Err(Refusal::VersionMismatch.into())
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    /// A namespace that came into being by use is stored, so that it can be said of it that it goes.
+    /// Stores an implied namespace, so that it can be marked as being deleted.
     async fn store_namespace(&self, deletion: &Deletion, old: &Existing) -> Result<(), WriteError> {
         let name = &deletion.name;
         let manifest = json!({
@@ -123,14 +121,18 @@ impl Writer {
         }
     }
 
-    /// Lets an object stay until everything that it owns is gone.
-    async fn hold(&self, deletion: &Deletion, old: &Existing) -> Result<(), WriteError> {
+    /// Adds the finalizer that keeps an object until its dependents are deleted.
+    async fn add_foreground_finalizer(
+        &self,
+        deletion: &Deletion,
+        old: &Existing,
+    ) -> Result<(), WriteError> {
         let finalizers = old.manifest["metadata"]["finalizers"].as_array();
         let mut finalizers = finalizers.cloned().unwrap_or_default();
-        if old.is_deleting || finalizers.iter().any(|one| one == FOREGROUND) {
+        if old.is_deleting || finalizers.iter().any(|finalizer| finalizer == FOREGROUND_FINALIZER) {
             return Ok(());
         }
-        finalizers.push(FOREGROUND.into());
+        finalizers.push(FOREGROUND_FINALIZER.into());
         let metadata = json!({"uid": old.uid.0, "finalizers": finalizers});
         let write = Write {
             resource: deletion.resource,
@@ -150,14 +152,18 @@ impl Writer {
         self.write(None, &[write], &options).await.map(drop)
     }
 
-    /// Takes an owner's name off what it owns, so that this stays.
-    async fn release(&self, mut state: Arc<State>, owner: &Uid) -> Result<(), WriteError> {
-        for _ in 0..ATTEMPTS {
-            let released = released(&state, owner);
-            if released.is_empty() {
+    /// Removes `owner` from the owner references of its dependents, so that they survive it.
+    async fn orphan_dependents(
+        &self,
+        mut state: Arc<State>,
+        owner: &Uid,
+    ) -> Result<(), WriteError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let commands = orphan_commands(&state, owner);
+            if commands.is_empty() {
                 return Ok(());
             }
-            match self.driver.submit(None, Body::Apply(released)).await {
+            match self.driver.submit(None, Body::Apply(commands)).await {
                 Ok(_) => return Ok(()),
                 Err(DriverError::Rejected(reason)) if is_stale(&reason) => {}
                 Err(error) => return Err(error.into()),
@@ -168,23 +174,25 @@ impl Writer {
     }
 }
 
-fn body(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> {
+fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> {
     let Deletion { resource, namespace, name, unchanged_since, .. } = deletion;
     let (uid, unchanged_since) = (Some(old.uid.clone()), *unchanged_since);
     if resource.is_job() {
         let key = job_key(*resource, namespace, name).ok_or(Refusal::NotFound)?;
         return Ok(Body::DeleteJob(DeleteJob { key, uid, unchanged_since, grace: deletion.grace }));
     }
-    // A namespace that is only now stored is newer than whatever was seen of it.
+    // An implied namespace is stored just before its deletion, so it is newer than any version that
+    // the client saw.
     let unchanged_since = unchanged_since.filter(|_| old.version.is_some());
     let key = object_key(*resource, namespace, name);
     Ok(Body::DeleteObject(DeleteObject { key, uid, unchanged_since, released: false }))
 }
 
-/// What an object owns, without it among the owners. What is on its way out goes on.
-pub(super) fn released(state: &State, owner: &Uid) -> Vec<Apply> {
+/// Returns the commands that remove `owner` from its dependents, except from those that are already
+/// being deleted.
+pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
     let tables = state.tables();
-    let release = |owned: Owned| match owned {
+    let orphan = |owned: Owned| match owned {
         Owned::Job(id) => {
             let job = state.job(id).filter(|job| job.deleting.is_none())?;
             Some(Apply::Update(Box::new(UpdateJob {
@@ -209,14 +217,14 @@ pub(super) fn released(state: &State, owner: &Uid) -> Vec<Apply> {
             })))
         }
     };
-    state.owned(owner).filter_map(release).collect()
+    state.owned(owner).filter_map(orphan).collect()
 }
 
-/// A manifest without one of its owners; `None` when it has no such owner.
+/// Removes `owner` from the owner references of a manifest. Returns `None` if it is not among them.
 fn without_owner(manifest: &str, owner: &Uid) -> Option<Value> {
     let mut manifest: Value = serde_json::from_str(manifest).ok()?;
     let owners = manifest["metadata"]["ownerReferences"].as_array_mut()?;
     let before = owners.len();
-    owners.retain(|one| one["uid"] != owner.0.as_str());
+    owners.retain(|reference| reference["uid"] != owner.0.as_str());
     (owners.len() < before).then_some(manifest)
 }

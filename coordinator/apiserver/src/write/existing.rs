@@ -1,37 +1,37 @@
-//! What there is of an object before it is written.
+//! Looks up the existing object that a write applies to.
 
 use muster_kinds::{Resource, Source};
 use muster_model::{GangSpec, JobKey, JobKind, JobName, Namespace, Uid};
 use muster_state::{Index, Job, State};
 use serde_json::Value;
 
-use super::request::{Outcome, Write, Written};
+use super::request::{Outcome, Write, WrittenObject};
 use crate::objects::{
     implied_namespace, is_in_use, managed_object, object_key, shipped_object, stored_object,
 };
 
-/// An object as it is.
+/// The current version of an object.
 pub(super) struct Existing {
-    /// As clients see it.
-    pub(super) shown: Value,
-    /// As it is stored, without its managers.
+    /// The object as clients see it.
+    pub(super) rendered: Value,
+    /// The stored manifest, without `metadata.managedFields`.
     pub(super) manifest: Value,
-    /// `metadata.managedFields`; null where nothing is said.
+    /// `metadata.managedFields`, or null if none are stored.
     pub(super) managed: Value,
-    /// `None`: it is not stored, but comes with Muster, or is a namespace that nobody made.
+    /// `None` for objects that are not stored: built-in objects and implied namespaces.
     pub(super) version: Option<Index>,
     pub(super) uid: Uid,
     pub(super) is_deleting: bool,
     pub(super) job: Option<ExistingJob>,
 }
 
-/// What only a job has.
+/// The additional fields of an existing job.
 pub(super) struct ExistingJob {
     pub(super) key: JobKey,
     pub(super) gang: GangSpec,
 }
 
-/// The key of a job in the state; `None` for what cannot be the name of one.
+/// Returns the key of a job in the state, or `None` if the namespace or name is invalid.
 pub(super) fn job_key(resource: Resource, namespace: &str, name: &str) -> Option<JobKey> {
     Some(JobKey {
         namespace: Namespace::new(namespace).ok()?,
@@ -40,7 +40,7 @@ pub(super) fn job_key(resource: Resource, namespace: &str, name: &str) -> Option
     })
 }
 
-/// The object of a name.
+/// Finds an object by namespace and name.
 pub(super) fn find(
     state: &State,
     cluster: &str,
@@ -52,8 +52,8 @@ pub(super) fn find(
         let id = state.job_id(&job_key(resource, namespace, name)?)?;
         let job = state.job(id)?;
         return Some(Existing {
-            shown: managed_object(state, id)?,
-            // Only manifests that parsed are stored.
+            rendered: managed_object(state, id)?,
+            // Stored manifests are always valid JSON.
             manifest: serde_json::from_str(&job.manifest).unwrap_or_default(),
             managed: serde_json::from_str(&job.managed).unwrap_or_default(),
             version: state.tables().jobs.version(&id),
@@ -67,8 +67,10 @@ pub(super) fn find(
         let mut manifest: Value = serde_json::from_str(&object.json).unwrap_or_default();
         let metadata = manifest["metadata"].as_object_mut();
         return Some(Existing {
-            shown: stored_object(state, resource, &key)?,
-            managed: metadata.and_then(|all| all.shift_remove("managedFields")).unwrap_or_default(),
+            rendered: stored_object(state, resource, &key)?,
+            managed: metadata
+                .and_then(|fields| fields.shift_remove("managedFields"))
+                .unwrap_or_default(),
             manifest,
             version: state.tables().objects.version(&key),
             uid: object.uid.clone(),
@@ -77,15 +79,15 @@ pub(super) fn find(
         });
     }
     let is_implied = resource.source() == Source::Namespaces && is_in_use(state, name);
-    let shown = if is_implied {
+    let rendered = if is_implied {
         implied_namespace(resource, name, cluster)
     } else {
         shipped_object(resource, name)?
     };
     Some(Existing {
-        uid: Uid(shown["metadata"]["uid"].as_str().unwrap_or_default().to_owned()),
-        manifest: shown.clone(),
-        shown,
+        uid: Uid(rendered["metadata"]["uid"].as_str().unwrap_or_default().to_owned()),
+        manifest: rendered.clone(),
+        rendered,
         managed: Value::Null,
         version: None,
         is_deleting: false,
@@ -93,7 +95,7 @@ pub(super) fn find(
     })
 }
 
-/// An object as clients see it.
+/// Returns an object as clients see it.
 #[must_use]
 pub fn object_at(
     state: &State,
@@ -102,12 +104,12 @@ pub fn object_at(
     namespace: &str,
     name: &str,
 ) -> Option<Value> {
-    find(state, cluster, resource, namespace, name).map(|existing| existing.shown)
+    find(state, cluster, resource, namespace, name).map(|existing| existing.rendered)
 }
 
-/// The uid that an object really has.
-pub(super) fn uid(state: &State, written: &Written) -> Option<Uid> {
-    let Written { resource, namespace, name, .. } = written;
+/// Returns the uid with which a written object is stored.
+pub(super) fn uid(state: &State, written: &WrittenObject) -> Option<Uid> {
+    let WrittenObject { resource, namespace, name, .. } = written;
     if resource.is_job() {
         let id = state.job_id(&job_key(*resource, namespace, name)?)?;
         return Some(state.job(id)?.uid.clone());
@@ -116,21 +118,29 @@ pub(super) fn uid(state: &State, written: &Written) -> Option<Uid> {
     Some(object.uid.clone())
 }
 
-/// What a write has come to that was done before. `jobs` are those that its request has made or changed, in order.
+/// Reconstructs the result of a write that was already committed. `jobs` yields the jobs that its
+/// request created or changed, in order.
 pub(super) fn written<'s>(
     state: &State,
     write: &Write,
     jobs: &mut impl Iterator<Item = &'s Job>,
-) -> Option<Written> {
+) -> Option<WrittenObject> {
     let resource = write.resource;
     let (outcome, warnings) = (Outcome::Created, Vec::new());
     if resource.is_job() {
         let Job { key, uid, .. } = jobs.next()?;
         let (namespace, name) = (key.namespace.to_string(), key.name.to_string());
-        return Some(Written { resource, namespace, name, uid: uid.clone(), outcome, warnings });
+        return Some(WrittenObject {
+            resource,
+            namespace,
+            name,
+            uid: uid.clone(),
+            outcome,
+            warnings,
+        });
     }
-    let (namespace, name) = write.place();
+    let (namespace, name) = write.namespace_and_name();
     let object = state.tables().objects.get(&object_key(resource, namespace, name?))?;
     let (namespace, name) = (namespace.to_owned(), name?.to_owned());
-    Some(Written { resource, namespace, name, uid: object.uid.clone(), outcome, warnings })
+    Some(WrittenObject { resource, namespace, name, uid: object.uid.clone(), outcome, warnings })
 }

@@ -1,4 +1,4 @@
-//! From one write to the command that does it.
+//! Turns a write into the command that performs it.
 
 use muster_apimachinery::{apply_configuration, json_patch, merge_patch, strategic_patch};
 use muster_kinds::{
@@ -14,18 +14,18 @@ use super::command::Accepted;
 use super::existing::{self, Existing};
 use super::managers::{Managers, take_managers};
 use super::refusal::Refusal;
-use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, Written};
+use super::request::{Change, Outcome, Patch, UnknownFields, Write, WriteOptions, WrittenObject};
 use super::virtual_environment;
 use crate::objects::{index_of_version, job_selector};
 use crate::random::new_uid;
 
-/// The largest object in JSON, in bytes: what a Secret may hold, in base64, and its metadata.
-const MOST: usize = 2 * 1024 * 1024;
+/// Maximum size of an object as JSON: the largest Secret in base64, plus metadata.
+const MAX_OBJECT_BYTES: usize = 2 * 1024 * 1024;
 
-/// What a write comes to.
+/// The planned result of a write.
 pub(super) struct Planned {
-    pub(super) written: Written,
-    /// `None`: nothing changes.
+    pub(super) written: WrittenObject,
+    /// `None` if nothing changes.
     pub(super) command: Option<Apply>,
 }
 
@@ -39,10 +39,10 @@ pub(super) struct Planner<'s> {
 impl Planner<'_> {
     pub(super) fn plan(&self, write: &Write, context: &AdmitContext) -> Result<Planned, Refusal> {
         let resource = write.resource;
-        let (namespace, name) = write.place();
+        let (namespace, name) = write.namespace_and_name();
         let old = name
             .and_then(|name| existing::find(self.state, self.cluster, resource, namespace, name));
-        // What comes with Muster is used until there is another of its name.
+        // A stored object can override a built-in object of the same name.
         let is_shipped =
             |old: &Existing| old.version.is_none() && resource.source() == Source::Stored;
         match (&write.change, old) {
@@ -57,7 +57,7 @@ impl Planner<'_> {
             (Change::Apply { config, .. }, Some(old)) if is_shipped(&old) => {
                 self.create(write, config, context)
             }
-            (Change::Apply { config, creates: true, .. }, None) => {
+            (Change::Apply { config, allow_create: true, .. }, None) => {
                 self.create(write, config, context)
             }
             (_, None) => Err(Refusal::NotFound),
@@ -76,10 +76,11 @@ impl Planner<'_> {
         if !write.name.is_empty() {
             new["metadata"]["name"] = write.name.as_str().into();
         }
-        // It is shown, and comes back with what was read.
+        // The selector is added when a Job is rendered, so clients send it back with what they
+        // read.
         let selector = job_selector(new["metadata"]["name"].as_str().unwrap_or_default());
         if new["spec"]["selector"] == selector {
-            without_shown(&mut new["spec"], &json!({"selector": selector}), None);
+            strip_rendered_fields(&mut new["spec"], &json!({"selector": selector}), None);
         }
         self.set_origin(resource, &mut new, None);
         let managers = Managers::new(resource, &self.options.manager);
@@ -88,7 +89,7 @@ impl Planner<'_> {
         let admission = resource.admit(&new, context)?;
         let mut warnings = self.warnings(admission.warnings())?;
         if let Admission::Job(job) = &admission {
-            warnings.extend(self.idle_gpus(job, resource));
+            warnings.extend(self.idle_gpu_warning(job, resource));
         }
         let accepted = Accepted { resource, admission, managed, uid: new_uid(), warnings };
         planned(accepted, Outcome::Created, None)
@@ -102,25 +103,25 @@ impl Planner<'_> {
         context: &AdmitContext,
     ) -> Result<Planned, Refusal> {
         let managers = Managers::new(resource, &self.options.manager);
-        let base = managers.put(&old.manifest, &old.managed);
+        let base = managers.with_managed_fields(&old.manifest, &old.managed);
         let mut new = match change {
             Change::Create(object) | Change::Replace(object) => object.clone(),
             Change::Apply { config, .. } => config.clone(),
-            Change::Patch(patch) => patched(&old.shown, patch)?,
+            Change::Patch(patch) => patched(&old.rendered, patch)?,
         };
         check_preconditions(&new, old)?;
         check_finalizers(&new, old)?;
         if let Change::Apply { force, .. } = change {
             self.set_origin(resource, &mut new, Some(old));
             take_managers(&mut new);
-            without_shown(&mut new, &old.shown, Some(&old.manifest));
+            strip_rendered_fields(&mut new, &old.rendered, Some(&old.manifest));
             new = apply_configuration(&base, &new, &managers.manager(), *force)
-                .map_err(Refusal::Fields)?;
+                .map_err(Refusal::FieldConflicts)?;
         } else {
-            without_shown(&mut new, &old.shown, Some(&old.manifest));
+            strip_rendered_fields(&mut new, &old.rendered, Some(&old.manifest));
             managers.record_update(&base, &mut new);
         }
-        // A patch or a configuration need not name it.
+        // A patch or an apply configuration may omit these fields.
         for field in ["name", "namespace"] {
             if let Some(value) = old.manifest["metadata"].get(field) {
                 new["metadata"][field] = value.clone();
@@ -128,7 +129,7 @@ impl Planner<'_> {
         }
         let managed = managers.take(&mut new);
         let (admission, outcome) =
-            match resource.admit_change(&old.manifest, &old.shown["status"], &new, context)? {
+            match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
                 Some(admission) => (admission, Outcome::Configured),
                 None if managed == old.managed => {
                     let (outcome, warnings) = (Outcome::Unchanged, Vec::new());
@@ -136,25 +137,25 @@ impl Planner<'_> {
                         written(resource, &old.manifest, old.uid.clone(), outcome, warnings);
                     return Ok(Planned { written, command: None });
                 }
-                // Only who has set what is to be noted.
+                // Only the managed fields changed.
                 None => {
-                    let same =
+                    let unchanged =
                         AdmittedObject { manifest: old.manifest.clone(), warnings: Vec::new() };
-                    (Admission::Object(same), Outcome::Unchanged)
+                    (Admission::Object(unchanged), Outcome::Unchanged)
                 }
             };
         if old.is_deleting && matches!(admission, Admission::Job(_)) {
             return Err(Refusal::BeingDeleted { uid: old.uid.clone() });
         }
-        // What comes with Muster is there again once this is deleted, and whoever waits for the end of this must not take
-        // that for it.
+        // An override needs its own uid. The built-in object reappears when the override is
+        // deleted, and clients that wait for the deletion must be able to tell them apart.
         let is_shipped = old.version.is_none() && resource.source() == Source::Stored;
         let uid = if is_shipped { new_uid() } else { old.uid.clone() };
         let warnings = self.warnings(admission.warnings())?;
         planned(Accepted { resource, admission, managed, uid, warnings }, outcome, Some(old))
     }
 
-    /// What the author of a manifest should know, as strictly as he wants it.
+    /// Formats the warnings about a manifest, and applies the requested policy for unknown fields.
     fn warnings(&self, found: &[Warning]) -> Result<Vec<String>, Refusal> {
         let is_unknown = |warning: &&Warning| match &warning.kind {
             WarningKind::UnknownField { suggestion } => {
@@ -162,7 +163,8 @@ impl Planner<'_> {
             }
             _ => false,
         };
-        let texts = |all: Vec<&Warning>| all.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let texts =
+            |warnings: Vec<&Warning>| warnings.iter().map(ToString::to_string).collect::<Vec<_>>();
         let (unknown, known): (Vec<&Warning>, Vec<&Warning>) = found.iter().partition(is_unknown);
         match self.options.unknown_fields {
             UnknownFields::Refuse | UnknownFields::RefuseTypos if !unknown.is_empty() => {
@@ -173,13 +175,14 @@ impl Planner<'_> {
         }
     }
 
-    /// A training job that asks for no GPU gets none, which a script that looks for one does not say. Who has written 0, or
-    /// `muster run --gpus 0`, knows it.
-    fn idle_gpus(&self, job: &Admitted, resource: Resource) -> Option<String> {
+    /// Warns if a training job requests no GPU although some are free, because a script that finds
+    /// none usually falls back to the CPU silently. An explicit 0, or `muster run --gpus 0`,
+    /// suppresses the warning.
+    fn idle_gpu_warning(&self, job: &Admitted, resource: Resource) -> Option<String> {
         let gpu = ResourceName::nvidia_gpu();
-        let trains = resource.info().group.ends_with("kubeflow.org");
+        let is_training_job = resource.info().group.ends_with("kubeflow.org");
         let mut nodes = self.state.tables().nodes.iter();
-        let is_idle = trains
+        let is_idle = is_training_job
             && job.gang.request().get(&gpu) == 0
             && nodes.any(|(id, node)| node.capacity.get(&gpu) > self.state.reserved(*id).get(&gpu))
             && JobOptions::of(&job.manifest).run.is_none()
@@ -189,14 +192,14 @@ impl Planner<'_> {
         })
     }
 
-    /// Notes where the manifest of a job came from, unless it says so itself. Applied from elsewhere, a job keeps what it was
-    /// created from.
+    /// Annotates a job with the directory it was submitted from, unless the manifest already does.
+    /// A job that is applied again from elsewhere keeps its original values.
     fn set_origin(&self, resource: Resource, new: &mut Value, old: Option<&Existing>) {
         if !resource.starts_jobs() {
             return;
         }
         let manifest = old.map(|old| &old.manifest);
-        virtual_environment::note(new, manifest, &self.options.virtual_environment);
+        virtual_environment::annotate(new, manifest, &self.options.virtual_environment);
         let before =
             |name: &str| old.map(|old| old.manifest["metadata"]["annotations"][name].clone());
         let options = self.options;
@@ -206,12 +209,12 @@ impl Planner<'_> {
         if options.submit_dir.is_empty() {
             return;
         }
-        if !is_said(new, FOLDER)
+        if !has_annotation(new, FOLDER)
             && let Some(before @ Value::String(_)) = before(FOLDER)
         {
             new["metadata"]["annotations"][FOLDER] = before;
         }
-        if is_said(new, SUBMIT_DIR) {
+        if has_annotation(new, SUBMIT_DIR) {
             return;
         }
         match before(SUBMIT_DIR) {
@@ -224,11 +227,11 @@ impl Planner<'_> {
     }
 }
 
-fn is_said(manifest: &Value, annotation: &str) -> bool {
+fn has_annotation(manifest: &Value, annotation: &str) -> bool {
     manifest["metadata"]["annotations"][annotation].is_string()
 }
 
-/// The plan that stores an accepted object in the place of an old one, if there is one.
+/// Plans storing an accepted object, replacing `old` if there is one.
 fn planned(
     accepted: Accepted,
     outcome: Outcome,
@@ -239,7 +242,9 @@ fn planned(
     let written = written(*resource, manifest, uid.clone(), outcome, warnings.clone());
     let command = accepted.command(old);
     match &command {
-        Apply::Keep(put) if put.json.len() > MOST => Err(Refusal::TooLarge { limit: MOST }),
+        Apply::Keep(put) if put.json.len() > MAX_OBJECT_BYTES => {
+            Err(Refusal::TooLarge { limit: MAX_OBJECT_BYTES })
+        }
         _ => Ok(Planned { written, command: Some(command) }),
     }
 }
@@ -250,44 +255,47 @@ fn written(
     uid: Uid,
     outcome: Outcome,
     warnings: Vec<String>,
-) -> Written {
+) -> WrittenObject {
     let text = |field: &str| manifest["metadata"][field].as_str().unwrap_or_default().to_owned();
     let (namespace, name) = (text("namespace"), text("name"));
-    Written { resource, namespace, name, uid, outcome, warnings }
+    WrittenObject { resource, namespace, name, uid, outcome, warnings }
 }
 
-fn patched(shown: &Value, patch: &Patch) -> Result<Value, Refusal> {
+fn patched(rendered: &Value, patch: &Patch) -> Result<Value, Refusal> {
     Ok(match patch {
         Patch::Merge(patch) => {
-            let mut new = shown.clone();
+            let mut new = rendered.clone();
             merge_patch(&mut new, patch);
             new
         }
-        Patch::Json(patch) => json_patch(shown, patch)?,
-        Patch::Strategic(patch) => strategic_patch(shown, patch)?,
+        Patch::Json(patch) => json_patch(rendered, patch)?,
+        Patch::Strategic(patch) => strategic_patch(rendered, patch)?,
     })
 }
 
-/// Refuses what was made from another object than the one that is there, as Kubernetes does. A version is as good as new as
-/// long as nobody has written the object: its status moves on by itself.
+/// Rejects a change that is based on a different object or an outdated version, as Kubernetes does.
+/// Status updates do not make a version outdated; only writes to the object do.
 fn check_preconditions(new: &Value, old: &Existing) -> Result<(), Refusal> {
     let given = |field: &str| new["metadata"][field].as_str().filter(|text| !text.is_empty());
     let (metadata, before) = (&new["metadata"], &old.manifest["metadata"]);
-    for (field, new, is) in [
+    for (field, new, actual) in [
         ("kind", &new["kind"], &old.manifest["kind"]),
         ("name", &metadata["name"], &before["name"]),
         ("namespace", &metadata["namespace"], &before["namespace"]),
     ] {
         let text =
             |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-        if let (Some(to), Some(is)) = (text(new), text(is))
-            && to != is
+        if let (Some(to), Some(actual)) = (text(new), text(actual))
+            && to != actual
         {
             return Err(Refusal::Renamed { field, to });
         }
     }
-    if let Some(wanted) = given("uid").filter(|uid| *uid != old.uid.0) {
-        return Err(Refusal::OtherUid { wanted: wanted.to_owned(), is: old.uid.clone() });
+    if let Some(expected) = given("uid").filter(|uid| *uid != old.uid.0) {
+        return Err(Refusal::UidMismatch {
+            expected: expected.to_owned(),
+            actual: old.uid.clone(),
+        });
     }
     let seen = given("resourceVersion").map(index_of_version);
     match (seen, old.version) {
@@ -296,11 +304,13 @@ fn check_preconditions(new: &Value, old: &Existing) -> Result<(), Refusal> {
     }
 }
 
-/// What is being deleted waits for the finalizers that it has, and for no others.
+/// Rejects new finalizers on an object that is being deleted.
 fn check_finalizers(new: &Value, old: &Existing) -> Result<(), Refusal> {
-    let all = |object: &Value| object["metadata"]["finalizers"].as_array().cloned();
-    let before = all(&old.manifest).unwrap_or_default();
-    if !old.is_deleting || all(new).unwrap_or_default().iter().all(|one| before.contains(one)) {
+    let finalizers = |object: &Value| object["metadata"]["finalizers"].as_array().cloned();
+    let before = finalizers(&old.manifest).unwrap_or_default();
+    if !old.is_deleting
+        || finalizers(new).unwrap_or_default().iter().all(|finalizer| before.contains(finalizer))
+    {
         return Ok(());
     }
     let path = FieldPath::root().field("metadata").field("finalizers");
@@ -310,26 +320,27 @@ fn check_finalizers(new: &Value, old: &Existing) -> Result<(), Refusal> {
     Err(Rejection::Invalid { object, errors }.into())
 }
 
-/// Takes away what an object is only shown with, so that what was read can be written back: defaults are not stored.
-fn without_shown(new: &mut Value, shown: &Value, stored: Option<&Value>) {
-    let (new, shown) = match (new, shown) {
-        (Value::Object(new), Value::Object(shown)) => (new, shown),
-        (Value::Array(new), Value::Array(shown)) => {
-            for (index, (new, shown)) in new.iter_mut().zip(shown).enumerate() {
-                without_shown(new, shown, stored.and_then(|stored| stored.get(index)));
+/// Removes the fields that only rendering added, so that writing back a read object does not
+/// store defaults.
+fn strip_rendered_fields(new: &mut Value, rendered: &Value, stored: Option<&Value>) {
+    let (new, rendered) = match (new, rendered) {
+        (Value::Object(new), Value::Object(rendered)) => (new, rendered),
+        (Value::Array(new), Value::Array(rendered)) => {
+            for (index, (new, rendered)) in new.iter_mut().zip(rendered).enumerate() {
+                strip_rendered_fields(new, rendered, stored.and_then(|stored| stored.get(index)));
             }
             return;
         }
         _ => return,
     };
     new.retain(|name, value| {
-        let Some(shown) = shown.get(name) else { return true };
+        let Some(rendered) = rendered.get(name) else { return true };
         let stored = stored.and_then(|stored| stored.get(name));
-        let is_only_shown = stored.is_none() && value == shown;
-        if !is_only_shown {
-            without_shown(value, shown, stored);
+        let is_only_rendered = stored.is_none() && value == rendered;
+        if !is_only_rendered {
+            strip_rendered_fields(value, rendered, stored);
         }
-        !is_only_shown
+        !is_only_rendered
     });
 }
 
@@ -340,12 +351,12 @@ mod tests {
     #[test]
     fn what_was_only_shown_is_not_written_back_and_what_was_changed_is() {
         let stored = json!({"a": 1, "policy": {"x": 1}, "list": [{"x": 1}]});
-        let shown = json!({"a": 1, "default": 5, "other": 6, "policy": {"x": 1, "y": 2}, "labels": {"l": 1}, "list": [{"x": 1, "y": 2}]});
+        let rendered = json!({"a": 1, "default": 5, "other": 6, "policy": {"x": 1, "y": 2}, "labels": {"l": 1}, "list": [{"x": 1, "y": 2}]});
         let mut new = json!({
             "a": 2, "default": 5, "other": 7, "policy": {"x": 1, "y": 2, "z": 3}, "labels": {"l": 1, "m": 2},
             "list": [{"x": 3, "y": 2}, {"y": 2}],
         });
-        without_shown(&mut new, &shown, Some(&stored));
+        strip_rendered_fields(&mut new, &rendered, Some(&stored));
         let expected = json!({"a": 2, "other": 7, "policy": {"x": 1, "z": 3}, "labels": {"m": 2},
             "list": [{"x": 3}, {"y": 2}]});
         assert_eq!(new, expected);

@@ -1,85 +1,72 @@
-//! Why an object is not written.
+//! The reasons for refusing to write an object.
 
 use muster_apimachinery::{FieldConflict, PatchError};
 use muster_kinds::Rejection;
 use muster_model::Uid;
 use thiserror::Error;
 
-/// Why an object is not written. Each API says it in its own words where clients compare these.
+/// Why an object cannot be written. Each API rewords these where its clients compare messages.
 #[derive(Debug, Error)]
 pub enum Refusal {
-    /// Its manifest is not accepted.
+    /// The manifest failed admission.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// Its manifest has fields that are not known, and its author wants to hear of them.
+    /// The manifest has unknown fields, and the client requested strict validation.
     #[error("{}", .0.join(", "))]
     UnknownFields(Vec<String>),
-    /// It is there already.
+    /// The object already exists.
     #[error("it exists already")]
     Exists {
-        /// The uid of the one that is there.
+        /// The uid of the existing object.
         uid: Uid,
     },
-    /// It is on its way out, and what it is does not change any more.
+    /// The object is being deleted, and its spec can no longer change.
     #[error("it is being deleted")]
-    BeingDeleted {
-        /// Its uid.
-        uid: Uid,
-    },
-    /// It is not there.
+    BeingDeleted { uid: Uid },
     #[error("it does not exist")]
     NotFound,
-    /// The change would make another object of it.
+    /// The change would alter the identity of the object.
     #[error("its {field} cannot change to {to:?}")]
     Renamed {
         /// `name`, `namespace` or `kind`.
         field: &'static str,
-        /// What it would be.
+        /// The requested value.
         to: String,
     },
-    /// It is another object of the same name than the one that the request is about.
-    #[error("it was deleted and created anew since")]
-    OtherUid {
-        /// The uid of the one that is meant.
-        wanted: String,
-        /// That of the one that is there.
-        is: Uid,
-    },
-    /// Somebody has changed it since the version that the request names.
+    /// The object has a different uid than the request expects.
+    #[error("it has been deleted and recreated")]
+    UidMismatch { expected: String, actual: Uid },
+    /// The object has changed since the version that the request names.
     #[error(
-        "somebody else has changed it since; get it again, or leave metadata.resourceVersion out to change it all the same"
+        "it was changed by someone else; get it again, or omit metadata.resourceVersion to overwrite that change"
     )]
     Modified,
-    /// It is to be deleted only as it was seen.
+    /// The `resourceVersion` precondition of a deletion failed.
     #[error("Precondition failed: the object has another ResourceVersion by now; get it again")]
-    OtherVersion,
-    /// Others have set fields of it to other values.
-    #[error("{}", conflicts(.0))]
-    Fields(Vec<FieldConflict>),
-    /// The patch does not fit.
+    VersionMismatch,
+    /// Other managers have set some fields to different values.
+    #[error("{}", describe_conflicts(.0))]
+    FieldConflicts(Vec<FieldConflict>),
     #[error("the patch cannot be applied: {0}")]
     Patch(#[from] PatchError),
-    /// It comes with Muster and stays as it is.
-    #[error("it comes with Muster and cannot be changed; create one of another name")]
+    /// The object is built in and read-only.
+    #[error("it comes with Muster and cannot be changed; create one with a different name")]
     Shipped,
-    /// Another document of the same request is about the same object.
+    /// An earlier document in the same request defines the same object.
     #[error("document {} defines the same object; give one of them another name", .first + 1)]
-    Twice {
-        /// Its place.
+    Duplicate {
+        /// The index of the earlier document.
         first: usize,
     },
-    /// It is larger than anything may be.
     #[error("it is larger than {limit} bytes")]
-    TooLarge {
-        /// The limit.
-        limit: usize,
-    },
-    /// What was asked for cannot be done with such an object.
+    TooLarge { limit: usize },
+    /// The operation is not allowed on this object.
     #[error("{0}")]
     Forbidden(String),
 }
 
-fn conflicts(all: &[FieldConflict]) -> String {
-    let one = |conflict: &FieldConflict| format!("{} has set {}", conflict.manager, conflict.field);
-    all.iter().map(one).collect::<Vec<_>>().join(", ")
+fn describe_conflicts(conflicts: &[FieldConflict]) -> String {
+    let describe =
+        |conflict: &FieldConflict| format!("{} has set {}", conflict.manager, conflict.field);
+    conflicts.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

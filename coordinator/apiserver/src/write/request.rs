@@ -1,4 +1,4 @@
-//! What a write asks for, and what comes of it.
+//! The inputs and results of writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,140 +11,132 @@ use serde_json::Value;
 
 use super::refusal::Refusal;
 
-/// One object that is to be written.
+/// A request to write one object.
 #[derive(Debug, Clone)]
 pub struct Write {
-    /// Its resource.
     pub resource: Resource,
-    /// Its namespace, unless the change names another. Nothing for what belongs to the whole cluster.
+    /// The namespace, unless the change names one. Ignored for cluster-scoped resources.
     pub namespace: Namespace,
-    /// Its name; empty: the change names it.
+    /// The name of the object. If empty, it is taken from the change.
     pub name: String,
-    /// What is to become of it.
     pub change: Change,
 }
 
 impl Write {
-    /// The namespace and, if it has one yet, the name of the object.
+    /// Returns the namespace of the object and its name, unless the name is yet to be generated.
     #[must_use]
-    pub fn place(&self) -> (&str, Option<&str>) {
-        let sent = match &self.change {
+    pub fn namespace_and_name(&self) -> (&str, Option<&str>) {
+        let manifest = match &self.change {
             Change::Create(object) | Change::Replace(object) => object,
             Change::Apply { config, .. } => config,
             Change::Patch(_) => &Value::Null,
         };
-        let text = |field: &str| sent["metadata"][field].as_str().filter(|text| !text.is_empty());
+        let text =
+            |field: &str| manifest["metadata"][field].as_str().filter(|text| !text.is_empty());
         let name = Some(&*self.name).filter(|name| !name.is_empty()).or(text("name"));
         (text("namespace").unwrap_or(self.namespace.as_str()), name)
     }
 }
 
-/// What is to become of an object.
+/// The change to make to an object.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// It is made; it must not be there.
+    /// Creates the object, which must not exist.
     Create(Value),
-    /// Another manifest takes the place of the whole object.
+    /// Replaces the whole object.
     Replace(Value),
-    /// A patch changes it.
     Patch(Patch),
-    /// A manager says what it wants of the object, and leaves alone what others have set (server-side apply).
+    /// Server-side apply: sets the fields in `config` and keeps those set by other managers.
     Apply {
-        /// What it wants.
         config: Value,
-        /// Whether fields of others with other values are taken over.
+        /// Whether to take over conflicting fields from other managers.
         force: bool,
-        /// Whether the object is made if it is not there.
-        creates: bool,
+        /// Whether to create the object if it does not exist.
+        allow_create: bool,
     },
 }
 
-/// A patch of an object as clients see it.
+/// A patch, which applies to the object as clients see it.
 #[derive(Debug, Clone)]
 pub enum Patch {
-    /// RFC 7396.
+    /// A JSON merge patch (RFC 7396).
     Merge(Value),
-    /// RFC 6902.
+    /// A JSON patch (RFC 6902).
     Json(Value),
-    /// A merge patch that knows the lists of built-in kinds.
+    /// A strategic merge patch, which merges the lists of built-in kinds by key.
     Strategic(Value),
 }
 
-/// How objects are written.
+/// Options that apply to all writes of a request.
 #[derive(Debug, Clone)]
 pub struct WriteOptions {
-    /// Who is noted for the fields that change.
+    /// The field manager that is recorded for changed fields.
     pub manager: String,
-    /// Whether everything is checked and nothing changed.
+    /// Runs all checks without changing anything.
     pub dry_run: bool,
-    /// What becomes of fields that are not known.
     pub unknown_fields: UnknownFields,
-    /// The directory that a manifest came from, see [`muster_model::annotations::SUBMIT_DIR`]. Empty: none.
+    /// The directory that the manifest was submitted from, or empty. See
+    /// [`muster_model::annotations::SUBMIT_DIR`].
     pub submit_dir: String,
-    /// The virtual environment that is active there. Empty: none.
+    /// The submitter's active Python virtual environment, or empty.
     pub virtual_environment: String,
-    /// What was sent of the directory, see [`muster_model::annotations::FOLDER`]. Empty: nothing.
+    /// The uploaded copy of the directory, or empty. See [`muster_model::annotations::FOLDER`].
     pub folder: String,
 }
 
-/// What becomes of fields that are not known.
+/// How unknown fields in a manifest are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnknownFields {
-    /// Nobody is told.
+    /// Accept them silently.
     Ignore,
-    /// They are worth a warning.
+    /// Accept them with a warning.
     Warn,
-    /// The object is refused for those that look like a mistyped known one; the others are worth a warning.
+    /// Refuse the object if one looks like a typo of a known field, and warn about the others.
     RefuseTypos,
-    /// The object is refused.
+    /// Refuse the object.
     Refuse,
 }
 
-/// What was done about an object.
+/// The result of writing one object.
 #[derive(Debug, Clone)]
-pub struct Written {
-    /// Its resource.
+pub struct WrittenObject {
     pub resource: Resource,
-    /// Its namespace; empty for what belongs to the whole cluster.
+    /// Empty for cluster-scoped resources.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: Uid,
-    /// What has become of it.
     pub outcome: Outcome,
-    /// What its author should know.
+    /// Warnings for the author of the manifest.
     pub warnings: Vec<String>,
 }
 
-/// What has become of an object.
+/// The effect of a write on an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was made.
     Created,
-    /// It was changed.
+    /// The existing object was changed.
     Configured,
-    /// It was like that already.
+    /// The object already matched the request.
     Unchanged,
 }
 
-/// Objects that were written, and the state as it is with them.
+/// The result of a successful request.
 #[derive(Debug, Clone)]
-pub struct Done {
-    /// In the order in which they were asked for.
-    pub written: Vec<Written>,
-    /// Of a dry run: as it would be.
+pub struct WriteSummary {
+    /// The written objects, in request order.
+    pub written: Vec<WrittenObject>,
+    /// The state after the writes. For a dry run, the state that would result.
     pub state: Arc<State>,
 }
 
 /// Why nothing was written.
 #[derive(Debug)]
 pub enum WriteError {
-    /// Objects that cannot be written, by their places among those that were asked for.
+    /// The refusals, by index of the write in the request.
     Refused(BTreeMap<usize, Refusal>),
-    /// The whole cannot be committed.
+    /// The request could not be committed.
     Driver(DriverError),
-    /// Others keep changing the objects.
+    /// Every attempt conflicted with a concurrent write.
     Contended,
 }
 

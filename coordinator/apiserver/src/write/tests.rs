@@ -1,23 +1,22 @@
-//! Writes on a state with decide() and apply() as in a member, without the driver.
+//! Tests of writes against `decide()` and `apply()`, without the driver.
 
 use muster_kinds::Resource;
 use muster_model::{JobKey, MemberId, Namespace, Uid};
 use muster_state::{AnnounceMember, DeleteJob, DeleteObject, RegisterNode};
 use serde_json::{Value, json};
 
-use super::delete::released;
+use super::delete::orphan_commands;
 use super::*;
 
-/// A lone member without a disk.
+/// A single in-memory member.
 struct Member {
     state: State,
 }
 
-/// What has become of a write, or why nothing has.
-type Answer = Result<Outcome, Refusal>;
+type WriteResult = Result<Outcome, Refusal>;
 
 fn resource(kind: &str) -> Resource {
-    Resource::all().find(|one| one.info().kind == kind).expect("it is in the register")
+    Resource::all().find(|resource| resource.info().kind == kind).expect("it is in the register")
 }
 
 fn configmap(data: &str) -> Value {
@@ -46,7 +45,7 @@ fn as_manager(manager: &str) -> WriteOptions {
 }
 
 fn apply(config: Value) -> Change {
-    Change::Apply { config, force: false, creates: true }
+    Change::Apply { config, force: false, allow_create: true }
 }
 
 fn merge(patch: Value) -> Change {
@@ -66,7 +65,7 @@ impl Member {
     }
 
     fn submit(&mut self, body: Body) {
-        self.state = try_out(&self.state, body).expect("it is accepted");
+        self.state = simulate(&self.state, body).expect("it is accepted");
     }
 
     fn write_all(
@@ -74,37 +73,41 @@ impl Member {
         manager: &str,
         writes: &[Write],
     ) -> Result<Vec<Outcome>, BTreeMap<usize, Refusal>> {
-        let suffixes: Vec<String> = (0..writes.len()).map(|place| format!("s{place}")).collect();
+        let suffixes: Vec<String> = (0..writes.len()).map(|index| format!("s{index}")).collect();
         let plan = plan(&self.state, "test", writes, &as_manager(manager), &suffixes)?;
-        let commands: Vec<Apply> = plan.iter().filter_map(|one| one.command.clone()).collect();
+        let commands: Vec<Apply> =
+            plan.iter().filter_map(|planned| planned.command.clone()).collect();
         if !commands.is_empty() {
             self.submit(Body::Apply(commands));
         }
-        Ok(plan.iter().map(|one| one.written.outcome).collect())
+        Ok(plan.iter().map(|planned| planned.written.outcome).collect())
     }
 
-    /// Writes the object `one` of a kind.
-    fn write(&mut self, manager: &str, kind: &str, change: Change) -> Answer {
-        let mut refused = match self.write_all(manager, &[to_one(kind, change)]) {
+    /// Writes the object named `one` of a kind.
+    fn write(&mut self, manager: &str, kind: &str, change: Change) -> WriteResult {
+        let mut refused = match self.write_all(manager, &[write_of(kind, change)]) {
             Ok(outcomes) => return Ok(outcomes[0]),
             Err(refused) => refused,
         };
         Err(refused.remove(&0).expect("there is only one"))
     }
 
-    /// The object `one` of a kind, as clients see it.
+    /// Returns the object named `one` of a kind, as clients see it.
     fn get(&self, kind: &str) -> Value {
         object_at(&self.state, "test", resource(kind), "default", "one").expect("it is there")
     }
 
     fn managers(&self, kind: &str) -> Vec<String> {
-        let shown = self.get(kind);
-        let all = shown["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
-        all.iter().map(|one| one["manager"].as_str().unwrap_or_default().to_owned()).collect()
+        let rendered = self.get(kind);
+        let entries = rendered["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
+        entries
+            .iter()
+            .map(|entry| entry["manager"].as_str().unwrap_or_default().to_owned())
+            .collect()
     }
 }
 
-fn to_one(kind: &str, change: Change) -> Write {
+fn write_of(kind: &str, change: Change) -> Write {
     let namespace = Namespace::default_namespace();
     Write { resource: resource(kind), namespace, name: "one".into(), change }
 }
@@ -116,18 +119,18 @@ fn the_same_rules_hold_for_jobs_and_plain_objects() {
         ("PyTorchJob", job(json!({})), job(json!({"labels": {"a": "b"}}))),
     ] {
         let mut member = Member::new();
-        let gone = member.write("kubectl", kind, merge(json!({"metadata": {}})));
-        assert!(matches!(gone, Err(Refusal::NotFound)), "{kind}: {gone:?}");
-        let gone = member.write("kubectl", kind, Change::Replace(object.clone()));
-        assert!(matches!(gone, Err(Refusal::NotFound)), "{kind}: {gone:?}");
+        let missing = member.write("kubectl", kind, merge(json!({"metadata": {}})));
+        assert!(matches!(missing, Err(Refusal::NotFound)), "{kind}: {missing:?}");
+        let missing = member.write("kubectl", kind, Change::Replace(object.clone()));
+        assert!(matches!(missing, Err(Refusal::NotFound)), "{kind}: {missing:?}");
 
-        let made = member.write("kubectl", kind, Change::Create(object.clone()));
-        assert!(matches!(made, Ok(Outcome::Created)), "{kind}: {made:?}");
+        let created = member.write("kubectl", kind, Change::Create(object.clone()));
+        assert!(matches!(created, Ok(Outcome::Created)), "{kind}: {created:?}");
         let exists = member.write("kubectl", kind, Change::Create(object.clone()));
         let first = member.get(kind);
         let uid = first["metadata"]["uid"].as_str().expect("it has one").to_owned();
         assert!(
-            matches!(&exists, Err(Refusal::Exists { uid: is }) if is.0 == uid),
+            matches!(&exists, Err(Refusal::Exists { uid: actual }) if actual.0 == uid),
             "{kind}: {exists:?}"
         );
 
@@ -140,7 +143,7 @@ fn the_same_rules_hold_for_jobs_and_plain_objects() {
         assert!(matches!(late, Err(Refusal::Modified)), "{kind}: {late:?}");
         let patch = json!({"metadata": {"uid": "another"}});
         let other = member.write("kubectl", kind, merge(patch));
-        assert!(matches!(other, Err(Refusal::OtherUid { .. })), "{kind}: {other:?}");
+        assert!(matches!(other, Err(Refusal::UidMismatch { .. })), "{kind}: {other:?}");
         for patch in [
             json!({"kind": "Secret"}),
             json!({"metadata": {"name": "two"}}),
@@ -157,11 +160,11 @@ fn the_same_rules_hold_for_jobs_and_plain_objects() {
 fn an_object_that_muster_applies_stores_no_managers_and_others_are_noted() {
     for (kind, object) in [("ConfigMap", configmap("1")), ("PyTorchJob", job(json!({})))] {
         let mut member = Member::new();
-        member.write(MUSTER, kind, apply(object.clone())).expect("it is new");
+        member.write(MUSTER_MANAGER, kind, apply(object.clone())).expect("it is new");
         let size = |member: &Member| match kind {
             "ConfigMap" => {
                 let key = object_key(resource(kind), "default", "one");
-                member.state.tables().objects.get(&key).map(|one| one.json.len())
+                member.state.tables().objects.get(&key).map(|stored| stored.json.len())
             }
             _ => member.state.tables().jobs.iter().next().map(|(_, job)| job.managed.len()),
         };
@@ -169,21 +172,21 @@ fn an_object_that_muster_applies_stores_no_managers_and_others_are_noted() {
         assert_eq!(member.managers(kind), [""; 0], "{kind}");
         let label = json!({"metadata": {"labels": {"team": "vision"}}});
         member.write("kubectl-label", kind, merge(label)).expect("it is there");
-        assert_eq!(member.managers(kind), [MUSTER, "kubectl-label"], "{kind}");
+        assert_eq!(member.managers(kind), [MUSTER_MANAGER, "kubectl-label"], "{kind}");
         assert!(size(&member) > before, "{kind}");
 
-        // What another has set stays, and cannot be taken from him by accident.
-        let same = member.write(MUSTER, kind, apply(object.clone()));
+        // Fields set by another manager are kept, and cannot be taken over by accident.
+        let same = member.write(MUSTER_MANAGER, kind, apply(object.clone()));
         assert!(matches!(same, Ok(Outcome::Unchanged)), "{kind}: {same:?}");
         assert_eq!(member.get(kind)["metadata"]["labels"]["team"], "vision", "{kind}");
         let mut claims = object;
         claims["metadata"]["labels"] = json!({"team": "speech"});
-        let conflict = member.write(MUSTER, kind, apply(claims.clone()));
-        let Err(Refusal::Fields(fields)) = conflict else { panic!("{kind}: {conflict:?}") };
+        let conflict = member.write(MUSTER_MANAGER, kind, apply(claims.clone()));
+        let Err(Refusal::FieldConflicts(fields)) = conflict else { panic!("{kind}: {conflict:?}") };
         assert!(fields[0].manager.contains("kubectl-label"), "{kind}: {fields:?}");
         assert_eq!(fields[0].field, ".metadata.labels.team", "{kind}");
-        let forced = Change::Apply { config: claims, force: true, creates: false };
-        member.write(MUSTER, kind, forced).expect("it is forced");
+        let forced = Change::Apply { config: claims, force: true, allow_create: false };
+        member.write(MUSTER_MANAGER, kind, forced).expect("it is forced");
         assert_eq!(member.get(kind)["metadata"]["labels"]["team"], "speech", "{kind}");
         assert_eq!(member.managers(kind), [""; 0], "{kind}");
     }
@@ -192,18 +195,18 @@ fn an_object_that_muster_applies_stores_no_managers_and_others_are_noted() {
 #[test]
 fn all_that_is_wrong_is_said_by_its_place() {
     let mut member = Member::new();
-    let bad = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": [1]});
+    let invalid = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": [1]});
     let writes = [
-        to_one("ConfigMap", apply(bad)),
-        to_one("ConfigMap", apply(configmap("1"))),
-        to_one("ConfigMap", apply(configmap("2"))),
+        write_of("ConfigMap", apply(invalid)),
+        write_of("ConfigMap", apply(configmap("1"))),
+        write_of("ConfigMap", apply(configmap("2"))),
     ];
-    let refused = member.write_all(MUSTER, &writes).expect_err("two of them are wrong");
+    let refused = member.write_all(MUSTER_MANAGER, &writes).expect_err("two of them are wrong");
     assert!(
         matches!(refused[&0], Refusal::Rejected(_)) && !refused.contains_key(&1),
         "{refused:?}"
     );
-    assert!(matches!(refused[&2], Refusal::Twice { first: 1 }), "{refused:?}");
+    assert!(matches!(refused[&2], Refusal::Duplicate { first: 1 }), "{refused:?}");
     assert!(member.state.tables().objects.is_empty());
 }
 
@@ -215,21 +218,28 @@ fn a_quota_counts_for_what_comes_with_it() {
         "spec": {"hard": {"count/pytorchjobs.kubeflow.org": "0"}},
     });
     let writes =
-        [to_one("ResourceQuota", apply(quota)), to_one("PyTorchJob", apply(job(json!({}))))];
-    let plan = plan(&member.state, "test", &writes, &as_manager(MUSTER), &["a".into(), "b".into()]);
-    let commands = plan.expect("each is fine").into_iter().filter_map(|one| one.command).collect();
-    let refused = try_out(&member.state, Body::Apply(commands)).expect_err("it is one too many");
+        [write_of("ResourceQuota", apply(quota)), write_of("PyTorchJob", apply(job(json!({}))))];
+    let plan = plan(
+        &member.state,
+        "test",
+        &writes,
+        &as_manager(MUSTER_MANAGER),
+        &["a".into(), "b".into()],
+    );
+    let commands =
+        plan.expect("each is fine").into_iter().filter_map(|planned| planned.command).collect();
+    let refused = simulate(&member.state, Body::Apply(commands)).expect_err("it is one too many");
     assert!(refused.to_string().contains("exceeded quota"), "{refused}");
-    let alone = to_one("PyTorchJob", apply(job(json!({}))));
-    member.write_all(MUSTER, &[alone]).expect("there is no quota");
+    let alone = write_of("PyTorchJob", apply(job(json!({}))));
+    member.write_all(MUSTER_MANAGER, &[alone]).expect("there is no quota");
 }
 
 #[test]
 fn generated_names_of_one_request_differ() {
     let mut member = Member::new();
-    let mut write = to_one("PyTorchJob", apply(job(json!({"generateName": "sweep-"}))));
+    let mut write = write_of("PyTorchJob", apply(job(json!({"generateName": "sweep-"}))));
     write.name.clear();
-    member.write_all(MUSTER, &[write.clone(), write]).expect("they are two jobs");
+    member.write_all(MUSTER_MANAGER, &[write.clone(), write]).expect("they are two jobs");
     let names: Vec<_> =
         member.state.tables().jobs.iter().map(|(_, job)| job.key.name.to_string()).collect();
     assert_eq!(names, ["sweep-s0", "sweep-s1"]);
@@ -243,9 +253,9 @@ fn what_is_shown_by_default_is_not_stored() {
         member.state.tables().jobs.iter().next().map(|(_, job)| job.manifest.clone())
     };
     let before = stored(&member);
-    let shown = member.get("PyTorchJob");
-    assert!(shown["spec"]["runPolicy"].is_object(), "{shown:#}");
-    member.write("kubectl", "PyTorchJob", Change::Replace(shown)).expect("it is as it was");
+    let rendered = member.get("PyTorchJob");
+    assert!(rendered["spec"]["runPolicy"].is_object(), "{rendered:#}");
+    member.write("kubectl", "PyTorchJob", Change::Replace(rendered)).expect("it is as it was");
     assert_eq!(stored(&member), before);
 }
 
@@ -253,14 +263,14 @@ fn what_is_shown_by_default_is_not_stored() {
 fn a_finalizer_holds_a_job_and_can_be_taken_off_it() {
     let mut member = Member::new();
     let metadata = json!({"finalizers": ["example.com/export"]});
-    member.write(MUSTER, "PyTorchJob", apply(job(metadata))).expect("it is new");
+    member.write(MUSTER_MANAGER, "PyTorchJob", apply(job(metadata))).expect("it is new");
     let key: JobKey =
         member.state.tables().jobs.iter().next().map(|(_, job)| job.key.clone()).expect("one");
     let delete = DeleteJob { key, uid: None, unchanged_since: None, grace: None };
     member.submit(Body::DeleteJob(delete));
     assert!(member.get("PyTorchJob")["metadata"]["deletionTimestamp"].is_string());
 
-    let exists = member.write(MUSTER, "PyTorchJob", Change::Create(job(json!({}))));
+    let exists = member.write(MUSTER_MANAGER, "PyTorchJob", Change::Create(job(json!({}))));
     assert!(matches!(exists, Err(Refusal::BeingDeleted { .. })), "{exists:?}");
     let off = json!({"metadata": {"finalizers": null}});
     member.write("exporter", "PyTorchJob", merge(off)).expect("a finalizer may be taken off");
@@ -270,18 +280,18 @@ fn a_finalizer_holds_a_job_and_can_be_taken_off_it() {
 #[test]
 fn what_an_orphaned_owner_owned_stays_without_it() {
     let mut member = Member::new();
-    member.write(MUSTER, "ConfigMap", apply(configmap("1"))).expect("it is new");
+    member.write(MUSTER_MANAGER, "ConfigMap", apply(configmap("1"))).expect("it is new");
     let uid = member.get("ConfigMap")["metadata"]["uid"].clone();
     let owner =
         |uid: &Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "one", "uid": uid});
     let other = owner(&"other".into());
     let metadata = json!({"ownerReferences": [owner(&uid), other]});
-    member.write(MUSTER, "PyTorchJob", apply(job(metadata.clone()))).expect("it is new");
+    member.write(MUSTER_MANAGER, "PyTorchJob", apply(job(metadata.clone()))).expect("it is new");
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
-    member.write(MUSTER, "Secret", apply(secret)).expect("it is new");
+    member.write(MUSTER_MANAGER, "Secret", apply(secret)).expect("it is new");
 
     let uid = Uid(uid.as_str().expect("it has one").to_owned());
-    let commands = released(&member.state, &uid);
+    let commands = orphan_commands(&member.state, &uid);
     assert_eq!(commands.len(), 2);
     member.submit(Body::Apply(commands));
     let key = object_key(resource("ConfigMap"), "default", "one");
@@ -291,7 +301,7 @@ fn what_an_orphaned_owner_owned_stays_without_it() {
         unchanged_since: None,
         released: false,
     }));
-    assert!(released(&member.state, &uid).is_empty());
+    assert!(orphan_commands(&member.state, &uid).is_empty());
     for kind in ["PyTorchJob", "Secret"] {
         let owners = member.get(kind)["metadata"]["ownerReferences"].clone();
         assert_eq!(owners, json!([other]), "{kind}");
@@ -303,24 +313,24 @@ fn what_comes_with_muster_stays_or_is_replaced_by_an_object_of_its_name() {
     let mut member = Member::new();
     let role = resource("ClusterRole");
     let shipped =
-        Write { name: "view".into(), ..to_one("ClusterRole", merge(json!({"rules": []}))) };
+        Write { name: "view".into(), ..write_of("ClusterRole", merge(json!({"rules": []}))) };
     assert!(role.keeps_shipped());
     let refused = member.write_all("kubectl", &[shipped]).expect_err("it comes with Muster");
     assert!(matches!(refused[&0], Refusal::Shipped), "{refused:?}");
 
     let runtime = resource("ClusterTrainingRuntime");
-    let shown =
+    let rendered =
         object_at(&member.state, "test", runtime, "", "torch-distributed").expect("shipped");
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
     let changed = Write {
         name: "torch-distributed".into(),
-        ..to_one("ClusterTrainingRuntime", merge(labels))
+        ..write_of("ClusterTrainingRuntime", merge(labels))
     };
     let outcomes = member.write_all("kubectl", &[changed]).expect("it may be changed");
     assert_eq!(outcomes, [Outcome::Configured]);
     let own = object_at(&member.state, "test", runtime, "", "torch-distributed").expect("stored");
-    assert_eq!((&own["metadata"]["labels"]["a"], &own["spec"]), (&"b".into(), &shown["spec"]));
-    assert_ne!(own["metadata"]["uid"], shown["metadata"]["uid"]);
+    assert_eq!((&own["metadata"]["labels"]["a"], &own["spec"]), (&"b".into(), &rendered["spec"]));
+    assert_ne!(own["metadata"]["uid"], rendered["metadata"]["uid"]);
 }
 
 #[test]
@@ -328,7 +338,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
     let mut member = Member::new();
     let gpu = muster_model::ResourceName::nvidia_gpu();
     let warnings = |member: &Member, job: Value| {
-        let write = to_one("PyTorchJob", Change::Create(job));
+        let write = write_of("PyTorchJob", Change::Create(job));
         let plan = plan(&member.state, "test", &[write], &as_manager("a"), &["s".into()]);
         plan.expect("it is accepted")[0].written.warnings.clone()
     };
@@ -345,8 +355,8 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         peer_address: String::new(),
         members: Vec::new(),
     }));
-    let told = warnings(&member, without.clone());
-    assert!(told.len() == 1 && told[0].contains("nvidia.com/gpu"), "{told:?}");
+    let messages = warnings(&member, without.clone());
+    assert!(messages.len() == 1 && messages[0].contains("nvidia.com/gpu"), "{messages:?}");
     let mut with = without;
     let containers = "/spec/pytorchReplicaSpecs/Worker/template/spec/containers/0";
     with.pointer_mut(containers).expect("it is there")["resources"] =
@@ -360,7 +370,7 @@ fn a_mistyped_annotation_is_a_warning_even_with_strict_field_validation() {
     member.write("kubectl", "PyTorchJob", Change::Create(job(json!({})))).unwrap();
     let strict = WriteOptions { unknown_fields: UnknownFields::Refuse, ..as_manager("kubectl") };
     let patch = merge(json!({"metadata": {"annotations": {"muster.dev/foldr": "send"}}}));
-    let writes = [to_one("PyTorchJob", patch)];
+    let writes = [write_of("PyTorchJob", patch)];
     let planned = plan(&member.state, "test", &writes, &strict, &["s".to_owned()]).unwrap();
     assert_eq!(
         planned[0].written.warnings,
@@ -376,7 +386,7 @@ fn a_job_that_was_stored_with_another_spelling_keeps_it_when_it_is_suspended() {
     let mut manifest = job(json!({}));
     manifest["spec"]["pytorchReplicaSpecs"]["Worker"]["template"]["metadata"] =
         json!({"annotations": {"muster.dev/spread": "True"}});
-    let writes = [to_one("PyTorchJob", Change::Create(manifest))];
+    let writes = [write_of("PyTorchJob", Change::Create(manifest))];
     let planned = plan(&member.state, "test", &writes, &as_manager("kubectl"), &["s".to_owned()]);
     let Some(Apply::Create(mut create)) = planned.unwrap().remove(0).command else {
         panic!("it creates a job");

@@ -1,35 +1,35 @@
-//! Pods that want the submitter's own programs get the virtual environment that is active there, not the one of whoever started
-//! the agent.
+//! Records the submitter's active virtual environment in pods that run in the host environment, so
+//! that they do not inherit the agent's.
 
 use muster_model::annotations::{ENVIRONMENT, VIRTUAL_ENVIRONMENT, ValueType};
 use serde_json::Value;
 
-/// Notes an environment in each pod template that wants it and names none itself. A changed manifest keeps what the `old` one
-/// has, because templates cannot change.
-pub(super) fn note(new: &mut Value, old: Option<&Value>, environment: &str) {
+/// Adds the annotation to each pod template that uses the host environment and names no virtual
+/// environment. On an update, the value from `old` is kept, because templates are immutable.
+pub(super) fn annotate(new: &mut Value, old: Option<&Value>, environment: &str) {
     match new {
         Value::Object(fields) => {
             if let Some(Value::Object(annotations)) = fields.get_mut("annotations")
-                && let Some(Value::String(wanted)) = annotations.get(ENVIRONMENT)
-                && ValueType::Environment.canonical(wanted) == Ok("host")
+                && let Some(Value::String(requested)) = annotations.get(ENVIRONMENT)
+                && ValueType::Environment.canonical(requested) == Ok("host")
                 && !annotations.contains_key(VIRTUAL_ENVIRONMENT)
             {
-                let noted = match old {
+                let path = match old {
                     Some(old) => old["annotations"][VIRTUAL_ENVIRONMENT].clone(),
                     None if environment.is_empty() => Value::Null,
                     None => environment.into(),
                 };
-                if !noted.is_null() {
-                    annotations.insert(VIRTUAL_ENVIRONMENT.to_owned(), noted);
+                if !path.is_null() {
+                    annotations.insert(VIRTUAL_ENVIRONMENT.to_owned(), path);
                 }
             }
             for (name, value) in fields {
-                note(value, old.map(|old| &old[name]), environment);
+                annotate(value, old.map(|old| &old[name]), environment);
             }
         }
         Value::Array(items) => {
             for (index, value) in items.iter_mut().enumerate() {
-                note(value, old.map(|old| &old[index]), environment);
+                annotate(value, old.map(|old| &old[index]), environment);
             }
         }
         _ => {}
@@ -46,18 +46,18 @@ mod tests {
     fn templates_that_want_the_host_get_it_once() {
         let template =
             |annotations: Value| json!({"spec": [{"metadata": {"annotations": annotations}}]});
-        let noted = |annotations: Value, old: Option<Value>, environment: &str| {
+        let annotated = |annotations: Value, old: Option<Value>, environment: &str| {
             let mut new = template(annotations);
-            note(&mut new, old.map(template).as_ref(), environment);
+            annotate(&mut new, old.map(template).as_ref(), environment);
             new["spec"][0]["metadata"]["annotations"][VIRTUAL_ENVIRONMENT].clone()
         };
         let host = || json!({ENVIRONMENT: "host"});
         let with = |path: &str| json!({ENVIRONMENT: "host", VIRTUAL_ENVIRONMENT: path});
-        assert_eq!(noted(host(), None, "/v"), "/v");
-        assert_eq!(noted(host(), None, ""), Value::Null);
-        assert_eq!(noted(with("/own"), None, "/v"), "/own");
-        assert_eq!(noted(host(), Some(with("/old")), "/v"), "/old");
-        assert_eq!(noted(host(), Some(host()), "/v"), Value::Null);
-        assert_eq!(noted(json!({ENVIRONMENT: "none"}), None, "/v"), Value::Null);
+        assert_eq!(annotated(host(), None, "/v"), "/v");
+        assert_eq!(annotated(host(), None, ""), Value::Null);
+        assert_eq!(annotated(with("/own"), None, "/v"), "/own");
+        assert_eq!(annotated(host(), Some(with("/old")), "/v"), "/old");
+        assert_eq!(annotated(host(), Some(host()), "/v"), Value::Null);
+        assert_eq!(annotated(json!({ENVIRONMENT: "none"}), None, "/v"), Value::Null);
     }
 }

@@ -1,4 +1,4 @@
-//! `pods/attach`: what the programs of a pod write from now on. They read from nowhere.
+//! `pods/attach`, which streams a pod's new output. Input is discarded.
 
 use axum::body::Body;
 use axum::extract::ws::{WebSocket, WebSocketUpgrade};
@@ -7,23 +7,23 @@ use muster_apimachinery::ApiStatus;
 use muster_proto::v1::exec_end::How;
 use tokio_stream::StreamExt as _;
 
-use super::super::answer::Answer;
-use super::super::context::{Received, RestContext};
+use super::super::context::{ReceivedRequest, RestContext};
 use super::super::dispatch::respond;
+use super::super::response::HttpResponse;
 use super::channels;
 use super::request::ConnectRequest;
 
 pub(super) async fn serve(
     context: &RestContext,
-    wanted: ConnectRequest,
+    request: ConnectRequest,
     upgrade: WebSocketUpgrade,
-) -> Result<Answer, ApiStatus> {
-    let upgrade = channels::settle(upgrade)?;
-    let ConnectRequest { caller, target, query } = wanted;
+) -> Result<HttpResponse, ApiStatus> {
+    let upgrade = channels::negotiate(upgrade)?;
+    let ConnectRequest { caller, target, query } = request;
     let container =
         query.get("container").map_or(String::new(), |name| format!("&container={name}"));
-    // What a log would show, wherever the leader is.
-    let log = Received {
+    // Follow the pod's log through the normal handler, which forwards to the leader if needed.
+    let log = ReceivedRequest {
         caller,
         method: Method::GET,
         target: format!(
@@ -39,20 +39,20 @@ pub(super) async fn serve(
     if !log.status().is_success() {
         return Ok(log);
     }
-    Ok(upgrade.on_upgrade(async move |socket| carry(socket, log.into_body()).await))
+    Ok(upgrade.on_upgrade(async move |socket| relay_log(socket, log.into_body()).await))
 }
 
-async fn carry(mut socket: WebSocket, log: Body) {
+async fn relay_log(mut socket: WebSocket, log: Body) {
     let mut log = log.into_data_stream();
     loop {
         tokio::select! {
-            piece = log.next() => {
-                let Some(Ok(piece)) = piece else { break };
-                if socket.send(channels::output(channels::STDOUT, &piece)).await.is_err() {
+            chunk = log.next() => {
+                let Some(Ok(chunk)) = chunk else { break };
+                if socket.send(channels::output(channels::STDOUT_CHANNEL, &chunk)).await.is_err() {
                     return;
                 }
             }
-            said = socket.recv() => match said {
+            message = socket.recv() => match message {
                 Some(Ok(_)) => {}
                 _ => return,
             },

@@ -1,5 +1,5 @@
-//! The messages of `v5.channel.k8s.io` and `v4.channel.k8s.io`: a byte that names the channel, and what is said on it
-//! (`k8s.io/apimachinery/pkg/util/remotecommand`).
+//! The WebSocket protocols `v5.channel.k8s.io` and `v4.channel.k8s.io`, in which each message is a
+//! channel byte followed by a payload (see `k8s.io/apimachinery/pkg/util/remotecommand`).
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use muster_apimachinery::ApiStatus;
@@ -11,19 +11,19 @@ use serde_json::{Value, json};
 
 const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
-const STDIN: u8 = 0;
-pub(super) const STDOUT: u8 = 1;
-pub(super) const STDERR: u8 = 2;
-const ERROR: u8 = 3;
-const RESIZE: u8 = 4;
-/// The channel that is named behind it is closed. Only in v5.
-const CLOSE: u8 = 255;
+const STDIN_CHANNEL: u8 = 0;
+pub(super) const STDOUT_CHANNEL: u8 = 1;
+pub(super) const STDERR_CHANNEL: u8 = 2;
+const ERROR_CHANNEL: u8 = 3;
+const RESIZE_CHANNEL: u8 = 4;
+/// Closes the channel that the next byte names. Only in v5.
+const CLOSE_SIGNAL: u8 = 255;
 
-/// Settles on a protocol.
+/// Negotiates the protocol version.
 ///
 /// # Errors
-/// When the client speaks none of ours.
-pub(super) fn settle(upgrade: WebSocketUpgrade) -> Result<WebSocketUpgrade, ApiStatus> {
+/// When the client offers no supported version.
+pub(super) fn negotiate(upgrade: WebSocketUpgrade) -> Result<WebSocketUpgrade, ApiStatus> {
     let upgrade = upgrade.protocols(PROTOCOLS);
     if upgrade.selected_protocol().is_none() {
         return Err(ApiStatus::bad_request(format!(
@@ -34,19 +34,19 @@ pub(super) fn settle(upgrade: WebSocketUpgrade) -> Result<WebSocketUpgrade, ApiS
     Ok(upgrade)
 }
 
-/// What a client says; nothing for what this version does not know.
+/// Decodes a message from the client. Returns `None` for unknown messages.
 pub(super) fn input(message: Message) -> Option<Input> {
     let bytes = match message {
         Message::Binary(bytes) => bytes,
-        // Some clients send what they take for text as such.
+        // Some clients send input as text messages.
         Message::Text(text) => text.into(),
         _ => return None,
     };
     match (bytes.first()?, &bytes[1..]) {
-        (&STDIN, _) => Some(Input::Stdin(bytes.slice(1..))),
-        (&CLOSE, [STDIN]) => Some(Input::StdinEnd(true)),
-        (&RESIZE, said) => {
-            let Size { width, height } = serde_json::from_slice(said).ok()?;
+        (&STDIN_CHANNEL, _) => Some(Input::Stdin(bytes.slice(1..))),
+        (&CLOSE_SIGNAL, [STDIN_CHANNEL]) => Some(Input::StdinEnd(true)),
+        (&RESIZE_CHANNEL, payload) => {
+            let Size { width, height } = serde_json::from_slice(payload).ok()?;
             Some(Input::Size(wire::TerminalSize { rows: height, columns: width }))
         }
         _ => None,
@@ -60,41 +60,41 @@ struct Size {
     height: u32,
 }
 
-/// Output on a channel.
+/// Encodes output for a channel.
 pub(super) fn output(channel: u8, bytes: &[u8]) -> Message {
     Message::Binary([&[channel], bytes].concat().into())
 }
 
-/// Says how it ended, and goodbye.
-pub(super) async fn end(mut socket: WebSocket, how: &How) {
-    if socket.send(ended(how)).await.is_ok() {
+/// Sends the exit status and closes the socket.
+pub(super) async fn end(mut socket: WebSocket, exit: &How) {
+    if socket.send(exit_message(exit)).await.is_ok() {
         close(socket).await;
     }
 }
 
-/// Says goodbye.
+/// Closes the socket normally.
 pub(super) async fn close(mut socket: WebSocket) {
     let close = CloseFrame { code: close_code::NORMAL, reason: "".into() };
     let _ = socket.send(Message::Close(Some(close))).await;
 }
 
-fn ended(how: &How) -> Message {
-    let status = match how {
+fn exit_message(exit: &How) -> Message {
+    let status = match exit {
         How::Code(0) => json!({"metadata": {}, "status": "Success"}),
-        How::Code(code) => failed(*code),
-        How::Signal(signal) => failed(128 + signal),
-        How::NotStarted(why) | How::Gone(why) => json!({
+        How::Code(code) => exit_code_status(*code),
+        How::Signal(signal) => exit_code_status(128 + signal),
+        How::NotStarted(reason) | How::Gone(reason) => json!({
             "metadata": {},
             "status": "Failure",
-            "message": why,
+            "message": reason,
             "reason": "InternalError",
             "code": 500,
         }),
     };
-    output(ERROR, status.to_string().as_bytes())
+    output(ERROR_CHANNEL, status.to_string().as_bytes())
 }
 
-fn failed(code: u32) -> Value {
+fn exit_code_status(code: u32) -> Value {
     json!({
         "metadata": {},
         "status": "Failure",
@@ -110,20 +110,22 @@ mod tests {
 
     #[test]
     fn clients_are_understood() {
-        let said = |bytes: &[u8]| input(Message::Binary(bytes.to_vec().into()));
-        assert_eq!(said(b"\0hi"), Some(Input::Stdin(b"hi".to_vec().into())));
-        assert_eq!(said(&[255, 0]), Some(Input::StdinEnd(true)));
+        let decode = |bytes: &[u8]| input(Message::Binary(bytes.to_vec().into()));
+        assert_eq!(decode(b"\0hi"), Some(Input::Stdin(b"hi".to_vec().into())));
+        assert_eq!(decode(&[255, 0]), Some(Input::StdinEnd(true)));
         let size = wire::TerminalSize { rows: 30, columns: 99 };
-        assert_eq!(said(b"\x04{\"Width\":99,\"Height\":30}\n"), Some(Input::Size(size)));
+        assert_eq!(decode(b"\x04{\"Width\":99,\"Height\":30}\n"), Some(Input::Size(size)));
         assert_eq!(input(Message::Text("\0ls".into())), Some(Input::Stdin(b"ls".to_vec().into())));
         for unknown in [&b""[..], b"\x09x", b"\x04{", &[255, 1], &[255]] {
-            assert_eq!(said(unknown), None, "{unknown:?}");
+            assert_eq!(decode(unknown), None, "{unknown:?}");
         }
     }
 
     #[test]
     fn an_exit_code_is_told_as_kubectl_reads_it() {
-        let Message::Binary(bytes) = ended(&How::Signal(9)) else { panic!("text is refused") };
+        let Message::Binary(bytes) = exit_message(&How::Signal(9)) else {
+            panic!("text is refused")
+        };
         assert_eq!(bytes[0], 3);
         let status: Value = serde_json::from_slice(&bytes[1..]).unwrap();
         assert_eq!(status["details"]["causes"][0]["message"], "137");

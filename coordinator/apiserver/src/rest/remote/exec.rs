@@ -1,4 +1,4 @@
-//! `pods/exec`: a program in a replica.
+//! `pods/exec`, which runs a command in a replica.
 
 use std::time::Duration;
 
@@ -22,34 +22,35 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
 use uuid::Uuid;
 
-use super::super::answer::{Answer, driver_status};
 use super::super::context::{ResourceRequest, RestContext};
+use super::super::response::{HttpResponse, driver_status};
 use super::super::route::{self, Target};
 use super::super::{forward, read, write};
 use super::channels;
 use super::request::ConnectRequest;
 use crate::access::Caller;
 
-/// How many messages may wait for the agent.
-const WAITING: usize = 8;
-/// Output that has come is told after so many bytes.
-const TOLD_EVERY: u64 = 64 << 10;
-/// No more input is read while the program has yet to take so much, in bytes.
-const WINDOW: u64 = 128 << 10;
-/// Clients take a silent connection for a broken one.
-const ALIVE: Duration = Duration::from_secs(10);
-/// Who vouches for a user names him here; nobody is the owner of the data directory.
-const USER: &str = "muster-user-bin";
-/// Once for each group of an impersonated user.
-const GROUP: &str = "muster-group-bin";
+/// Number of input messages buffered for the agent.
+const CHANNEL_CAPACITY: usize = 8;
+/// Received output is acknowledged after this many bytes.
+const ACK_INTERVAL_BYTES: u64 = 64 << 10;
+/// Input is not read while this many bytes have not been consumed by the process.
+const STDIN_WINDOW_BYTES: u64 = 128 << 10;
+/// Interval between pongs. Clients treat a silent connection as broken.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The metadata key with the user of a forwarded call. Without it, the caller is the owner of the
+/// data directory.
+const USER_KEY: &str = "muster-user-bin";
+/// The metadata key that is repeated for each group of an impersonated user.
+const GROUP_KEY: &str = "muster-group-bin";
 
 pub(super) async fn serve(
     context: &RestContext,
-    wanted: ConnectRequest,
+    request: ConnectRequest,
     upgrade: WebSocketUpgrade,
-) -> Result<Answer, ApiStatus> {
-    let upgrade = channels::settle(upgrade)?;
-    let ConnectRequest { caller, target, query } = wanted;
+) -> Result<HttpResponse, ApiStatus> {
+    let upgrade = channels::negotiate(upgrade)?;
+    let ConnectRequest { caller, target, query } = request;
     let command: Vec<String> = query.all("command").map(ToOwned::to_owned).collect();
     if command.is_empty() {
         return Err(ApiStatus::bad_request(
@@ -66,10 +67,10 @@ pub(super) async fn serve(
         ..wire::ExecOpen::default()
     };
     let (inputs, outputs) = connect(context, &caller, open).await?;
-    Ok(upgrade.on_upgrade(async move |socket| carry(socket, inputs, outputs).await))
+    Ok(upgrade.on_upgrade(async move |socket| relay(socket, inputs, outputs).await))
 }
 
-/// The pod of a path.
+/// Returns the exec target for the pod that a path names.
 pub(super) fn target_of(target: &Target) -> wire::ExecTarget {
     wire::ExecTarget {
         kind: "pods".into(),
@@ -79,24 +80,24 @@ pub(super) fn target_of(target: &Target) -> wire::ExecTarget {
     }
 }
 
-/// Connects with a program in a pod, wherever the leader is.
+/// Starts a process in a pod, through the leader if this member is a follower.
 async fn connect(
     context: &RestContext,
     caller: &Caller,
     open: wire::ExecOpen,
 ) -> Result<(mpsc::Sender<wire::ExecInput>, ExecOutputs), ApiStatus> {
-    let (inputs, stream) = mpsc::channel(WAITING);
-    // It has room.
+    let (inputs, stream) = mpsc::channel(CHANNEL_CAPACITY);
+    // The new channel has capacity, so this cannot fail.
     let _ = inputs.try_send(wire::ExecInput { body: Some(Input::Open(open.clone())) });
     let stream = Box::pin(ReceiverStream::new(stream));
     let outputs = match forward::leader(context) {
-        Some(leader) => at_leader(context, &leader, caller, stream).await,
-        None => here(context, caller, &open, stream).await,
+        Some(leader) => connect_via_leader(context, &leader, caller, stream).await,
+        None => connect_locally(context, caller, &open, stream).await,
     }?;
     Ok((inputs, outputs))
 }
 
-/// Connects with a port of a pod, wherever the leader is.
+/// Connects to a port of a pod, through the leader if this member is a follower.
 pub(super) async fn connect_port(
     context: &RestContext,
     request: &ConnectRequest,
@@ -106,63 +107,65 @@ pub(super) async fn connect_port(
     let target = target_of(&request.target);
     if let Some(leader) = forward::leader(context) {
         let inputs = port_to_member(target, port, inputs);
-        return at_leader(context, &leader, &request.caller, inputs).await.map(port_from_member);
+        return connect_via_leader(context, &leader, &request.caller, inputs)
+            .await
+            .map(port_from_member);
     }
-    let replica = place(context, &request.caller, &target).await?;
+    let replica = locate_pod(context, &request.caller, &target).await?;
     let outputs = context.calls.open(replica.node, Call::Port { replica, port, inputs }).await;
     outputs.map_err(|error| ApiStatus::unavailable(error.to_string(), 1))
 }
 
-/// Lets the leader run it: the agents talk with that one.
-async fn at_leader(
+/// Forwards a call to the leader, which holds the connections to the agents.
+async fn connect_via_leader(
     context: &RestContext,
     leader: &str,
     caller: &Caller,
     inputs: ExecInputs,
 ) -> Result<ExecOutputs, ApiStatus> {
-    let away = |why: &dyn std::fmt::Display| {
-        ApiStatus::unavailable(format!("the leader at {leader} cannot be reached: {why}"), 1)
+    let unreachable = |reason: &dyn std::fmt::Display| {
+        ApiStatus::unavailable(format!("the leader at {leader} cannot be reached: {reason}"), 1)
     };
-    let mut client = context.dial.client(leader).map_err(|error| away(&error))?;
+    let mut client = context.dial.client(leader).map_err(|error| unreachable(&error))?;
     let mut request = Request::new(inputs);
     if let Caller::User { name, .. } = caller {
-        request.metadata_mut().insert_bin(USER, MetadataValue::from_bytes(name.as_bytes()));
+        request.metadata_mut().insert_bin(USER_KEY, MetadataValue::from_bytes(name.as_bytes()));
     }
-    for group in caller.named_groups() {
-        request.metadata_mut().append_bin(GROUP, MetadataValue::from_bytes(group.as_bytes()));
+    for group in caller.impersonated_groups() {
+        request.metadata_mut().append_bin(GROUP_KEY, MetadataValue::from_bytes(group.as_bytes()));
     }
     // Without the box, the compiler cannot prove that a future that holds `inputs` is `Send`.
-    let answer = client.exec(request).boxed().await.map_err(|status| {
+    let response = client.exec(request).boxed().await.map_err(|status| {
         let reason = match status.code() {
             Code::NotFound => StatusReason::NotFound,
             Code::PermissionDenied => StatusReason::Forbidden,
             Code::InvalidArgument | Code::FailedPrecondition => StatusReason::BadRequest,
-            _ => return away(&status.message()),
+            _ => return unreachable(&status.message()),
         };
         ApiStatus::new(reason, status.message())
     })?;
-    Ok(context.calls.until_stop(answer.into_inner()))
+    Ok(context.calls.until_stop(response.into_inner()))
 }
 
-/// Runs a program for a client of another member.
+/// Handles an exec call that another member forwarded.
 ///
 /// # Errors
-/// When it cannot be run.
-pub async fn forwarded_program(
+/// When the pod is not running or its agent cannot be reached.
+pub async fn serve_forwarded_exec(
     context: &RestContext,
     request: Request<Streaming<wire::ExecInput>>,
 ) -> Result<ExecOutputs, Status> {
-    let named = request.metadata().get_bin(USER).and_then(|value| value.to_bytes().ok());
-    let name = named.map(|name| String::from_utf8_lossy(&name).into_owned());
+    let user = request.metadata().get_bin(USER_KEY).and_then(|value| value.to_bytes().ok());
+    let name = user.map(|name| String::from_utf8_lossy(&name).into_owned());
     let groups: Vec<String> = request
         .metadata()
-        .get_all_bin(GROUP)
+        .get_all_bin(GROUP_KEY)
         .iter()
         .filter_map(|value| String::from_utf8(value.to_bytes().ok()?.into()).ok())
         .collect();
-    let caller = context.guard.vouched(&name.unwrap_or_default(), &groups);
+    let caller = context.guard.forwarded_caller(&name.unwrap_or_default(), &groups);
     let (open, inputs) = first_input(request.into_inner()).await?;
-    here(context, &caller, &open, inputs).await.map_err(|status| {
+    connect_locally(context, &caller, &open, inputs).await.map_err(|status| {
         let code = match status.reason {
             StatusReason::NotFound => Code::NotFound,
             StatusReason::Forbidden => Code::PermissionDenied,
@@ -173,84 +176,84 @@ pub async fn forwarded_program(
     })
 }
 
-/// Runs a program in the pod that it names.
-async fn here(
+/// Starts a process or connects to a port through this member's connection to the agent.
+async fn connect_locally(
     context: &RestContext,
     caller: &Caller,
     open: &wire::ExecOpen,
     inputs: ExecInputs,
 ) -> Result<ExecOutputs, ApiStatus> {
-    let named = open.target.clone().unwrap_or_default();
-    let place = place(context, caller, &named).await?;
+    let exec_target = open.target.clone().unwrap_or_default();
+    let location = locate_pod(context, caller, &exec_target).await?;
     let outputs = match open.port {
-        0 => context.calls.exec(place, inputs).await,
-        port => context.calls.port_for_member(place, port, inputs).await,
+        0 => context.calls.exec(location, inputs).await,
+        port => context.calls.port_for_member(location, port, inputs).await,
     };
     outputs.map_err(|status| ApiStatus::unavailable(status.message(), 1))
 }
 
-/// Where a pod runs. Only the leader can say it.
-pub(super) async fn place(
+/// Finds where a pod is running. This works only on the leader.
+pub(super) async fn locate_pod(
     context: &RestContext,
     caller: &Caller,
-    named: &wire::ExecTarget,
+    exec_target: &wire::ExecTarget,
 ) -> Result<ReplicaLocation, ApiStatus> {
-    let path = ["namespaces", &named.namespace, "pods", &named.name];
+    let path = ["namespaces", &exec_target.namespace, "pods", &exec_target.name];
     let target = route::target("", "v1", &path)?;
-    let asked = ResourceRequest {
+    let request = ResourceRequest {
         caller: caller.clone(),
         target,
         query: Query::default(),
         headers: HeaderMap::new(),
         bytes: Vec::new(),
     };
-    let entry = read::entry(context, &asked).await?;
+    let entry = read::target_entry(context, &request).await?;
     let uid = Uid(write::uid(&entry.object).to_owned());
     let replica = entry.replica;
-    let place = context.driver.read_linearizable(move |state| {
-        // A job that is a pod has one replica.
-        let alone =
+    let location = context.driver.read_linearizable(move |state| {
+        // A standalone pod has exactly one replica.
+        let standalone =
             || Some(ReplicaId { job: state.job_by_uid(&uid)?, rank: muster_model::Rank(0) });
-        replica.or_else(alone).map(|id| running(state, id))
+        replica.or_else(standalone).map(|id| running(state, id))
     });
-    let place = place.await.map_err(|error| driver_status(&error))?;
-    let place = place.ok_or_else(|| ApiStatus::bad_request("the pod is gone"))?;
-    place.map_err(|error| ApiStatus::bad_request(error.to_string()))
+    let location = location.await.map_err(|error| driver_status(&error))?;
+    let location = location.ok_or_else(|| ApiStatus::bad_request("the pod is gone"))?;
+    location.map_err(|error| ApiStatus::bad_request(error.to_string()))
 }
 
-/// Carries everything between the client and the program.
-async fn carry(
+/// Relays input and output between the client and the process.
+async fn relay(
     mut socket: WebSocket,
     inputs: mpsc::Sender<wire::ExecInput>,
     mut outputs: ExecOutputs,
 ) {
-    let mut alive = tokio::time::interval(ALIVE);
+    let mut keepalive = tokio::time::interval(KEEPALIVE_INTERVAL);
     let mut received = wire::ExecReceived::default();
-    let (mut told, mut given, mut taken) = (0, 0, 0);
-    let how = loop {
-        let answer = tokio::select! {
-            output = outputs.next() => match output.and_then(Result::ok).and_then(|one| one.body) {
+    let (mut acknowledged, mut stdin_sent, mut stdin_consumed) = (0, 0, 0);
+    let exit = loop {
+        let reply = tokio::select! {
+            output = outputs.next() => match output.and_then(Result::ok).and_then(|output| output.body) {
                 Some(Output::Stdout(bytes)) => {
                     received.stdout += bytes.len() as u64;
-                    Some(channels::output(channels::STDOUT, &bytes))
+                    Some(channels::output(channels::STDOUT_CHANNEL, &bytes))
                 }
                 Some(Output::Stderr(bytes)) => {
                     received.stderr += bytes.len() as u64;
-                    Some(channels::output(channels::STDERR, &bytes))
+                    Some(channels::output(channels::STDERR_CHANNEL, &bytes))
                 }
                 Some(Output::StdinTaken(upto)) => {
-                    taken = upto;
+                    stdin_consumed = upto;
                     None
                 }
                 Some(Output::Opened(_) | Output::Stream(_)) => None,
                 Some(Output::End(end)) => break end.how.unwrap_or(How::Code(0)),
                 None => break How::Gone("the connection with the program broke".into()),
             },
-            said = socket.recv(), if given - taken < WINDOW => {
-                let Some(Ok(said)) = said else { return };
-                if let Some(input) = channels::input(said) {
+            message = socket.recv(), if stdin_sent - stdin_consumed < STDIN_WINDOW_BYTES => {
+                let Some(Ok(message)) = message else { return };
+                if let Some(input) = channels::input(message) {
                     if let Input::Stdin(bytes) = &input {
-                        given += bytes.len() as u64;
+                        stdin_sent += bytes.len() as u64;
                     }
                     if inputs.send(wire::ExecInput { body: Some(input) }).await.is_err() {
                         break How::Gone("the program's agent has gone away".into());
@@ -258,20 +261,20 @@ async fn carry(
                 }
                 None
             }
-            _ = alive.tick() => Some(Message::Pong(Vec::new().into())),
+            _ = keepalive.tick() => Some(Message::Pong(Vec::new().into())),
         };
-        if let Some(answer) = answer
-            && socket.send(answer).await.is_err()
+        if let Some(reply) = reply
+            && socket.send(reply).await.is_err()
         {
             return;
         }
-        let all = received.stdout + received.stderr;
-        if all - told >= TOLD_EVERY {
-            told = all;
+        let total = received.stdout + received.stderr;
+        if total - acknowledged >= ACK_INTERVAL_BYTES {
+            acknowledged = total;
             let _ = inputs.send(wire::ExecInput { body: Some(Input::Received(received)) }).await;
         }
     };
     let last = wire::ExecReceived { end: true, ..received };
     let _ = inputs.send(wire::ExecInput { body: Some(Input::Received(last)) }).await;
-    channels::end(socket, &how).await;
+    channels::end(socket, &exit).await;
 }

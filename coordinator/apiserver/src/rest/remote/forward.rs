@@ -1,6 +1,7 @@
-//! `pods/portforward`: ports of a replica's node, each connection a stream of its own.
+//! `pods/portforward`, which connects to ports on a replica's node with one stream per connection.
 //!
-//! kubectl speaks SPDY inside the WebSocket; the Python client and `kube` speak channels, two for each port.
+//! kubectl tunnels SPDY inside the WebSocket. The Python client and `kube` use two channels per
+//! port instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,83 +15,87 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::super::answer::Answer;
 use super::super::context::RestContext;
+use super::super::response::HttpResponse;
 use super::channels;
 use super::exec::connect_port;
 use super::request::ConnectRequest;
 use super::spdy::{self, Frame, Spdy};
 
-const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
-/// More connections at a time than anybody has through one client.
-const MOST: usize = 1_024;
-/// How many pieces may wait for the client.
-const WAITING: usize = 32;
+const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
+/// Maximum number of concurrent connections in one tunnel.
+const MAX_CONNECTIONS: usize = 1_024;
+/// Number of chunks buffered in each direction.
+const CHANNEL_CAPACITY: usize = 32;
 
-const PORT: TaskKind = TaskKind { name: "port", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const PORT_TASK: TaskKind = TaskKind { name: "port", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 pub(super) async fn serve(
     context: &RestContext,
-    wanted: ConnectRequest,
+    request: ConnectRequest,
     upgrade: WebSocketUpgrade,
-) -> Result<Answer, ApiStatus> {
-    let ports: Vec<u16> = wanted
+) -> Result<HttpResponse, ApiStatus> {
+    let ports: Vec<u16> = request
         .query
         .all("ports")
         .flat_map(|ports| ports.split(','))
         .map(|port| port.parse().ok().filter(|port| *port > 0))
         .collect::<Option<_>>()
-        .ok_or_else(|| ApiStatus::bad_request("ports are numbers from 1 to 65535"))?;
+        .ok_or_else(|| ApiStatus::bad_request("ports must be numbers from 1 to 65535"))?;
     let context = context.clone();
-    let tunnel = upgrade.protocols([TUNNEL]);
+    let tunnel = upgrade.protocols([TUNNEL_PROTOCOL]);
     if tunnel.selected_protocol().is_some() {
         return Ok(tunnel.on_upgrade(async move |socket| {
-            Tunnel::new(context, wanted).run(socket).await;
+            Tunnel::new(context, request).run(socket).await;
         }));
     }
-    let upgrade = channels::settle(tunnel)?;
+    let upgrade = channels::negotiate(tunnel)?;
     if ports.is_empty() {
         return Err(ApiStatus::bad_request("query parameter \"ports\" is required"));
     }
-    Ok(upgrade.on_upgrade(async move |socket| by_channels(context, wanted, ports, socket).await))
+    Ok(upgrade.on_upgrade(async move |socket| {
+        forward_over_channels(context, request, ports, socket).await
+    }))
 }
 
-/// What comes from a port.
-enum Said {
+/// An event on the connection to a port.
+enum PortEvent {
     Data(Vec<u8>),
-    /// Nothing more; with a word if it is because of an error.
+    /// The connection has closed, with a message if it failed.
     End(Option<String>),
 }
 
-/// Something that is said on one of the connections.
-type Answers<Key> = mpsc::Sender<(Key, Said)>;
+/// The sender for the events of all connections, each tagged with its key.
+type EventSender<Key> = mpsc::Sender<(Key, PortEvent)>;
 
-/// Connects with a port; what comes from it goes into `answers` under `key`. Dropping what is returned hangs up.
+/// Connects to a port and sends its events to `events`, tagged with `key`. Dropping the returned
+/// sender closes the connection.
 fn open<Key: Copy + Send + 'static>(
     context: &RestContext,
-    wanted: &Arc<ConnectRequest>,
+    request: &Arc<ConnectRequest>,
     port: u16,
-    answers: &Answers<Key>,
+    events: &EventSender<Key>,
     key: Key,
 ) -> mpsc::Sender<Input> {
-    let (inputs, mut said) = mpsc::channel::<Input>(WAITING);
-    let (context, wanted, answers) = (context.clone(), Arc::clone(wanted), answers.clone());
+    let (inputs, mut input_receiver) = mpsc::channel::<Input>(CHANNEL_CAPACITY);
+    let (context, request, events) = (context.clone(), Arc::clone(request), events.clone());
     let tasks = context.tasks.clone();
-    tasks.spawn(PORT, async move {
-        let (inputs, stream) = mpsc::channel(WAITING);
+    tasks.spawn(PORT_TASK, async move {
+        let (inputs, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let stream = Box::pin(ReceiverStream::new(stream));
-        let failed =
-            |why: &str| Said::End(Some(format!("error forwarding port {port} to pod: {why}")));
-        let mut outputs = match connect_port(&context, &wanted, port.into(), stream).await {
+        let failed = |reason: &str| {
+            PortEvent::End(Some(format!("error forwarding port {port} to pod: {reason}")))
+        };
+        let mut outputs = match connect_port(&context, &request, port.into(), stream).await {
             Ok(connected) => connected,
             Err(status) => {
-                let _ = answers.send((key, failed(&status.message))).await;
+                let _ = events.send((key, failed(&status.message))).await;
                 return Ok::<(), std::convert::Infallible>(());
             }
         };
         loop {
-            let answer = tokio::select! {
-                input = said.recv() => {
+            let event = tokio::select! {
+                input = input_receiver.recv() => {
                     let Some(input) = input else { break };
                     if inputs.send(input).await.is_err() {
                         break;
@@ -98,14 +103,14 @@ fn open<Key: Copy + Send + 'static>(
                     continue;
                 }
                 output = outputs.next() => match output {
-                    Some(Ok(CallOutput::Data(bytes))) => Said::Data(bytes.into()),
+                    Some(Ok(CallOutput::Data(bytes))) => PortEvent::Data(bytes.into()),
                     Some(Ok(_)) => continue,
                     Some(Err(error)) => failed(&error.to_string()),
-                    None => Said::End(None),
+                    None => PortEvent::End(None),
                 },
             };
-            let ends = matches!(answer, Said::End(_));
-            if answers.send((key, answer)).await.is_err() || ends {
+            let is_last = matches!(event, PortEvent::End(_));
+            if events.send((key, event)).await.is_err() || is_last {
                 break;
             }
         }
@@ -114,31 +119,31 @@ fn open<Key: Copy + Send + 'static>(
     inputs
 }
 
-/// Connections in a tunnel: each is a stream for data and one for errors, with the same request id.
+/// A SPDY tunnel. Each connection has a data stream and an error stream with the same request id.
 struct Tunnel {
     context: RestContext,
-    wanted: Arc<ConnectRequest>,
+    request: Arc<ConnectRequest>,
     spdy: Spdy,
-    /// The error stream of each request.
+    /// The error stream of each request id that has no data stream yet.
     errors: BTreeMap<String, u32>,
-    /// By the data stream: the port, and the error stream.
+    /// The input sender and the error stream of each data stream.
     ports: BTreeMap<u32, (mpsc::Sender<Input>, u32)>,
 }
 
 impl Tunnel {
-    fn new(context: RestContext, wanted: ConnectRequest) -> Self {
+    fn new(context: RestContext, request: ConnectRequest) -> Self {
         let (errors, ports) = (BTreeMap::new(), BTreeMap::new());
-        Self { context, wanted: Arc::new(wanted), spdy: Spdy::new(), errors, ports }
+        Self { context, request: Arc::new(request), spdy: Spdy::new(), errors, ports }
     }
 
     async fn run(mut self, mut socket: WebSocket) {
-        let (answers, mut said) = mpsc::channel(WAITING);
+        let (events, mut receiver) = mpsc::channel(CHANNEL_CAPACITY);
         loop {
             let bytes = tokio::select! {
                 message = socket.recv() => match message {
                     Some(Ok(Message::Binary(bytes))) => {
                         self.spdy.extend(&bytes);
-                        match self.hear(&answers).await {
+                        match self.handle_frames(&events).await {
                             Ok(bytes) => bytes,
                             Err(_) => return,
                         }
@@ -146,7 +151,7 @@ impl Tunnel {
                     Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                     Some(Ok(_)) => continue,
                 },
-                Some((stream, said)) = said.recv() => self.answer(stream, said),
+                Some((stream, event)) = receiver.recv() => self.encode_event(stream, event),
             };
             if !bytes.is_empty() && socket.send(Message::Binary(bytes.into())).await.is_err() {
                 return;
@@ -154,23 +159,23 @@ impl Tunnel {
         }
     }
 
-    /// Takes what has come; answers what is to be sent at once.
-    async fn hear(&mut self, answers: &Answers<u32>) -> std::io::Result<Vec<u8>> {
+    /// Handles the buffered frames and returns the bytes to send in reply.
+    async fn handle_frames(&mut self, events: &EventSender<u32>) -> std::io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         while let Some(frame) = self.spdy.next()? {
             match frame {
                 Frame::Open { stream, headers } => {
                     bytes.extend(self.spdy.accept(stream));
                     let header = |name: &str| headers.get(name).cloned().unwrap_or_default();
-                    let request = header("requestid");
+                    let request_id = header("requestid");
                     if header("streamtype") == "error" {
-                        self.errors.insert(request, stream);
+                        self.errors.insert(request_id, stream);
                         continue;
                     }
-                    let error = self.errors.remove(&request).unwrap_or_default();
+                    let error = self.errors.remove(&request_id).unwrap_or_default();
                     match header("port").parse() {
-                        Ok(port) if port > 0 && self.ports.len() < MOST => {
-                            let port = open(&self.context, &self.wanted, port, answers, stream);
+                        Ok(port) if port > 0 && self.ports.len() < MAX_CONNECTIONS => {
+                            let port = open(&self.context, &self.request, port, events, stream);
                             self.ports.insert(stream, (port, error));
                         }
                         _ => {
@@ -198,29 +203,30 @@ impl Tunnel {
         Ok(bytes)
     }
 
-    fn answer(&mut self, stream: u32, said: Said) -> Vec<u8> {
+    fn encode_event(&mut self, stream: u32, event: PortEvent) -> Vec<u8> {
         let Some((_, error)) = self.ports.get(&stream) else { return Vec::new() };
         let error = *error;
-        match said {
-            Said::Data(bytes) => spdy::data(stream, &bytes, false),
-            Said::End(why) => {
+        match event {
+            PortEvent::Data(bytes) => spdy::data(stream, &bytes, false),
+            PortEvent::End(reason) => {
                 self.ports.remove(&stream);
-                let why = why.unwrap_or_default();
-                [spdy::data(error, why.as_bytes(), true), spdy::data(stream, b"", true)].concat()
+                let reason = reason.unwrap_or_default();
+                [spdy::data(error, reason.as_bytes(), true), spdy::data(stream, b"", true)].concat()
             }
         }
     }
 }
 
-/// One connection for each port: its data on channel 2n, its error on 2n + 1. Each channel begins with the port.
-async fn by_channels(
+/// Forwards one connection per port, with its data on channel 2n and its errors on channel 2n + 1.
+/// Each channel starts with the port number.
+async fn forward_over_channels(
     context: RestContext,
-    wanted: ConnectRequest,
+    request: ConnectRequest,
     ports: Vec<u16>,
     mut socket: WebSocket,
 ) {
-    let wanted = Arc::new(wanted);
-    let (answers, mut said) = mpsc::channel(WAITING);
+    let request = Arc::new(request);
+    let (events, mut receiver) = mpsc::channel(CHANNEL_CAPACITY);
     let mut open_ports = Vec::new();
     for (port, index) in ports.into_iter().zip((0_u8..=254).step_by(2)) {
         for channel in [index, index + 1] {
@@ -228,7 +234,7 @@ async fn by_channels(
                 return;
             }
         }
-        open_ports.push(Some(open(&context, &wanted, port, &answers, index)));
+        open_ports.push(Some(open(&context, &request, port, &events, index)));
     }
     while open_ports.iter().any(Option::is_some) {
         tokio::select! {
@@ -240,18 +246,18 @@ async fn by_channels(
                     Message::Close(_) => return,
                     _ => continue,
                 };
-                let port = bytes.first().and_then(|one| open_ports.get(usize::from(one / 2)));
+                let port = bytes.first().and_then(|channel| open_ports.get(usize::from(channel / 2)));
                 if let Some(Some(port)) = port {
                     let _ = port.send(Input::Data(bytes.slice(1..))).await;
                 }
             }
-            Some((channel, said)) = said.recv() => {
-                let message = match said {
-                    Said::Data(bytes) => channels::output(channel, &bytes),
-                    Said::End(why) => {
+            Some((channel, event)) = receiver.recv() => {
+                let message = match event {
+                    PortEvent::Data(bytes) => channels::output(channel, &bytes),
+                    PortEvent::End(reason) => {
                         open_ports[usize::from(channel / 2)] = None;
-                        match why {
-                            Some(why) => channels::output(channel + 1, why.as_bytes()),
+                        match reason {
+                            Some(reason) => channels::output(channel + 1, reason.as_bytes()),
                             None => continue,
                         }
                     }

@@ -1,4 +1,4 @@
-//! What the handlers of exec, attach and port forwarding are given.
+//! The input of the exec, attach and port forwarding handlers.
 
 use muster_apimachinery::Query;
 

@@ -1,4 +1,4 @@
-//! Who may do what with which resource: one answer for every API.
+//! Authorizes operations on resources, in the same way for every API.
 
 use muster_kinds::{Access, Resource};
 use muster_model::{AccessRole, Namespace};
@@ -7,45 +7,45 @@ use tonic::Status;
 use super::caller::Caller;
 use super::rbac::Action;
 
-/// Something that somebody wants to do.
+/// An operation for which a caller needs permission.
 #[derive(Debug, Clone, Copy)]
-pub struct Wish<'w> {
-    /// With an object of this resource.
+pub struct AccessRequest<'w> {
     pub resource: Resource,
-    /// Its name; empty: none in particular.
+    /// The name of the object. Empty if the operation is not about a single object.
     pub name: &'w str,
-    /// `log` and so on, or empty.
-    pub part: &'w str,
-    /// `get`, `create` and so on.
+    /// A subresource such as `log`, or empty.
+    pub subresource: &'w str,
+    /// A Kubernetes verb such as `get` or `create`.
     pub verb: &'w str,
-    /// None: in all namespaces, or with something that is in none.
+    /// `None` for all namespaces and for cluster-scoped resources.
     pub namespace: Option<&'w Namespace>,
 }
 
-impl Wish<'_> {
-    /// The role that it needs. Who may only look sees no secrets, as with the role `view` of Kubernetes.
-    fn role(self) -> AccessRole {
+impl AccessRequest<'_> {
+    /// Returns the role that the operation needs. Viewers cannot read secrets, as with the `view`
+    /// role of Kubernetes.
+    fn required_role(self) -> AccessRole {
         let access = self.resource.access();
-        let is_granting = access == Access::Granting || self.part == "token";
+        let is_granting = access == Access::Granting || self.subresource == "token";
         match self.verb {
             _ if is_granting => AccessRole::Admin,
             "get" | "list" | "watch" if access != Access::Confidential => AccessRole::Viewer,
-            // What belongs to no namespace is changed by those who administer the cluster.
+            // Only cluster admins can change cluster-scoped objects.
             _ if !self.resource.info().namespaced => AccessRole::Admin,
             _ => AccessRole::Editor,
         }
     }
 
-    /// Whether somebody may do it, by a role or by a rule.
+    /// Returns whether one of the caller's roles or RBAC rules allows the operation.
     #[must_use]
     pub fn is_allowed(self, caller: &Caller) -> bool {
-        let (info, role) = (self.resource.info(), self.role());
+        let (info, role) = (self.resource.info(), self.required_role());
         if caller.require(role, self.namespace, self.verb).is_ok() {
             return true;
         }
-        let path = match self.part {
+        let path = match self.subresource {
             "" => info.plural.to_owned(),
-            part => format!("{}/{part}", info.plural),
+            subresource => format!("{}/{subresource}", info.plural),
         };
         let action = Action {
             verb: self.verb,
@@ -54,21 +54,21 @@ impl Wish<'_> {
             name: self.name,
             namespace: self.namespace,
         };
-        // No rule gives away the right to give rights.
+        // Rules cannot grant the right to grant permissions.
         let is_reserved =
             role == AccessRole::Admin && info.namespaced || info.group == super::RBAC_GROUP;
         !is_reserved && caller.is_allowed(action)
     }
 
-    /// Asks for permission over gRPC.
+    /// Requires permission for a gRPC request.
     ///
     /// # Errors
-    /// A refusal that says which role is missing.
+    /// A `PermissionDenied` status that names the missing role.
     pub fn require(self, caller: &Caller) -> Result<(), Status> {
         if self.is_allowed(caller) {
             return Ok(());
         }
-        let what = format!("{} {}", self.verb, self.resource.info().plural);
-        caller.require(self.role(), self.namespace, &what)
+        let operation = format!("{} {}", self.verb, self.resource.info().plural);
+        caller.require(self.required_role(), self.namespace, &operation)
     }
 }

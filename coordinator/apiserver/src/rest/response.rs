@@ -1,4 +1,4 @@
-//! What goes back: JSON, tables, and refusals as `Status` objects.
+//! Builds HTTP responses, including errors as `Status` objects.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
@@ -7,15 +7,14 @@ use serde_json::Value;
 
 use muster_driver::DriverError;
 
-/// An answer.
-pub type Answer = Response<Body>;
+pub type HttpResponse = Response<Body>;
 
-/// JSON with a status code.
-pub fn json(code: u16, value: &Value) -> Answer {
+/// Builds a JSON response.
+pub fn json(code: u16, value: &Value) -> HttpResponse {
     bytes(code, "application/json", value.to_string().into_bytes())
 }
 
-/// What says that an object is gone, or on its way.
+/// Builds the `Status` object that confirms a deletion.
 pub(super) fn deleted(info: &ResourceInfo, name: &str, uid: &str) -> Value {
     let mut status = serde_json::json!({
         "kind": "Status",
@@ -30,38 +29,41 @@ pub(super) fn deleted(info: &ResourceInfo, name: &str, uid: &str) -> Value {
     status
 }
 
-/// Bytes of some type.
-pub fn bytes(code: u16, kind: &'static str, bytes: Vec<u8>) -> Answer {
-    let mut answer = Response::new(Body::from(bytes));
-    *answer.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    answer
+/// Builds a response with the given content type.
+pub fn bytes(code: u16, content_type: &'static str, bytes: Vec<u8>) -> HttpResponse {
+    let mut response = Response::new(Body::from(bytes));
+    *response.status_mut() =
+        StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
 }
 
-/// A refusal.
-pub fn refusal(status: &ApiStatus) -> Answer {
-    let mut answer = json(status.code(), &status.to_value());
+/// Builds the response for an error.
+pub fn error(status: &ApiStatus) -> HttpResponse {
+    let mut response = json(status.code(), &status.to_value());
     if let Some(seconds) = status.retry_after {
-        answer.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     }
     if status.reason == StatusReason::Unauthorized {
-        let asks = HeaderValue::from_static("Bearer realm=\"muster\"");
-        answer.headers_mut().insert(header::WWW_AUTHENTICATE, asks);
+        let challenge = HeaderValue::from_static("Bearer realm=\"muster\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     }
-    answer
+    response
 }
 
-/// Adds what the caller should know (RFC 9111 calls 299 "miscellaneous persistent warning"; `kubectl` prints it).
-pub(super) fn warn(answer: &mut Answer, warnings: &[String]) {
+/// Adds a `Warning` header for each warning. Code 299 is "miscellaneous persistent warning", which
+/// `kubectl` prints.
+pub(super) fn warn(response: &mut HttpResponse, warnings: &[String]) {
     for warning in warnings {
         let escaped = warning.replace('\\', "\\\\").replace('"', "\\\"").replace(['\n', '\r'], " ");
         if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
-            answer.headers_mut().append(header::WARNING, value);
+            response.headers_mut().append(header::WARNING, value);
         }
     }
 }
 
-/// What the driver would not do. Clients try again by themselves where that may help.
+/// Converts a driver error to a status. Clients retry automatically if the status has
+/// `retry_after`.
 pub fn driver_status(error: &DriverError) -> ApiStatus {
     match error {
         DriverError::Rejected(reason) => ApiStatus::new(StatusReason::Conflict, reason.to_string()),
@@ -70,7 +72,7 @@ pub fn driver_status(error: &DriverError) -> ApiStatus {
             status.retry_after = Some(1);
             status
         }
-        // It may be done: a client that tried again by itself would do it twice.
+        // The command may have been committed, so an automatic retry could apply it twice.
         DriverError::NotLeader { undecided: true, .. } => {
             ApiStatus::new(StatusReason::Timeout, error.to_string())
         }

@@ -1,4 +1,4 @@
-//! Refused writes as `Status` objects, in the words that clients of Kubernetes compare.
+//! Converts write errors to `Status` objects, with the messages that Kubernetes clients match on.
 
 use muster_apimachinery::{
     ApiStatus, Cause, FieldConflict, PatchError, ResourceInfo, StatusReason,
@@ -7,22 +7,22 @@ use muster_driver::DriverError;
 use muster_kinds::Rejection;
 use muster_model::{FieldError, Problem, Reason};
 
-use super::answer::driver_status;
+use super::response::driver_status;
 use crate::write::{Refusal, WriteError};
 
-/// Why an object of this name is not written.
-pub fn refused(info: &ResourceInfo, name: &str, error: WriteError) -> ApiStatus {
+/// Converts the error from writing the object `name` to a status.
+pub fn write_error_status(info: &ResourceInfo, name: &str, error: WriteError) -> ApiStatus {
     match error {
         WriteError::Contended => ApiStatus::modified(info, name),
-        WriteError::Driver(error) => not_committed(info, name, &error),
+        WriteError::Driver(error) => commit_error_status(info, name, &error),
         WriteError::Refused(refusals) => match refusals.into_values().next() {
-            Some(refusal) => of_refusal(info, name, &refusal),
+            Some(refusal) => refusal_status(info, name, &refusal),
             None => ApiStatus::new(StatusReason::InternalError, "refused without a reason"),
         },
     }
 }
 
-fn of_refusal(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStatus {
+fn refusal_status(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStatus {
     let about = |reason, message: String| ApiStatus::new(reason, message).about(info, name);
     match refusal {
         Refusal::Rejected(Rejection::Kind(unknown)) => ApiStatus::bad_request(unknown.to_string()),
@@ -48,18 +48,20 @@ fn of_refusal(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStatus {
         Refusal::Renamed { field: "namespace", .. } => ApiStatus::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ),
-        Refusal::OtherUid { wanted, is } => {
-            let why = format!(
-                "Precondition failed: UID in precondition: {wanted}, UID in object meta: {is}"
+        Refusal::UidMismatch { expected, actual } => {
+            let detail = format!(
+                "Precondition failed: UID in precondition: {expected}, UID in object meta: {actual}"
             );
-            ApiStatus::conflict(info, name, &why)
+            ApiStatus::conflict(info, name, &detail)
         }
         Refusal::Modified => ApiStatus::modified(info, name),
-        Refusal::OtherVersion => ApiStatus::conflict(info, name, &refusal.to_string()),
-        Refusal::Fields(conflicts) => conflicting(conflicts),
-        // Clients that patch with a `test` go by the code.
-        Refusal::Patch(PatchError::Operation(why)) => about(StatusReason::Invalid, why.to_string()),
-        Refusal::Renamed { .. } | Refusal::Patch(_) | Refusal::Twice { .. } => {
+        Refusal::VersionMismatch => ApiStatus::conflict(info, name, &refusal.to_string()),
+        Refusal::FieldConflicts(conflicts) => conflicts_status(conflicts),
+        // Clients that patch with a `test` operation check the status code.
+        Refusal::Patch(PatchError::Operation(detail)) => {
+            about(StatusReason::Invalid, detail.to_string())
+        }
+        Refusal::Renamed { .. } | Refusal::Patch(_) | Refusal::Duplicate { .. } => {
             ApiStatus::bad_request(refusal.to_string())
         }
         Refusal::Shipped => {
@@ -70,15 +72,15 @@ fn of_refusal(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStatus {
             let message = format!("{name:?} is larger than {limit} bytes");
             about(StatusReason::RequestEntityTooLarge, message)
         }
-        Refusal::Forbidden(why) => {
-            let message = format!("{} {name:?} is forbidden: {why}", info.qualified());
+        Refusal::Forbidden(detail) => {
+            let message = format!("{} {name:?} is forbidden: {detail}", info.qualified());
             about(StatusReason::Forbidden, message)
         }
     }
 }
 
-/// Why a change of an object of this name was not committed.
-fn not_committed(info: &ResourceInfo, name: &str, error: &DriverError) -> ApiStatus {
+/// Converts a driver error from writing the object `name` to a status.
+fn commit_error_status(info: &ResourceInfo, name: &str, error: &DriverError) -> ApiStatus {
     let namespace = match error {
         DriverError::Rejected(Reason::NamespaceEnding { namespace }) => namespace,
         DriverError::Rejected(reason @ Reason::QuotaExceeded { .. }) => {
@@ -103,33 +105,35 @@ fn not_committed(info: &ResourceInfo, name: &str, error: &DriverError) -> ApiSta
     status
 }
 
-/// The fields that others have set, as kubectl prints them.
-fn conflicting(conflicts: &[FieldConflict]) -> ApiStatus {
-    let listed = match conflicts {
-        [one] => format!("1 conflict: conflict with {}: {}", one.manager, one.field),
+/// Builds the status for server-side apply conflicts, in the format that kubectl prints.
+fn conflicts_status(conflicts: &[FieldConflict]) -> ApiStatus {
+    let description = match conflicts {
+        [conflict] => format!("1 conflict: conflict with {}: {}", conflict.manager, conflict.field),
         many => {
-            let mut listed = format!("{} conflicts:", many.len());
+            let mut description = format!("{} conflicts:", many.len());
             for group in many.chunk_by(|a, b| a.manager == b.manager) {
-                listed += &format!(" conflicts with {}:", group[0].manager);
-                group.iter().for_each(|one| listed += &format!("\n- {}", one.field));
-                listed.push('\n');
+                description += &format!(" conflicts with {}:", group[0].manager);
+                group.iter().for_each(|conflict| description += &format!("\n- {}", conflict.field));
+                description.push('\n');
             }
-            listed.trim_end().to_owned()
+            description.trim_end().to_owned()
         }
     };
-    let mut status = ApiStatus::new(StatusReason::Conflict, format!("Apply failed with {listed}"));
-    let cause = |one: &FieldConflict| Cause {
+    let mut status =
+        ApiStatus::new(StatusReason::Conflict, format!("Apply failed with {description}"));
+    let cause = |conflict: &FieldConflict| Cause {
         reason: "FieldManagerConflict".into(),
-        message: format!("conflict with {}", one.manager),
-        field: one.field.clone(),
+        message: format!("conflict with {}", conflict.manager),
+        field: conflict.field.clone(),
     };
     status.details.causes = conflicts.iter().map(cause).collect();
     status
 }
 
-/// A problem of a field, in the words of `k8s.io/apimachinery/pkg/util/validation/field`, by which clients go.
+/// Converts a field error to a cause, with the wording of
+/// `k8s.io/apimachinery/pkg/util/validation/field` that clients rely on.
 pub(super) fn cause(error: &FieldError) -> Cause {
-    let (reason, what) = match &error.problem {
+    let (reason, summary) = match &error.problem {
         Problem::Required => ("FieldValueRequired", "Required value".to_owned()),
         Problem::Invalid { value } => ("FieldValueInvalid", format!("Invalid value: {value}")),
         Problem::Unknown => ("FieldValueInvalid", "Unknown field".to_owned()),
@@ -137,10 +141,11 @@ pub(super) fn cause(error: &FieldError) -> Cause {
             ("FieldValueTypeInvalid", format!("must be {expected}, found {found}"))
         }
         Problem::NotSupported { value, supported } => {
-            let known: Vec<String> = supported.iter().map(|one| format!("{one:?}")).collect();
-            let known = known.join(", ");
-            let what = format!("Unsupported value: {value:?}: supported values: {known}");
-            ("FieldValueNotSupported", what)
+            let quoted: Vec<String> =
+                supported.iter().map(|option| format!("{option:?}")).collect();
+            let quoted = quoted.join(", ");
+            let summary = format!("Unsupported value: {value:?}: supported values: {quoted}");
+            ("FieldValueNotSupported", summary)
         }
         Problem::Forbidden => ("FieldValueForbidden", "Forbidden".to_owned()),
         // Deployment tools look for these words before they recreate an object.
@@ -153,8 +158,8 @@ pub(super) fn cause(error: &FieldError) -> Cause {
         }
     };
     let message = match &*error.advice {
-        "" => what,
-        advice => format!("{what}: {advice}"),
+        "" => summary,
+        advice => format!("{summary}: {advice}"),
     };
     Cause { reason: reason.into(), message, field: error.path.to_string() }
 }

@@ -1,7 +1,8 @@
-//! Whether a connection on loopback is from a program that the coordinator's owner has started himself.
+//! Checks whether a loopback connection comes from a program started by the coordinator's own user.
 //!
-//! Clients that know nothing of tokens may speak in the clear then. The kernel says whose the other end of a connection is. What
-//! a browser sends on behalf of a page, what a proxy passes on, and what runs in a replica or a container is not the owner's.
+//! Such programs may use plaintext without a token, which clients that do not support tokens need.
+//! The kernel reports who owns the other end of the connection. Requests from browsers, proxies,
+//! replicas and containers are not trusted.
 
 use std::fs;
 use std::io;
@@ -13,7 +14,7 @@ use http::{HeaderMap, header};
 use muster_trust::{Socket, socket_of};
 
 /// Headers that only browsers and proxies send.
-const OF_OTHERS: [&str; 9] = [
+const BROWSER_AND_PROXY_HEADERS: [&str; 9] = [
     "origin",
     "referer",
     "sec-fetch-site",
@@ -24,8 +25,8 @@ const OF_OTHERS: [&str; 9] = [
     "x-real-ip",
     "via",
 ];
-/// Processes have no more ancestors.
-const DEEPEST: usize = 64;
+/// Limit on the number of parent processes that are inspected.
+const MAX_ANCESTORS: usize = 64;
 
 /// Why a request without credentials is not trusted. Each message continues a sentence that begins with "this request".
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +58,9 @@ pub enum UntrustedOrigin {
 /// # Errors
 /// When they are, or when the request is for another host.
 pub fn check_headers(headers: &HeaderMap) -> Result<(), UntrustedOrigin> {
-    if let Some(name) = OF_OTHERS.into_iter().find(|name| headers.contains_key(*name)) {
+    if let Some(name) =
+        BROWSER_AND_PROXY_HEADERS.into_iter().find(|name| headers.contains_key(*name))
+    {
         return Err(UntrustedOrigin::ProxyHeader(name));
     }
     let agent = headers.get(header::USER_AGENT).map(|agent| agent.as_bytes());
@@ -67,7 +70,8 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), UntrustedOrigin> {
     check_host(headers).map(drop)
 }
 
-/// The `Host` of a request for this machine. Any other name may point to loopback for the sake of somebody else's page.
+/// Returns the `Host` header if it names loopback. Other names are rejected, because a foreign web
+/// page can make its own name resolve to loopback (DNS rebinding).
 pub fn check_host(headers: &HeaderMap) -> Result<&str, UntrustedOrigin> {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.strip_prefix('[') {
@@ -81,13 +85,16 @@ pub fn check_host(headers: &HeaderMap) -> Result<&str, UntrustedOrigin> {
     Err(UntrustedOrigin::OtherHost(host.to_owned()))
 }
 
-/// Whether the other end of a connection between two addresses of this machine is a program of this process' user that runs
-/// outside of replicas and containers. Reads files of the kernel: it takes a few milliseconds.
+/// Checks that the client of a local connection runs as this process's user, outside replicas and
+/// containers. Reads `/proc`, which takes a few milliseconds.
 ///
 /// # Errors
-/// The reason why it is not.
-pub fn check_program(theirs: SocketAddr, ours: SocketAddr) -> Result<(), UntrustedOrigin> {
-    let holders = holders(own_socket(theirs, ours)?.inode)?;
+/// The reason why the client is not trusted.
+pub fn check_program(
+    client_address: SocketAddr,
+    server_address: SocketAddr,
+) -> Result<(), UntrustedOrigin> {
+    let holders = socket_holders(own_socket(client_address, server_address)?.inode)?;
     if holders.is_empty() {
         return Err(UntrustedOrigin::ProcessHidden);
     }
@@ -97,49 +104,52 @@ pub fn check_program(theirs: SocketAddr, ours: SocketAddr) -> Result<(), Untrust
     }
 }
 
-/// The other end of a connection, if it belongs to this process' user.
-pub fn own_socket(theirs: SocketAddr, ours: SocketAddr) -> Result<Socket, UntrustedOrigin> {
-    if !theirs.ip().is_loopback() {
-        return Err(UntrustedOrigin::OtherMachine(theirs));
+/// Returns the client's socket if it belongs to this process's user.
+pub fn own_socket(
+    client_address: SocketAddr,
+    server_address: SocketAddr,
+) -> Result<Socket, UntrustedOrigin> {
+    if !client_address.ip().is_loopback() {
+        return Err(UntrustedOrigin::OtherMachine(client_address));
     }
-    let me = fs::metadata("/proc/self")?.uid();
-    let socket = socket_of(theirs, ours)?.ok_or(UntrustedOrigin::ProcessEnded)?;
-    if socket.uid != me {
+    let own_uid = fs::metadata("/proc/self")?.uid();
+    let socket = socket_of(client_address, server_address)?.ok_or(UntrustedOrigin::ProcessEnded)?;
+    if socket.uid != own_uid {
         return Err(UntrustedOrigin::OtherUser(socket.uid));
     }
     Ok(socket)
 }
 
-/// The processes that have a socket.
-fn holders(inode: u64) -> io::Result<Vec<u32>> {
+/// Returns the ids of the processes that have the socket open.
+fn socket_holders(inode: u64) -> io::Result<Vec<u32>> {
     let socket = format!("socket:[{inode}]");
     let mut holders = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        // Others' processes cannot be looked into, and some are gone.
+        // Processes of other users cannot be inspected, and some processes have exited.
         let Ok(files) = fs::read_dir(entry.path().join("fd")) else { continue };
-        let is_it = |file: fs::DirEntry| {
-            fs::read_link(file.path()).is_ok_and(|to| to == Path::new(&socket))
+        let is_socket = |file: fs::DirEntry| {
+            fs::read_link(file.path()).is_ok_and(|target| target == Path::new(&socket))
         };
-        if files.flatten().any(is_it) {
+        if files.flatten().any(is_socket) {
             holders.push(pid);
         }
     }
     Ok(holders)
 }
 
-/// Whether a process runs in another set of processes, or below a shim or a fork server.
+/// Returns whether a process runs in another PID namespace, or descends from a shim or a
+/// fork server.
 fn is_confined(pid: u32) -> bool {
-    let space = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid"));
-    let is_here =
-        matches!((space(&pid.to_string()), space("self")), (Ok(its), Ok(ours)) if its == ours);
-    if !is_here {
+    let pid_namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid"));
+    let is_same_namespace = matches!((pid_namespace(&pid.to_string()), pid_namespace("self")), (Ok(other), Ok(own)) if other == own);
+    if !is_same_namespace {
         return true;
     }
     let mut pid = pid;
-    for _ in 0..DEEPEST {
+    for _ in 0..MAX_ANCESTORS {
         if pid <= 1 {
             return false;
         }
@@ -155,7 +165,7 @@ fn is_confined(pid: u32) -> bool {
 
 fn parent(pid: u32) -> Option<u32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name of a program may have anything in it.
+    // The command name may contain spaces and parentheses.
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
@@ -172,14 +182,15 @@ mod tests {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             let Ok(listener) = TcpListener::bind(address) else { continue };
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let (theirs, ours) = (client.local_addr().unwrap(), client.peer_addr().unwrap());
-            check_program(theirs, ours).unwrap();
+            let (client_address, server_address) =
+                (client.local_addr().unwrap(), client.peer_addr().unwrap());
+            check_program(client_address, server_address).unwrap();
             drop(client);
         }
-        let nobody = "127.0.0.1:1".parse().unwrap();
-        assert!(matches!(check_program(nobody, nobody), Err(UntrustedOrigin::ProcessEnded)));
-        let elsewhere = "10.0.0.1:5000".parse().unwrap();
-        assert!(matches!(check_program(elsewhere, nobody), Err(UntrustedOrigin::OtherMachine(_))));
+        let unused = "127.0.0.1:1".parse().unwrap();
+        assert!(matches!(check_program(unused, unused), Err(UntrustedOrigin::ProcessEnded)));
+        let remote = "10.0.0.1:5000".parse().unwrap();
+        assert!(matches!(check_program(remote, unused), Err(UntrustedOrigin::OtherMachine(_))));
     }
 
     #[test]
@@ -196,7 +207,7 @@ mod tests {
         for host in ["evil.example.org:7451", "localhost.example.org", "10.0.0.1", "[::2]:1", ""] {
             assert!(check_headers(&headers(&[("host", host)])).is_err(), "{host}");
         }
-        for name in OF_OTHERS {
+        for name in BROWSER_AND_PROXY_HEADERS {
             let headers = headers(&[("host", "localhost"), (name, "x")]);
             assert!(check_headers(&headers).unwrap_err().to_string().contains(name));
         }
