@@ -1,4 +1,4 @@
-//! Artifacts, and which tasks made and took them.
+//! Artifacts, and the tasks that produced and consumed them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,24 +9,24 @@ use muster_pipelines::{ArtifactLink, Attempt, Direction, Lineage, StepId, TaskAr
 use muster_state::State;
 use serde_json::{Value, json};
 
-use super::listing::{Listed, page};
+use super::listing::{ListSchema, page};
 use super::request::{Request, Result, text};
-use super::stored::{Found, Nothing, RUN};
+use super::stored::{IgnoredSpec, RUN, StoredObject};
 
-const ARTIFACTS: Listed = Listed {
+const ARTIFACTS: ListSchema = ListSchema {
     key: "artifacts",
     id: "artifact_id",
     fields: &["name", "type", "uri", "created_at", "namespace"],
 };
 
-const LINKS: Listed = Listed {
+const LINKS: ListSchema = ListSchema {
     key: "artifact_tasks",
     id: "id",
     fields: &["artifact_id", "run_id", "task_id", "type", "key", "created_at"],
 };
 
-/// Upstream's words for the types of artifacts.
-const TYPES: [(&str, &str); 7] = [
+/// Maps schema titles to the artifact type names of Kubeflow Pipelines.
+const TYPE_NAMES: [(&str, &str); 7] = [
     ("system.Model", "Model"),
     ("system.Dataset", "Dataset"),
     ("system.HTML", "HTML"),
@@ -36,34 +36,34 @@ const TYPES: [(&str, &str); 7] = [
     ("system.SlicedClassificationMetrics", "SlicedClassificationMetric"),
 ];
 
-/// What is known of artifacts.
+/// The artifacts of a set of runs, and their links to tasks.
 #[derive(Default)]
-struct Known {
+struct ArtifactIndex {
     artifacts: BTreeMap<String, Value>,
     links: Vec<Value>,
 }
 
-/// Those of some runs, or of all in a namespace.
-async fn known(
+/// Indexes the artifacts of `run_ids`, or of all runs in the namespace if it is empty.
+async fn build_index(
     request: &Request<'_>,
     namespace: &Namespace,
-    runs: &BTreeSet<&str>,
-) -> Result<Known> {
-    let mut all = request.all::<Nothing>(RUN, namespace).await?;
-    all.retain(|run| runs.is_empty() || runs.contains(&*run.uid));
+    run_ids: &BTreeSet<&str>,
+) -> Result<ArtifactIndex> {
+    let mut runs = request.list::<IgnoredSpec>(RUN, namespace).await?;
+    runs.retain(|run| run_ids.is_empty() || run_ids.contains(&*run.uid));
     let state = request.state().await?;
     let work = move || {
-        let mut known = Known::default();
-        all.iter().for_each(|run| known.add(&state, run));
-        known
+        let mut index = ArtifactIndex::default();
+        runs.iter().for_each(|run| index.add(&state, run));
+        index
     };
     tokio::task::spawn_blocking(work)
         .await
         .map_err(|error| ApiStatus::new(StatusReason::InternalError, error.to_string()))
 }
 
-impl Known {
-    fn add(&mut self, state: &State, run: &Found<Nothing>) {
+impl ArtifactIndex {
+    fn add(&mut self, state: &State, run: &StoredObject<IgnoredSpec>) {
         let Some(progress) = run_progress(state, &run.key) else { return };
         let lineage = Lineage::new(progress.progress.tasks.iter().map(TaskArtifacts::from));
         for link in lineage.links() {
@@ -71,7 +71,7 @@ impl Known {
         }
     }
 
-    fn link(&mut self, run: &Found<Nothing>, link: ArtifactLink<'_>) {
+    fn link(&mut self, run: &StoredObject<IgnoredSpec>, link: ArtifactLink<'_>) {
         let ArtifactLink { step, direction, key, artifact } = link;
         let kind = match direction {
             Direction::Input => "TASK_OUTPUT_INPUT",
@@ -91,11 +91,11 @@ impl Known {
         let ObjectKey { namespace, .. } = &run.key;
         self.artifacts.entry(id.clone()).or_insert_with(|| {
             let title = artifact.r#type["schemaTitle"].as_str().unwrap_or_default();
-            let known = TYPES.iter().find(|(schema, _)| *schema == title);
+            let type_name = TYPE_NAMES.iter().find(|(schema, _)| *schema == title);
             json!({
                 "artifact_id": id,
                 "name": artifact.name,
-                "type": known.map_or("Artifact", |(_, word)| word),
+                "type": type_name.map_or("Artifact", |(_, name)| name),
                 "uri": artifact.uri,
                 "metadata": (!artifact.metadata.is_empty()).then_some(&artifact.metadata),
                 "created_at": run.created,
@@ -106,25 +106,25 @@ impl Known {
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
-    let known = known(request, &request.namespace()?, &BTreeSet::new()).await?;
-    page(&ARTIFACTS, known.artifacts.into_values().collect(), &request.query, |row| row)
+    let index = build_index(request, &request.namespace()?, &BTreeSet::new()).await?;
+    page(&ARTIFACTS, index.artifacts.into_values().collect(), &request.query, |row| row)
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    let known = known(request, &request.namespace()?, &BTreeSet::new()).await?;
-    known.artifacts.get(id).cloned().ok_or_else(|| {
+    let index = build_index(request, &request.namespace()?, &BTreeSet::new()).await?;
+    index.artifacts.get(id).cloned().ok_or_else(|| {
         ApiStatus::new(StatusReason::NotFound, format!("there is no artifact with the id {id}"))
     })
 }
 
 pub(super) async fn links(request: &Request<'_>) -> Result {
-    let given = |name: &str| request.query.all(name).collect::<BTreeSet<&str>>();
-    let mut known = known(request, &request.namespace()?, &given("run_ids")).await?;
+    let query_values = |name: &str| request.query.all(name).collect::<BTreeSet<&str>>();
+    let mut index = build_index(request, &request.namespace()?, &query_values("run_ids")).await?;
     for (names, field) in
         [("task_ids", "task_id"), ("artifact_ids", "artifact_id"), ("type", "type")]
     {
-        let wanted = given(names);
-        known.links.retain(|link| wanted.is_empty() || wanted.contains(&*text(link, field)));
+        let allowed = query_values(names);
+        index.links.retain(|link| allowed.is_empty() || allowed.contains(&*text(link, field)));
     }
-    page(&LINKS, known.links, &request.query, |row| row)
+    page(&LINKS, index.links, &request.query, |row| row)
 }

@@ -1,17 +1,17 @@
-//! Experiments: runs that belong together.
+//! Experiments, which in Kubeflow Pipelines are groups of runs.
 
 use muster_model::Namespace;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::listing::{Listed, page};
+use super::listing::{ListSchema, page};
 use super::request::{Request, Result, text};
-use super::stored::{EXPERIMENT, Found, Listing, RECURRING, RUN, object_name};
+use super::stored::{EXPERIMENT, RECURRING, RUN, RunSummary, StoredObject, object_name};
 
-/// The one that runs belong to that name none.
-const DEFAULT: &str = "Default";
+/// The experiment for runs that do not name one.
+const DEFAULT_EXPERIMENT: &str = "Default";
 
-const WHAT: Listed = Listed {
+const EXPERIMENTS: ListSchema = ListSchema {
     key: "experiments",
     id: "experiment_id",
     fields: &[
@@ -32,66 +32,70 @@ pub(super) struct Spec {
     archived: bool,
 }
 
-pub(super) fn storage(archived: bool) -> &'static str {
+pub(super) fn storage_state(archived: bool) -> &'static str {
     if archived { "ARCHIVED" } else { "AVAILABLE" }
 }
 
-fn shown(found: &Found<Spec>, last_run: Option<&str>) -> Value {
-    let mut shown = json!({
-        "experiment_id": found.uid,
-        "display_name": found.spec.display_name,
-        "created_at": found.created,
+fn render(experiment: &StoredObject<Spec>, last_run: Option<&str>) -> Value {
+    let mut row = json!({
+        "experiment_id": experiment.uid,
+        "display_name": experiment.spec.display_name,
+        "created_at": experiment.created,
         "last_run_created_at": last_run.unwrap_or("1970-01-01T00:00:00Z"),
-        "storage_state": storage(found.spec.archived),
+        "storage_state": storage_state(experiment.spec.archived),
     });
-    put(&mut shown, "description", &found.spec.description);
-    put(&mut shown, "namespace", &found.key.namespace);
-    shown
+    set_if_not_empty(&mut row, "description", &experiment.spec.description);
+    set_if_not_empty(&mut row, "namespace", &experiment.key.namespace);
+    row
 }
 
-/// Unset fields are left out.
-pub(super) fn put(object: &mut Value, field: &str, text: &str) {
+/// Sets a field unless `text` is empty, because protojson omits unset fields.
+pub(super) fn set_if_not_empty(object: &mut Value, field: &str, text: &str) {
     if !text.is_empty() {
         object[field] = text.into();
     }
 }
 
-/// Of these runs, when the last one of an experiment was created.
-fn last_run<'r>(runs: &'r [Found<Listing>], experiment: &str) -> Option<&'r str> {
+/// Returns the creation time of the experiment's latest run among `runs`.
+fn last_run<'r>(runs: &'r [StoredObject<RunSummary>], experiment: &str) -> Option<&'r str> {
     let runs = runs.iter().filter(|run| run.spec.experiment == experiment);
     runs.map(|run| &*run.created).max()
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
     let namespace = request.namespace()?;
-    // It is there from the start.
-    default(request, &namespace).await?;
-    let runs = request.all::<Listing>(RUN, &namespace).await?;
-    let all = request.all::<Spec>(EXPERIMENT, &namespace).await?;
-    let rows = all.iter().map(|found| shown(found, last_run(&runs, &found.uid))).collect();
-    page(&WHAT, rows, &request.query, |row| row)
+    // Clients expect the default experiment to exist from the start.
+    ensure_default(request, &namespace).await?;
+    let runs = request.list::<RunSummary>(RUN, &namespace).await?;
+    let objects = request.list::<Spec>(EXPERIMENT, &namespace).await?;
+    let rows = objects
+        .iter()
+        .map(|experiment| render(experiment, last_run(&runs, &experiment.uid)))
+        .collect();
+    page(&EXPERIMENTS, rows, &request.query, |row| row)
 }
 
-/// The id of the experiment of runs that name none.
-pub(super) async fn default(request: &Request<'_>, namespace: &Namespace) -> Result<String> {
+/// Returns the id of the default experiment, and creates it if needed.
+pub(super) async fn ensure_default(request: &Request<'_>, namespace: &Namespace) -> Result<String> {
     let state = request.state().await?;
-    let all = super::stored::in_namespace::<Spec>(&state, EXPERIMENT, namespace)?;
-    let found = all.into_iter().find(|one| one.spec.display_name == DEFAULT);
-    match found {
-        Some(found) => Ok(found.uid),
-        None => make(request, namespace, DEFAULT, "").await,
+    let objects = super::stored::in_namespace::<Spec>(&state, EXPERIMENT, namespace)?;
+    let experiment =
+        objects.into_iter().find(|experiment| experiment.spec.display_name == DEFAULT_EXPERIMENT);
+    match experiment {
+        Some(experiment) => Ok(experiment.uid),
+        None => create_experiment(request, namespace, DEFAULT_EXPERIMENT, "").await,
     }
 }
 
-async fn make(
+async fn create_experiment(
     request: &Request<'_>,
     namespace: &Namespace,
     name: &str,
     description: &str,
 ) -> Result<String> {
     let mut spec = json!({"displayName": name});
-    put(&mut spec, "description", description);
-    request.make(EXPERIMENT, namespace, &object_name(name), &spec).await
+    set_if_not_empty(&mut spec, "description", description);
+    request.create_named(EXPERIMENT, namespace, &object_name(name), &spec).await
 }
 
 pub(super) async fn create(request: &Request<'_>) -> Result {
@@ -99,77 +103,82 @@ pub(super) async fn create(request: &Request<'_>) -> Result {
     let name = text(&body, "display_name");
     if name.is_empty() || name.chars().count() > 128 {
         return Err(muster_apimachinery::ApiStatus::bad_request(
-            "display_name has to have 1 to 128 characters",
+            "display_name must have 1 to 128 characters",
         ));
     }
     let namespace = match &*text(&body, "namespace") {
         "" => request.namespace()?,
         name => super::request::namespace(name)?,
     };
-    let id = make(request, &namespace, &name, &text(&body, "description")).await?;
+    let id = create_experiment(request, &namespace, &name, &text(&body, "description")).await?;
     get(request, &id).await
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<Spec>(EXPERIMENT, "get", id).await?;
-    let namespace = super::request::namespace(&found.key.namespace)?;
+    let experiment = request.find::<Spec>(EXPERIMENT, "get", id).await?;
+    let namespace = super::request::namespace(&experiment.key.namespace)?;
     let state = request.state().await?;
-    let runs = super::stored::in_namespace::<Listing>(&state, RUN, &namespace)?;
+    let runs = super::stored::in_namespace::<RunSummary>(&state, RUN, &namespace)?;
     let runs: Vec<_> = runs.collect();
-    Ok(shown(&found, last_run(&runs, id)))
+    Ok(render(&experiment, last_run(&runs, id)))
 }
 
 pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<Spec>(EXPERIMENT, "delete", id).await?;
-    if found.spec.display_name == DEFAULT {
+    let experiment = request.find::<Spec>(EXPERIMENT, "delete", id).await?;
+    if experiment.spec.display_name == DEFAULT_EXPERIMENT {
         let message =
-            "the experiment Default cannot be deleted: runs belong to it that name no other";
+            "the experiment Default cannot be deleted: it holds the runs that name no experiment";
         return Err(muster_apimachinery::ApiStatus::bad_request(message));
     }
-    request.delete(EXPERIMENT, &found.key).await
+    request.delete(EXPERIMENT, &experiment.key).await
 }
 
-/// Puts an experiment out of the way, with its runs, or brings it back. What starts runs again and again stops doing so.
+/// Archives or restores an experiment. Archiving also archives its runs and disables its
+/// recurring runs.
 pub(super) async fn archive(request: &Request<'_>, id: &str, archived: bool) -> Result {
-    let found = request.find::<Spec>(EXPERIMENT, "patch", id).await?;
-    request.patch(EXPERIMENT, &found.key, json!({"archived": archived})).await?;
+    let experiment = request.find::<Spec>(EXPERIMENT, "patch", id).await?;
+    request.patch(EXPERIMENT, &experiment.key, json!({"archived": archived})).await?;
     if archived {
-        let namespace = super::request::namespace(&found.key.namespace)?;
+        let namespace = super::request::namespace(&experiment.key.namespace)?;
         let state = request.state().await?;
         for (kind, spec) in
             [(RUN, json!({"archived": true})), (RECURRING, json!({"disabled": true}))]
         {
-            let all = super::stored::in_namespace::<Listing>(&state, kind, &namespace)?;
-            let all: Vec<_> = all.filter(|one| one.spec.experiment == id).collect();
-            for one in all {
-                request.patch(kind, &one.key, spec.clone()).await?;
+            let objects = super::stored::in_namespace::<RunSummary>(&state, kind, &namespace)?;
+            let objects: Vec<_> = objects.filter(|run| run.spec.experiment == id).collect();
+            for run in objects {
+                request.patch(kind, &run.key, spec.clone()).await?;
             }
         }
     }
     Ok(json!({}))
 }
 
-/// The experiment of a new run: the one that it names, or the default one. Answers its id and its namespace.
-pub(super) async fn of_new(request: &Request<'_>, body: &Value) -> Result<(String, Namespace)> {
+/// Returns the id and namespace of the experiment for a new run: the one named in `body`, or
+/// the default.
+pub(super) async fn for_new_run(
+    request: &Request<'_>,
+    body: &Value,
+) -> Result<(String, Namespace)> {
     match &*text(body, "experiment_id") {
         "" => {
             let namespace = request.namespace()?;
-            Ok((default(request, &namespace).await?, namespace))
+            Ok((ensure_default(request, &namespace).await?, namespace))
         }
         id => {
-            let found = request.find::<Spec>(EXPERIMENT, "get", id).await?;
-            Ok((found.uid, super::request::namespace(&found.key.namespace)?))
+            let experiment = request.find::<Spec>(EXPERIMENT, "get", id).await?;
+            Ok((experiment.uid, super::request::namespace(&experiment.key.namespace)?))
         }
     }
 }
 
-/// The namespace and the experiment whose runs are wanted.
-pub(super) async fn wanted(request: &Request<'_>) -> Result<(Namespace, Option<String>)> {
+/// Returns the namespace and optional experiment id by which a list of runs is filtered.
+pub(super) async fn list_scope(request: &Request<'_>) -> Result<(Namespace, Option<String>)> {
     match request.query.get("experiment_id") {
         None => Ok((request.namespace()?, None)),
         Some(id) => {
-            let found = request.find::<Spec>(EXPERIMENT, "get", id).await?;
-            Ok((super::request::namespace(&found.key.namespace)?, Some(found.uid)))
+            let experiment = request.find::<Spec>(EXPERIMENT, "get", id).await?;
+            Ok((super::request::namespace(&experiment.key.namespace)?, Some(experiment.uid)))
         }
     }
 }

@@ -1,7 +1,8 @@
-//! L2: the API of Kubeflow Pipelines (`/apis/v2beta1`): `kfp.Client` works against it unmodified.
+//! L2: the Kubeflow Pipelines API (`/apis/v2beta1`), against which `kfp.Client` works unmodified.
 //!
-//! It shows and changes ordinary objects: runs are PipelineRuns, experiments PipelineExperiments, and so on. Fields may come in
-//! either spelling of protojson and go out as upstream writes them.
+//! It reads and writes ordinary objects: runs are PipelineRuns, experiments are
+//! PipelineExperiments, and so on. Requests may spell fields in either protojson style
+//! (`display_name` or `displayName`); responses use the upstream spelling.
 
 mod artifacts;
 mod experiments;
@@ -15,4 +16,4 @@ mod stored;
 mod tasks;
 mod uploads;
 
-pub use routes::{is_path, respond, serve};
+pub use routes::{is_api_path, respond, serve};

@@ -1,4 +1,4 @@
-//! Lists: filtered, sorted and in pages, as upstream does it.
+//! Filters, sorts and paginates lists as Kubeflow Pipelines does.
 
 use std::cmp::Ordering;
 
@@ -10,11 +10,10 @@ use serde_json::{Value, json};
 
 use super::request::{Result, decode, field, text};
 
-/// How many are on a page, unless a client says otherwise, and at most.
-const USUAL: u64 = 20;
-const MOST: u64 = 200;
+const DEFAULT_PAGE_SIZE: u64 = 20;
+const MAX_PAGE_SIZE: u64 = 200;
 
-/// The operations of a filter, by their numbers.
+/// The filter operations with their protobuf enum values.
 const OPERATIONS: [(&str, i64); 8] = [
     ("EQUALS", 1),
     ("NOT_EQUALS", 2),
@@ -26,29 +25,31 @@ const OPERATIONS: [(&str, i64); 8] = [
     ("IS_SUBSTRING", 9),
 ];
 
-/// What a list is of.
-pub(super) struct Listed {
-    /// Its key in the answer.
+/// Describes the rows of a list endpoint.
+pub(super) struct ListSchema {
+    /// The key of the list in the response.
     pub(super) key: &'static str,
-    /// The field with the id.
+    /// The name of the id field.
     pub(super) id: &'static str,
-    /// The fields by which it can be sorted and filtered.
+    /// The fields by which rows can be sorted and filtered.
     pub(super) fields: &'static [&'static str],
 }
 
-/// Where a page begins. A client may send it alone.
+/// The contents of a page token. It includes the sort order and filter, because clients may send
+/// only the token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Token {
+struct PageToken {
     sort: String,
     filter: String,
-    /// What the last one before had there, and its id.
+    /// The sort value of the last row on the previous page, whose id is `id`.
     value: Value,
     id: String,
 }
 
-/// The page that a query asks for. `complete` adds what only those that are shown need.
+/// Returns the page that `query` requests. `complete` adds expensive fields to the rows on that
+/// page only.
 pub(super) fn page(
-    what: &Listed,
+    schema: &ListSchema,
     mut rows: Vec<Value>,
     query: &Query,
     complete: impl Fn(Value) -> Value,
@@ -60,94 +61,94 @@ pub(super) fn page(
     };
     let (mut sort, mut filter) = (given("sort_by"), given("filter"));
     if let Some(token) = &token {
-        for (name, given, known) in
+        for (name, given, in_token) in
             [("sort_by", &mut sort, &token.sort), ("filter", &mut filter, &token.filter)]
         {
             if given.is_empty() {
-                given.clone_from(known);
-            } else if given != known {
-                let message = format!("{name} is another one than that of the page_token");
+                given.clone_from(in_token);
+            } else if given != in_token {
+                let message = format!("{name} differs from the one in the page_token");
                 return Err(ApiStatus::bad_request(message));
             }
         }
     }
-    let (by, descending) = sorting(what, &sort)?;
+    let (sort_field, descending) = parse_sort(schema, &sort)?;
     for predicate in predicates(&filter)? {
-        let name = known(what, &text(&predicate, "key"))?;
-        let test = test(&predicate)?;
-        rows.retain(|row| test(&row[name]));
+        let name = resolve_field(schema, &text(&predicate, "key"))?;
+        let matches = matcher(&predicate)?;
+        rows.retain(|row| matches(&row[name]));
     }
     let total = rows.len();
-    let id = |row: &Value| text(row, what.id);
+    let id = |row: &Value| text(row, schema.id);
     let order = |row: &Value, value: &Value, other: &str| {
-        // Of two times within a second, the text has the rest.
-        let exactly = || row[by].as_str().cmp(&value.as_str());
-        let order = compare(&row[by], value).then_with(exactly);
+        // `compare` truncates times to seconds, so break ties by the full text.
+        let by_text = || row[sort_field].as_str().cmp(&value.as_str());
+        let order = compare(&row[sort_field], value).then_with(by_text);
         let order = order.then_with(|| id(row).as_str().cmp(other));
         if descending { order.reverse() } else { order }
     };
-    rows.sort_by(|a, b| order(a, &b[by], &id(b)));
+    rows.sort_by(|a, b| order(a, &b[sort_field], &id(b)));
     if let Some(token) = &token {
         rows.retain(|row| order(row, &token.value, &token.id).is_gt());
     }
     let size = size(query)?;
     let has_more = rows.len() > size;
     rows.truncate(size);
-    let mut answer = json!({"total_size": total});
+    let mut response = json!({"total_size": total});
     if let Some(last) = rows.last().filter(|_| has_more) {
-        let token = Token { sort, filter, value: last[by].clone(), id: id(last) };
+        let token = PageToken { sort, filter, value: last[sort_field].clone(), id: id(last) };
         let token = serde_json::to_vec(&token).unwrap_or_default();
-        answer["next_page_token"] = URL_SAFE_NO_PAD.encode(token).into();
+        response["next_page_token"] = URL_SAFE_NO_PAD.encode(token).into();
     }
     if !rows.is_empty() {
-        answer[what.key] = rows.into_iter().map(complete).collect();
+        response[schema.key] = rows.into_iter().map(complete).collect();
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn read_token(token: &str) -> Result<Token> {
+fn read_token(token: &str) -> Result<PageToken> {
     let bytes = URL_SAFE_NO_PAD.decode(token).ok();
     let token = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    token.ok_or_else(|| ApiStatus::bad_request("the page_token is none that was given out here"))
+    token.ok_or_else(|| ApiStatus::bad_request("the page_token was not issued by this server"))
 }
 
 fn size(query: &Query) -> Result<usize> {
     let size = match query.get("page_size").unwrap_or_default() {
-        "" | "0" => USUAL,
+        "" | "0" => DEFAULT_PAGE_SIZE,
         size => size.parse::<u64>().map_err(|_| {
-            let message = format!("page_size: {size} is no number of at least 0");
+            let message = format!("page_size: {size} is not a non-negative integer");
             ApiStatus::bad_request(message)
         })?,
     };
-    Ok(usize::try_from(size.min(MOST)).unwrap_or(usize::MAX))
+    Ok(usize::try_from(size.min(MAX_PAGE_SIZE)).unwrap_or(usize::MAX))
 }
 
-/// The field and the direction of `sort_by`.
-fn sorting(what: &Listed, sort: &str) -> Result<(&'static str, bool)> {
+/// Parses `sort_by` into a field and whether the order is descending.
+fn parse_sort(schema: &ListSchema, sort: &str) -> Result<(&'static str, bool)> {
     let lower = sort.to_lowercase();
     let mut words = lower.split_whitespace();
-    let by = known(what, words.next().unwrap_or("created_at"))?;
+    let sort_field = resolve_field(schema, words.next().unwrap_or("created_at"))?;
     match (words.next(), words.next()) {
-        (None | Some("asc"), None) => Ok((by, false)),
-        (Some("desc"), None) => Ok((by, true)),
+        (None | Some("asc"), None) => Ok((sort_field, false)),
+        (Some("desc"), None) => Ok((sort_field, true)),
         _ => Err(ApiStatus::bad_request(format!(
-            "sort_by: {sort:?} is no field with asc or desc behind it"
+            "sort_by: {sort:?} must be a field name, optionally followed by asc or desc"
         ))),
     }
 }
 
-/// The field that a name means.
-fn known(what: &Listed, name: &str) -> Result<&'static str> {
-    let found = match name {
-        "id" => Some(what.id),
-        "name" if !what.fields.contains(&"name") => Some("display_name"),
+/// Resolves a name in a filter or in `sort_by` to a field of the rows.
+fn resolve_field(schema: &ListSchema, name: &str) -> Result<&'static str> {
+    let resolved = match name {
+        "id" => Some(schema.id),
+        "name" if !schema.fields.contains(&"name") => Some("display_name"),
         "status" => Some("state"),
-        name => what.fields.iter().copied().chain([what.id]).find(|field| *field == name),
+        name => schema.fields.iter().copied().chain([schema.id]).find(|field| *field == name),
     };
-    found.ok_or_else(|| {
+    resolved.ok_or_else(|| {
         let message = format!(
-            "{name:?} is no field to sort or filter by; there are {}",
-            what.fields.join(", ")
+            "{name:?} is not a field to sort or filter by; valid fields are {}",
+            schema.fields.join(", ")
         );
         ApiStatus::bad_request(message)
     })
@@ -158,33 +159,39 @@ fn predicates(filter: &str) -> Result<Vec<Value>> {
         return Ok(Vec::new());
     }
     let read = |text: &str| serde_json::from_str::<Value>(text).ok();
-    // Some clients encode it twice.
+    // Some clients percent-encode the filter twice.
     let decoded = || read(&decode(filter)?);
     let filter = read(filter).or_else(decoded);
-    let filter = filter.ok_or_else(|| ApiStatus::bad_request("the filter is no JSON"))?;
+    let filter = filter.ok_or_else(|| ApiStatus::bad_request("the filter is not valid JSON"))?;
     Ok(filter["predicates"].as_array().cloned().unwrap_or_default())
 }
 
-type Test = Box<dyn Fn(&Value) -> bool>;
+type Matcher = Box<dyn Fn(&Value) -> bool>;
 
-/// Whether a value is as a predicate wants it.
-fn test(predicate: &Value) -> Result<Test> {
+/// Compiles a predicate into a function that tests a field's value.
+fn matcher(predicate: &Value) -> Result<Matcher> {
     let operation = field(predicate, "operation");
     let operation =
         OPERATIONS.into_iter().find(|(name, number)| operation == name || operation == number);
     let Some((operation, _)) = operation else {
         let names = OPERATIONS.map(|(name, _)| name).join(", ");
-        let message = format!("a predicate of the filter has no operation; there are {names}");
+        let message = format!(
+            "a predicate of the filter has no valid operation; valid operations are {names}"
+        );
         return Err(ApiStatus::bad_request(message));
     };
-    let one = ["string_value", "int_value", "long_value", "timestamp_value"];
-    let many = ["string_values", "int_values", "long_values"];
-    let value = one.into_iter().map(|name| field(predicate, name)).find(|value| !value.is_null());
-    let values = many.into_iter().map(|name| field(predicate, name)).find(|value| !value.is_null());
+    let scalar_fields = ["string_value", "int_value", "long_value", "timestamp_value"];
+    let list_fields = ["string_values", "int_values", "long_values"];
+    let value =
+        scalar_fields.into_iter().map(|name| field(predicate, name)).find(|value| !value.is_null());
+    let values =
+        list_fields.into_iter().map(|name| field(predicate, name)).find(|value| !value.is_null());
     if operation == "IN" {
         let values = values.map(|values| field(values, "values").clone());
         let values = values.and_then(|values| values.as_array().cloned()).unwrap_or_default();
-        return Ok(Box::new(move |found| values.iter().any(|one| compare(found, one).is_eq())));
+        return Ok(Box::new(move |actual| {
+            values.iter().any(|value| compare(actual, value).is_eq())
+        }));
     }
     let Some(value) = value.cloned() else {
         return Err(ApiStatus::bad_request("a predicate of the filter has no value"));
@@ -192,33 +199,33 @@ fn test(predicate: &Value) -> Result<Test> {
     Ok(match operation {
         "IS_SUBSTRING" => {
             let part = value.as_str().unwrap_or_default().to_owned();
-            Box::new(move |found| found.as_str().is_some_and(|text| text.contains(&part)))
+            Box::new(move |actual| actual.as_str().is_some_and(|text| text.contains(&part)))
         }
-        "EQUALS" => Box::new(move |found| compare(found, &value).is_eq()),
-        "NOT_EQUALS" => Box::new(move |found| compare(found, &value).is_ne()),
-        "GREATER_THAN" => Box::new(move |found| compare(found, &value).is_gt()),
-        "GREATER_THAN_EQUALS" => Box::new(move |found| compare(found, &value).is_ge()),
-        "LESS_THAN" => Box::new(move |found| compare(found, &value).is_lt()),
-        _ => Box::new(move |found| compare(found, &value).is_le()),
+        "EQUALS" => Box::new(move |actual| compare(actual, &value).is_eq()),
+        "NOT_EQUALS" => Box::new(move |actual| compare(actual, &value).is_ne()),
+        "GREATER_THAN" => Box::new(move |actual| compare(actual, &value).is_gt()),
+        "GREATER_THAN_EQUALS" => Box::new(move |actual| compare(actual, &value).is_ge()),
+        "LESS_THAN" => Box::new(move |actual| compare(actual, &value).is_lt()),
+        _ => Box::new(move |actual| compare(actual, &value).is_le()),
     })
 }
 
-/// Compares values: as times, if the first is one, as numbers, or as text.
-fn compare(found: &Value, other: &Value) -> Ordering {
+/// Compares two values as times if the first is one, otherwise as numbers or as text.
+fn compare(actual: &Value, other: &Value) -> Ordering {
     let text = |value: &Value| match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    let (found, other) = (text(found), text(other));
-    if let Some(at) = parse_time(&found)
+    let (actual, other) = (text(actual), text(other));
+    if let Some(at) = parse_time(&actual)
         && let Some(other) = parse_time(&other).or_else(|| other.parse().ok())
     {
         return at.cmp(&other);
     }
-    match (found.parse::<f64>(), other.parse::<f64>()) {
+    match (actual.parse::<f64>(), other.parse::<f64>()) {
         (Ok(a), Ok(b)) => a.total_cmp(&b),
-        _ => found.cmp(&other),
+        _ => actual.cmp(&other),
     }
 }
 
@@ -226,8 +233,8 @@ fn compare(found: &Value, other: &Value) -> Ordering {
 mod tests {
     use super::*;
 
-    const WHAT: Listed =
-        Listed { key: "runs", id: "run_id", fields: &["display_name", "created_at", "state"] };
+    const RUNS: ListSchema =
+        ListSchema { key: "runs", id: "run_id", fields: &["display_name", "created_at", "state"] };
 
     fn rows() -> Vec<Value> {
         let row = |number: usize| {
@@ -240,8 +247,8 @@ mod tests {
         (0..25).map(row).collect()
     }
 
-    fn ids(answer: &Value) -> Vec<&str> {
-        let rows = answer["runs"].as_array().into_iter().flatten();
+    fn ids(response: &Value) -> Vec<&str> {
+        let rows = response["runs"].as_array().into_iter().flatten();
         rows.filter_map(|row| row["run_id"].as_str()).collect()
     }
 
@@ -265,10 +272,10 @@ mod tests {
                     "" => query(&[("page_size", "7"), ("sort_by", sort)]),
                     token => query(&[("page_size", "7"), ("page_token", token)]),
                 };
-                let answer = page(&WHAT, rows(), &query, |row| row).unwrap();
-                assert_eq!(answer["total_size"], 25);
-                seen.extend(ids(&answer).into_iter().map(str::to_owned));
-                match answer["next_page_token"].as_str() {
+                let response = page(&RUNS, rows(), &query, |row| row).unwrap();
+                assert_eq!(response["total_size"], 25);
+                seen.extend(ids(&response).into_iter().map(str::to_owned));
+                match response["next_page_token"].as_str() {
                     Some(next) => next.clone_into(&mut token),
                     None => break,
                 }
@@ -284,8 +291,8 @@ mod tests {
     fn filters_take_what_clients_send() {
         let count = |predicates: Value| {
             let filter = json!({"predicates": predicates}).to_string();
-            let answer = page(&WHAT, rows(), &query(&[("filter", &filter)]), |row| row);
-            answer.map(|answer| answer["total_size"].clone()).map_err(|status| status.message)
+            let response = page(&RUNS, rows(), &query(&[("filter", &filter)]), |row| row);
+            response.map(|response| response["total_size"].clone()).map_err(|status| status.message)
         };
         for (predicate, expected) in [
             (json!({"operation": 1, "key": "display_name", "stringValue": "run 1"}), 8),
@@ -306,12 +313,12 @@ mod tests {
         ] {
             assert_eq!(count(json!([predicate])), Ok(json!(expected)), "{predicate}");
         }
-        for wrong in [
+        for invalid in [
             json!({"operation": 4, "key": "name", "string_value": "x"}),
             json!({"operation": 1, "key": "color", "string_value": "x"}),
             json!({"operation": 1, "key": "name"}),
         ] {
-            assert!(count(json!([wrong])).is_err(), "{wrong}");
+            assert!(count(json!([invalid])).is_err(), "{invalid}");
         }
     }
 
@@ -324,7 +331,7 @@ mod tests {
             [("page_token", "x")],
             [("filter", "{")],
         ] {
-            assert!(page(&WHAT, rows(), &query(&pairs), |row| row).is_err(), "{pairs:?}");
+            assert!(page(&RUNS, rows(), &query(&pairs), |row| row).is_err(), "{pairs:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Packages: the files in which compiled pipelines are uploaded.
+//! Reads packages, the files in which compiled pipelines are uploaded.
 
 use std::io::{self, Cursor, Read};
 
@@ -23,7 +23,9 @@ enum Error {
     Zip(#[from] ZipError),
     #[error("the tar.gz file cannot be read: {0}")]
     Tar(#[from] io::Error),
-    #[error("the archive has to have a pipeline.yaml or one YAML file, and it has {yaml_files}")]
+    #[error(
+        "the archive must contain pipeline.yaml or exactly one YAML file, but it has {yaml_files}"
+    )]
     NoSinglePipeline { yaml_files: usize },
     #[error(
         "the archive unpacks to more than {} MiB; upload the compiled pipeline alone",
@@ -38,7 +40,7 @@ enum Error {
     PipelineTooLarge,
 }
 
-/// Reads a package, whatever it is packed in.
+/// Reads a package from a zip file, a tar.gz file or plain YAML.
 pub(super) fn read(bytes: &[u8]) -> Result<Package, ApiStatus> {
     let extracted = match bytes {
         [b'P', b'K', 3, 4, ..] => from_zip(bytes),
@@ -53,8 +55,8 @@ pub(super) fn read(bytes: &[u8]) -> Result<Package, ApiStatus> {
     Package::read(&text).map_err(|error| ApiStatus::bad_request(error.to_string()))
 }
 
-/// A pipeline, with the platform's part if there is one.
-pub(super) fn packed(pipeline: Value, platform: Value) -> Value {
+/// Combines a pipeline spec with its platform spec, if it has one.
+pub(super) fn combine_specs(pipeline: Value, platform: Value) -> Value {
     match platform {
         Value::Null => pipeline,
         platform => json!({"pipeline_spec": pipeline, "platform_spec": platform}),
@@ -167,7 +169,7 @@ mod tests {
         let spaces = " ".repeat(4 << 20);
         let names: Vec<String> = (0..=MAX_ZIP_ENTRIES).map(|number| number.to_string()).collect();
         let empty_files: Vec<_> = names.iter().map(|name| (&**name, "")).collect();
-        for (bytes, why) in [
+        for (bytes, expected) in [
             (tar_gz(&[("a.yaml", &*spaces); 17]), "unpacks to more than 64 MiB"),
             (tar_gz(&[("a.txt", &*spaces); 17]), "unpacks to more than 64 MiB"),
             (tar_gz(&[("a.yaml", &spaces)]), "the pipeline has more than"),
@@ -175,13 +177,13 @@ mod tests {
             (zip(&empty_files), "more than 10000 files"),
         ] {
             let message = read(&bytes).unwrap_err().message;
-            assert!(message.contains(why), "{message}");
+            assert!(message.contains(expected), "{message}");
         }
     }
 
     #[test]
     fn what_is_none_is_refused_with_a_reason() {
-        for (bytes, why) in [
+        for (bytes, expected) in [
             (b"".to_vec(), "no document with pipelineInfo"),
             (b"a: [".to_vec(), "no compiled pipeline"),
             (b"kind: Workflow".to_vec(), "compile it with kfp 2"),
@@ -195,7 +197,7 @@ mod tests {
             (tar_gz(&[("a.yaml", TEXT), ("b.yaml", TEXT)]), "it has 2"),
         ] {
             let message = read(&bytes).unwrap_err().message;
-            assert!(message.contains(why), "{message}");
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -4,72 +4,74 @@ use muster_apimachinery::ApiStatus;
 use muster_kinds::pipeline::{RecurringSpec, RecurringStatus};
 use serde_json::{Value, json};
 
-use super::experiments::{self, put};
-use super::listing::{Listed, page};
+use super::experiments::{self, set_if_not_empty};
+use super::listing::{ListSchema, page};
 use super::request::{Request, Result, field, number, text};
-use super::runs::{specification, with_pipeline};
-use super::stored::{Found, RECURRING, object_name};
+use super::runs::{common_spec, with_pipeline};
+use super::stored::{RECURRING, StoredObject, object_name};
 
-const WHAT: Listed = Listed {
-    // Upstream's only key of this spelling.
+const RECURRING_RUNS: ListSchema = ListSchema {
+    // The only list key that upstream spells in camel case.
     key: "recurringRuns",
     id: "recurring_run_id",
     fields: &["display_name", "created_at", "updated_at", "description", "status", "experiment_id"],
 };
 
-fn shown(found: &Found<RecurringSpec>) -> Value {
-    let spec = &found.spec;
-    let called = &spec.run.display_name;
-    let status = RecurringStatus::read(found.status.as_deref());
-    let mut shown = json!({
-        "recurring_run_id": found.uid,
-        "display_name": if called.is_empty() { &found.key.name } else { called },
-        "created_at": found.created,
-        "updated_at": found.created,
-        "namespace": found.key.namespace,
+fn render(recurring: &StoredObject<RecurringSpec>) -> Value {
+    let spec = &recurring.spec;
+    let display_name = &spec.run.display_name;
+    let status = RecurringStatus::read(recurring.status.as_deref());
+    let mut row = json!({
+        "recurring_run_id": recurring.uid,
+        "display_name": if display_name.is_empty() { &recurring.key.name } else { display_name },
+        "created_at": recurring.created,
+        "updated_at": recurring.created,
+        "namespace": recurring.key.namespace,
         "experiment_id": spec.run.experiment,
         "max_concurrency": spec.max_concurrency.max(1).to_string(),
         "mode": if spec.disabled { "DISABLE" } else { "ENABLE" },
         "status": if spec.disabled { "DISABLED" } else { "ENABLED" },
     });
-    put(&mut shown, "description", &spec.run.description);
+    set_if_not_empty(&mut row, "description", &spec.run.description);
     if spec.no_catchup {
-        shown["no_catchup"] = true.into();
+        row["no_catchup"] = true.into();
     }
     if !status.error.is_empty() {
-        shown["error"] = json!({"code": 3, "message": status.error});
+        row["error"] = json!({"code": 3, "message": status.error});
     }
     let mut schedule = match &*spec.cron {
         "" => json!({"interval_second": spec.interval_seconds.to_string()}),
         cron => json!({"cron": cron}),
     };
-    put(&mut schedule, "start_time", &spec.start_time);
-    put(&mut schedule, "end_time", &spec.end_time);
+    set_if_not_empty(&mut schedule, "start_time", &spec.start_time);
+    set_if_not_empty(&mut schedule, "end_time", &spec.end_time);
     let kind = if spec.cron.is_empty() { "periodic_schedule" } else { "cron_schedule" };
-    shown["trigger"] = json!({kind: schedule});
-    with_pipeline(shown, spec.run.clone())
+    row["trigger"] = json!({kind: schedule});
+    with_pipeline(row, spec.run.clone())
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
-    let (namespace, experiment) = experiments::wanted(request).await?;
-    let mut all = request.all::<RecurringSpec>(RECURRING, &namespace).await?;
-    all.retain(|one| experiment.as_ref().is_none_or(|id| one.spec.run.experiment == *id));
-    page(&WHAT, all.iter().map(shown).collect(), &request.query, |row| row)
+    let (namespace, experiment) = experiments::list_scope(request).await?;
+    let mut objects = request.list::<RecurringSpec>(RECURRING, &namespace).await?;
+    objects.retain(|recurring| {
+        experiment.as_ref().is_none_or(|id| recurring.spec.run.experiment == *id)
+    });
+    page(&RECURRING_RUNS, objects.iter().map(render).collect(), &request.query, |row| row)
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    Ok(shown(&request.find(RECURRING, "get", id).await?))
+    Ok(render(&request.find(RECURRING, "get", id).await?))
 }
 
 pub(super) async fn create(request: &Request<'_>) -> Result {
     let body = request.body()?;
-    let (experiment, namespace) = experiments::of_new(request, &body).await?;
-    let mut spec = specification(request, &body, &experiment).await?;
+    let (experiment, namespace) = experiments::for_new_run(request, &body).await?;
+    let mut spec = common_spec(request, &body, &experiment).await?;
     let name = spec["pipelineSpec"]["pipelineInfo"]["name"].as_str().unwrap_or("run");
     let name = format!("{}-", object_name(name));
     let reference = field(&body, "pipeline_version_reference");
     if reference.is_object() && text(reference, "pipeline_version_id").is_empty() {
-        // Each run is of the version that is the newest then.
+        // Without a version id, each run uses the latest version at the time it starts.
         spec["pipelineSpec"] = Value::Null;
         spec["platformSpec"] = Value::Null;
         spec["pipelineVersion"]["pipelineVersionId"] = "".into();
@@ -87,30 +89,30 @@ pub(super) async fn create(request: &Request<'_>) -> Result {
             periodic
         }
         _ => {
-            let message = "trigger has to have either a cron_schedule or a periodic_schedule";
+            let message = "trigger must have either a cron_schedule or a periodic_schedule";
             return Err(ApiStatus::bad_request(message));
         }
     };
-    put(&mut spec, "startTime", &text(schedule, "start_time"));
-    put(&mut spec, "endTime", &text(schedule, "end_time"));
-    if let Some(most) = number(&body, "max_concurrency") {
-        spec["maxConcurrency"] = most.clamp(1, 10).into();
+    set_if_not_empty(&mut spec, "startTime", &text(schedule, "start_time"));
+    set_if_not_empty(&mut spec, "endTime", &text(schedule, "end_time"));
+    if let Some(max) = number(&body, "max_concurrency") {
+        spec["maxConcurrency"] = max.clamp(1, 10).into();
     }
     spec["noCatchup"] = field(&body, "no_catchup").as_bool().unwrap_or_default().into();
     let mode = &body["mode"];
     spec["disabled"] = (mode == "DISABLE" || mode == 2).into();
-    let id = request.make(RECURRING, &namespace, &name, &spec).await?;
+    let id = request.create_named(RECURRING, &namespace, &name, &spec).await?;
     get(request, &id).await
 }
 
-/// Its runs stay.
+/// Deletes a recurring run and keeps the runs that it started.
 pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<RecurringSpec>(RECURRING, "delete", id).await?;
-    request.delete_alone(RECURRING, &found.key).await
+    let recurring = request.find::<RecurringSpec>(RECURRING, "delete", id).await?;
+    request.delete_orphaning(RECURRING, &recurring.key).await
 }
 
 pub(super) async fn enable(request: &Request<'_>, id: &str, enabled: bool) -> Result {
-    let found = request.find::<RecurringSpec>(RECURRING, "patch", id).await?;
-    request.patch(RECURRING, &found.key, json!({"disabled": !enabled})).await?;
+    let recurring = request.find::<RecurringSpec>(RECURRING, "patch", id).await?;
+    request.patch(RECURRING, &recurring.key, json!({"disabled": !enabled})).await?;
     Ok(json!({}))
 }

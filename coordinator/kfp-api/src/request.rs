@@ -1,8 +1,8 @@
-//! A request, with what handlers need to answer it.
+//! The parsed request that handlers receive, and accessors for protojson fields.
 
 use http::{HeaderMap, Method};
 use muster_apimachinery::{ApiStatus, Query};
-use muster_apiserver::{Caller, Received, RestContext, Wish, require};
+use muster_apiserver::{AccessRequest, Caller, ReceivedRequest, RestContext, require};
 use muster_kinds::Resource;
 use muster_model::Namespace;
 use percent_encoding::percent_decode_str;
@@ -18,9 +18,9 @@ pub(super) struct Request<'r> {
     pub(super) context: &'r RestContext,
     pub(super) caller: Caller,
     pub(super) method: Method,
-    /// The parts of the path, decoded.
+    /// The percent-decoded path segments.
     pub(super) path: Vec<String>,
-    /// What stands behind a colon at the end of it.
+    /// The custom method after a colon at the end of the path, such as `archive`.
     pub(super) verb: String,
     pub(super) query: Query,
     pub(super) headers: HeaderMap,
@@ -28,8 +28,8 @@ pub(super) struct Request<'r> {
 }
 
 impl<'r> Request<'r> {
-    pub(super) fn read(context: &'r RestContext, received: Received) -> Result<Self> {
-        let Received { caller, method, target, headers, bytes, .. } = received;
+    pub(super) fn read(context: &'r RestContext, received: ReceivedRequest) -> Result<Self> {
+        let ReceivedRequest { caller, method, target, headers, bytes, .. } = received;
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         let rest = path.strip_prefix(ROOT).unwrap_or(path).trim_matches('/');
         let (rest, verb) = match rest.rsplit_once(':') {
@@ -37,12 +37,13 @@ impl<'r> Request<'r> {
             _ => (rest, ""),
         };
         let path = rest.split('/').map(decode).collect::<Option<Vec<_>>>();
-        let path = path.ok_or_else(|| ApiStatus::bad_request("the path is no text"))?;
+        let path = path.ok_or_else(|| ApiStatus::bad_request("the path is not valid UTF-8"))?;
         let (verb, query) = (verb.to_owned(), Query::parse(query));
         Ok(Self { context, caller, method, path, verb, query, headers, bytes })
     }
 
-    /// The namespace that it names, or the default one: the client names none where a server has one user.
+    /// Returns the namespace in the query, or the default one. Clients send none to a
+    /// single-user server.
     pub(super) fn namespace(&self) -> Result<Namespace> {
         match self.query.get("namespace").filter(|name| !name.is_empty()) {
             Some(name) => namespace(name),
@@ -50,7 +51,7 @@ impl<'r> Request<'r> {
         }
     }
 
-    /// Asks whether the caller may do something.
+    /// Requires permission for an operation.
     pub(super) fn require(
         &self,
         resource: Resource,
@@ -58,45 +59,46 @@ impl<'r> Request<'r> {
         namespace: &Namespace,
         name: &str,
     ) -> Result<()> {
-        let wish = Wish { resource, name, part: "", verb, namespace: Some(namespace) };
-        require(&self.caller, wish)
+        let access_request =
+            AccessRequest { resource, name, subresource: "", verb, namespace: Some(namespace) };
+        require(&self.caller, access_request)
     }
 
-    /// The body.
+    /// Parses the body as JSON. An empty body is `null`.
     pub(super) fn body(&self) -> Result {
         if self.bytes.is_empty() {
             return Ok(Value::Null);
         }
         serde_json::from_slice(&self.bytes)
-            .map_err(|error| ApiStatus::bad_request(format!("the body is no JSON: {error}")))
+            .map_err(|error| ApiStatus::bad_request(format!("the body is not valid JSON: {error}")))
     }
 }
 
-/// A namespace that somebody has named.
+/// Validates a namespace name.
 pub(super) fn namespace(name: &str) -> Result<Namespace> {
     Namespace::new(name).map_err(|error| ApiStatus::bad_request(format!("namespace: {error}")))
 }
 
-/// A field in either spelling: `display_name` or `displayName`.
+/// Returns a field in either spelling: `display_name` or `displayName`.
 pub(super) fn field<'v>(object: &'v Value, name: &str) -> &'v Value {
     match &object[name] {
-        Value::Null => &object[camel(name)],
+        Value::Null => &object[to_camel_case(name)],
         found => found,
     }
 }
 
-/// The text of a field; empty if there is none.
+/// Returns a string field, or an empty string if it is missing.
 pub(super) fn text(object: &Value, name: &str) -> String {
     field(object, name).as_str().unwrap_or_default().to_owned()
 }
 
-/// A number, which may be written as text.
+/// Returns an integer field, which protojson may encode as a string.
 pub(super) fn number(object: &Value, name: &str) -> Option<i64> {
     let value = field(object, name);
     value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
 
-fn camel(name: &str) -> String {
+fn to_camel_case(name: &str) -> String {
     let mut parts = name.split('_');
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |mut name, part| {
@@ -106,7 +108,7 @@ fn camel(name: &str) -> String {
     })
 }
 
-/// Text with `%41` for `A`; `None` if it is not UTF-8 then.
+/// Percent-decodes text. Returns `None` if the result is not UTF-8.
 pub(super) fn decode(part: &str) -> Option<String> {
     percent_decode_str(part).decode_utf8().ok().map(String::from)
 }

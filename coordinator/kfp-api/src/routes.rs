@@ -1,11 +1,11 @@
-//! Authentication, the table of routes, and the format of refusals.
+//! Authentication, routing and the error format.
 
 use http::HeaderMap;
 use muster_apimachinery::{ApiStatus, StatusReason};
-use muster_apiserver::answer::{self, Answer};
+use muster_apiserver::response::{self, HttpResponse};
 use muster_apiserver::{
-    Caller, Received, RestContext, authenticate, check_headers, check_program, forward, user,
-    with_middleware,
+    Caller, ReceivedRequest, RestContext, authenticate, check_headers, check_program, forward,
+    user, with_middleware,
 };
 use muster_trust::Peer;
 use serde_json::json;
@@ -16,57 +16,62 @@ use super::{artifacts, experiments, recurring, runs, uploads};
 /// The largest request body, as in Kubeflow Pipelines.
 const MAX_UPLOAD_BYTES: usize = 32 << 20;
 
-/// Whether a path belongs to this API.
+/// Returns whether a path belongs to this API.
 #[must_use]
-pub fn is_path(path: &str) -> bool {
+pub fn is_api_path(path: &str) -> bool {
     path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Authenticates and answers a client's request.
-pub async fn serve(context: &RestContext, peer: &Peer, request: axum::extract::Request) -> Answer {
+/// Authenticates and handles a client's request.
+pub async fn serve(
+    context: &RestContext,
+    peer: &Peer,
+    request: axum::extract::Request,
+) -> HttpResponse {
     let path = request.uri().path().to_owned();
-    let answer = with_middleware(request, |request| async move {
+    let response = with_middleware(request, |request| async move {
         let caller = match peer.is_tls {
             true => authenticate(context, peer, &request)?,
             false => local_owner(peer, request.headers())?,
         };
-        respond(context, Received::read(caller, request, MAX_UPLOAD_BYTES).await?).await
+        respond(context, ReceivedRequest::read(caller, request, MAX_UPLOAD_BYTES).await?).await
     });
-    answer.await.unwrap_or_else(|status| refusal(&status, &path))
+    response.await.unwrap_or_else(|status| error_response(&status, &path))
 }
 
 /// Accepts a program of the coordinator's own user without TLS or a token, which is how `kfp.Client` connects by default.
 fn local_owner(peer: &Peer, headers: &HeaderMap) -> Result<Caller> {
     let check = check_headers(headers).and_then(|()| check_program(peer.address, peer.at));
-    check.map(|()| Caller::Owner).map_err(|why| {
+    check.map(|()| Caller::Owner).map_err(|reason| {
         let message = format!(
-            "in the clear, only programs of the coordinator's own user on this machine are served, and this request {why}; \
+            "without TLS, only programs of the coordinator's own user on this machine are served, and this request {reason}; \
              use https:// and a token"
         );
         ApiStatus::new(StatusReason::Forbidden, message)
     })
 }
 
-/// Answers an authenticated request, or forwards it to the leader.
+/// Handles an authenticated request, or forwards it to the leader.
 ///
 /// # Errors
-/// When the leader cannot be reached. Other refusals are responses in this API's format.
-pub async fn respond(context: &RestContext, received: Received) -> Result<Answer> {
+/// When the leader cannot be reached. Other errors are returned as responses in this API's format.
+pub async fn respond(context: &RestContext, received: ReceivedRequest) -> Result<HttpResponse> {
     if let Some(leader) = forward::destination(context, &received) {
         return forward::to_leader(context, &leader, received).await;
     }
     let (method, path) = (received.method.clone(), received.path().to_owned());
     let user = user(&received.caller);
-    let answer = handle(context, received).await;
+    let response = handle(context, received).await;
     if method != http::Method::GET {
-        let code = answer.as_ref().map_or_else(ApiStatus::code, |_| 200);
+        let code = response.as_ref().map_or_else(ApiStatus::code, |_| 200);
         tracing::info!(target: "audit", user, %method, path, code);
     }
-    Ok(answer.map_or_else(|status| refusal(&status, &path), |value| answer::json(200, &value)))
+    Ok(response
+        .map_or_else(|status| error_response(&status, &path), |value| response::json(200, &value)))
 }
 
-/// A refusal, in upstream's form.
-fn refusal(status: &ApiStatus, target: &str) -> Answer {
+/// Builds an error response in the format of Kubeflow Pipelines.
+fn error_response(status: &ApiStatus, target: &str) -> HttpResponse {
     let (http, code) = codes(status);
     let message = &status.message;
     let mut body = json!({"error": message, "code": code, "message": message, "details": []});
@@ -74,10 +79,10 @@ fn refusal(status: &ApiStatus, target: &str) -> Answer {
         body["error_message"] = message.as_str().into();
         body["error_details"] = message.as_str().into();
     }
-    answer::json(http, &body)
+    response::json(http, &body)
 }
 
-/// The codes of HTTP and gRPC for a refusal.
+/// Returns the HTTP and gRPC status codes for an error.
 fn codes(status: &ApiStatus) -> (u16, u8) {
     match status.code() {
         401 => (401, 16),
@@ -89,12 +94,12 @@ fn codes(status: &ApiStatus) -> (u16, u8) {
         500 => (500, 13),
         503 => (503, 14),
         504 => (504, 4),
-        // Upstream has no other code for what a caller did wrong.
+        // Upstream reports all other client errors as `InvalidArgument`.
         _ => (400, 3),
     }
 }
 
-async fn handle(context: &RestContext, received: Received) -> Result {
+async fn handle(context: &RestContext, received: ReceivedRequest) -> Result {
     let request = Request::read(context, received)?;
     let parts: Vec<&str> = request.path.iter().map(String::as_str).collect();
     let verb = &*request.verb;
@@ -119,7 +124,7 @@ async fn handle(context: &RestContext, received: Received) -> Result {
         }
         ("POST", ["pipelines", "upload"], "") => uploads::upload(&request).await,
         ("POST", ["pipelines", "upload_version"], "") => uploads::upload_version(&request).await,
-        ("GET", ["pipelines", "names", name], "") => uploads::named(&request, name).await,
+        ("GET", ["pipelines", "names", name], "") => uploads::get_by_name(&request, name).await,
         ("GET", ["pipelines"], "") => uploads::list(&request).await,
         ("POST", ["pipelines"], "") => uploads::create(&request).await,
         ("GET", ["pipelines", id], "") => uploads::get(&request, id).await,

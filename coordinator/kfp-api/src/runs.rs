@@ -1,18 +1,18 @@
-//! Runs.
+//! The handlers for pipeline runs.
 
 use muster_apimachinery::ApiStatus;
 use muster_controllers::run_progress;
 use muster_kinds::pipeline::{RunSpec, RunStatus, VersionReference, state};
 use serde_json::{Map, Value, json};
 
-use super::experiments::{self, put, storage};
-use super::listing::{Listed, page};
-use super::package::packed;
+use super::experiments::{self, set_if_not_empty, storage_state};
+use super::listing::{ListSchema, page};
+use super::package::combine_specs;
 use super::request::{Request, Result, field, text};
-use super::stored::{Found, Listing, RUN, object_name};
+use super::stored::{RUN, RunSummary, StoredObject, object_name};
 use super::{tasks, uploads};
 
-pub(super) const WHAT: Listed = Listed {
+pub(super) const RUNS: ListSchema = ListSchema {
     key: "runs",
     id: "run_id",
     fields: &[
@@ -29,9 +29,9 @@ pub(super) const WHAT: Listed = Listed {
     ],
 };
 
-fn row(found: &Found<Listing>) -> Value {
-    let status = RunStatus::read(found.status.as_deref());
-    let Listing {
+fn row(run: &StoredObject<RunSummary>) -> Value {
+    let status = RunStatus::read(run.status.as_deref());
+    let RunSummary {
         display_name,
         description,
         experiment,
@@ -39,55 +39,55 @@ fn row(found: &Found<Listing>) -> Value {
         scheduled_time,
         archived,
         retries,
-    } = &found.spec;
+    } = &run.spec;
     let or =
         |text: &str, other: &str| if text.is_empty() { other.to_owned() } else { text.to_owned() };
     let mut row = json!({
-        "run_id": found.uid,
-        "display_name": or(display_name, &found.key.name),
-        "created_at": found.created,
-        "scheduled_at": or(scheduled_time, &found.created),
+        "run_id": run.uid,
+        "display_name": or(display_name, &run.key.name),
+        "created_at": run.created,
+        "scheduled_at": or(scheduled_time, &run.created),
         "finished_at": or(&status.completion_time, "1970-01-01T00:00:00Z"),
         "state": status.state_after(*retries),
-        "storage_state": storage(*archived),
+        "storage_state": storage_state(*archived),
         "experiment_id": experiment,
     });
-    put(&mut row, "description", description);
-    put(&mut row, "recurring_run_id", recurring_run);
+    set_if_not_empty(&mut row, "description", description);
+    set_if_not_empty(&mut row, "recurring_run_id", recurring_run);
     if status.state == state::FAILED {
         row["error"] = json!({"code": 2, "message": status.error});
     }
     let history = status.history.iter();
-    let history = history.map(|one| json!({"update_time": one.since, "state": one.state}));
+    let history = history.map(|entry| json!({"update_time": entry.since, "state": entry.state}));
     row["state_history"] = history.collect();
     row
 }
 
-/// Adds the pipeline and its parameters.
+/// Adds the pipeline and its parameters to a row.
 pub(super) fn with_pipeline(mut row: Value, spec: RunSpec) -> Value {
     if let Some(VersionReference { pipeline_id, pipeline_version_id }) = spec.pipeline_version {
         row["pipeline_version_reference"] =
             json!({"pipeline_id": pipeline_id, "pipeline_version_id": pipeline_version_id});
     }
     if !spec.pipeline_spec.is_null() {
-        row["pipeline_spec"] = packed(spec.pipeline_spec, spec.platform_spec);
+        row["pipeline_spec"] = combine_specs(spec.pipeline_spec, spec.platform_spec);
     }
     row["runtime_config"] = json!({"parameters": spec.parameters});
-    put(&mut row["runtime_config"], "pipeline_root", &spec.pipeline_root);
+    set_if_not_empty(&mut row["runtime_config"], "pipeline_root", &spec.pipeline_root);
     row
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
-    let (namespace, experiment) = experiments::wanted(request).await?;
-    let all = request.all::<Listing>(RUN, &namespace).await?;
-    let is_wanted = |run: &&Found<Listing>| {
+    let (namespace, experiment) = experiments::list_scope(request).await?;
+    let runs = request.list::<RunSummary>(RUN, &namespace).await?;
+    let is_wanted = |run: &&StoredObject<RunSummary>| {
         experiment.as_ref().is_none_or(|experiment| run.spec.experiment == *experiment)
     };
-    let rows = all.iter().filter(is_wanted).map(row).collect();
-    let current = request.state().await?;
-    page(&WHAT, rows, &request.query, |row| {
+    let rows = runs.iter().filter(is_wanted).map(row).collect();
+    let snapshot = request.state().await?;
+    page(&RUNS, rows, &request.query, |row| {
         let id = text(&row, "run_id");
-        match muster_controllers::run_spec(&current, &id) {
+        match muster_controllers::run_spec(&snapshot, &id) {
             Some(spec) => with_pipeline(row, spec),
             None => row,
         }
@@ -95,22 +95,23 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<Listing>(RUN, "get", id).await?;
-    let current = request.state().await?;
-    let mut row = row(&found);
-    if let Some(run) = run_progress(&current, &found.key) {
+    let run = request.find::<RunSummary>(RUN, "get", id).await?;
+    let snapshot = request.state().await?;
+    let mut row = row(&run);
+    if let Some(progress) = run_progress(&snapshot, &run.key) {
         row["run_details"] =
-            json!({"task_details": tasks::details(&current, &found.key, id, &run)});
-        row = with_pipeline(row, run.spec);
+            json!({"task_details": tasks::details(&snapshot, &run.key, id, &progress)});
+        row = with_pipeline(row, progress.spec);
     }
     Ok(row)
 }
 
-/// What runs and recurring runs have in common: the pipeline, its parameters, and where they belong.
-pub(super) async fn specification(request: &Request<'_>, body: &Value, experiment: &str) -> Result {
+/// Builds the part of the spec that runs and recurring runs share: the pipeline, its parameters and
+/// the experiment.
+pub(super) async fn common_spec(request: &Request<'_>, body: &Value, experiment: &str) -> Result {
     let mut spec = json!({"experiment": experiment});
     for name in ["display_name", "description"] {
-        put(
+        set_if_not_empty(
             &mut spec,
             if name == "display_name" { "displayName" } else { name },
             &text(body, name),
@@ -120,20 +121,20 @@ pub(super) async fn specification(request: &Request<'_>, body: &Value, experimen
     if let Some(parameters) = field(config, "parameters").as_object() {
         spec["parameters"] = parameters.clone().into();
     }
-    put(&mut spec, "pipelineRoot", &text(config, "pipeline_root"));
+    set_if_not_empty(&mut spec, "pipelineRoot", &text(config, "pipeline_root"));
     let reference = field(body, "pipeline_version_reference");
     let given = field(body, "pipeline_spec");
     let (pipeline, platform) = if reference.is_object() {
         let (pipeline, version) =
             (text(reference, "pipeline_id"), text(reference, "pipeline_version_id"));
-        let version = uploads::referred(request, &pipeline, &version).await?;
+        let version = uploads::resolve_version(request, &pipeline, &version).await?;
         spec["pipelineVersion"] =
             json!({"pipelineId": pipeline, "pipelineVersionId": version.id.0});
         (version.spec.pipeline_spec, version.spec.platform_spec)
     } else if given.is_object() {
-        let whole = field(given, "pipeline_spec");
-        match whole.is_object() {
-            true => (whole.clone(), field(given, "platform_spec").clone()),
+        let nested = field(given, "pipeline_spec");
+        match nested.is_object() {
+            true => (nested.clone(), field(given, "platform_spec").clone()),
             false => (given.clone(), Value::Null),
         }
     } else {
@@ -149,41 +150,41 @@ pub(super) async fn specification(request: &Request<'_>, body: &Value, experimen
 
 pub(super) async fn create(request: &Request<'_>) -> Result {
     let body = request.body()?;
-    let (experiment, namespace) = experiments::of_new(request, &body).await?;
-    let spec = specification(request, &body, &experiment).await?;
+    let (experiment, namespace) = experiments::for_new_run(request, &body).await?;
+    let spec = common_spec(request, &body, &experiment).await?;
     let name = spec["pipelineSpec"]["pipelineInfo"]["name"].as_str().unwrap_or("run");
     let name = format!("{}-", object_name(name));
-    let id = request.make(RUN, &namespace, &name, &spec).await?;
+    let id = request.create_named(RUN, &namespace, &name, &spec).await?;
     get(request, &id).await
 }
 
 pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<Listing>(RUN, "delete", id).await?;
-    request.delete(RUN, &found.key).await
+    let run = request.find::<RunSummary>(RUN, "delete", id).await?;
+    request.delete(RUN, &run.key).await
 }
 
-/// What can be done with a run that is there.
+/// Archives, restores, terminates or retries a run, depending on `verb`.
 pub(super) async fn change(request: &Request<'_>, id: &str, verb: &str) -> Result {
-    let found = request.find::<RunSpec>(RUN, "patch", id).await?;
-    let status = RunStatus::read(found.status.as_deref());
+    let run = request.find::<RunSpec>(RUN, "patch", id).await?;
+    let status = RunStatus::read(run.status.as_deref());
     let mut change = Map::new();
     match verb {
-        // Clients terminate whatever they have started, and here it may have ended before.
+        // Clients terminate every run that they started, even if it has already finished.
         "terminate" if state::is_final(&status.state) => return Ok(json!({})),
         "terminate" => drop(change.insert("terminate".into(), true.into())),
         "retry" if ![state::FAILED, state::CANCELED].contains(&&*status.state) => {
             let message = format!(
-                "only a run that has failed can be tried again, and this is {}",
+                "only a failed or canceled run can be retried, but this run is {}",
                 status.state
             );
             return Err(ApiStatus::bad_request(message));
         }
         "retry" => {
-            change.insert("retries".into(), (found.spec.retries + 1).into());
+            change.insert("retries".into(), (run.spec.retries + 1).into());
             change.insert("terminate".into(), false.into());
         }
         verb => drop(change.insert("archived".into(), (verb == "archive").into())),
     }
-    request.patch(RUN, &found.key, change.into()).await?;
+    request.patch(RUN, &run.key, change.into()).await?;
     Ok(json!({}))
 }

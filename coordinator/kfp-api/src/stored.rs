@@ -1,11 +1,11 @@
-//! The objects behind the API: found, made, changed and deleted as any others.
+//! Reads and writes the stored objects behind the API.
 
 use std::sync::Arc;
 
 use muster_apimachinery::{ApiStatus, StatusReason};
-use muster_apiserver::answer::driver_status;
+use muster_apiserver::response::driver_status;
 use muster_apiserver::{
-    Change, Deletion, Patch, Propagation, UnknownFields, Write, WriteOptions, refused,
+    Change, Deletion, Patch, Propagation, UnknownFields, Write, WriteOptions, write_error_status,
 };
 use muster_kinds::{Resource, rfc3339};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
@@ -17,10 +17,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::request::{Request, Result};
 
-/// What of a run a list can be sorted by. Pipelines are large, and only those on the page are read.
+/// The fields of a run's spec that lists need. It omits the pipeline, which is large and is read
+/// only for the rows on a page.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Listing {
+pub(super) struct RunSummary {
     pub(super) display_name: String,
     pub(super) description: String,
     pub(super) experiment: String,
@@ -30,13 +31,13 @@ pub(super) struct Listing {
     pub(super) retries: u32,
 }
 
-/// One kind of object, and what the API calls it.
+/// A kind of stored object that this API exposes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kind {
     pub(super) api_version: &'static str,
     pub(super) kind: &'static str,
-    /// As in messages.
-    pub(super) called: &'static str,
+    /// The name of the kind in error messages.
+    pub(super) noun: &'static str,
 }
 
 pub(super) const RUN: Kind = kind("muster.dev/v1", "PipelineRun", "run");
@@ -46,8 +47,8 @@ pub(super) const PIPELINE: Kind = kind("pipelines.kubeflow.org/v2beta1", "Pipeli
 pub(super) const VERSION: Kind =
     kind("pipelines.kubeflow.org/v2beta1", "PipelineVersion", "pipeline version");
 
-const fn kind(api_version: &'static str, kind: &'static str, called: &'static str) -> Kind {
-    Kind { api_version, kind, called }
+const fn kind(api_version: &'static str, kind: &'static str, noun: &'static str) -> Kind {
+    Kind { api_version, kind, noun }
 }
 
 impl Kind {
@@ -57,69 +58,69 @@ impl Kind {
     }
 }
 
-/// An object as it was found.
+/// A stored object whose spec is parsed as `S`.
 #[derive(Debug, Clone)]
-pub(super) struct Found<S> {
+pub(super) struct StoredObject<S> {
     pub(super) key: ObjectKey,
     pub(super) uid: String,
     pub(super) created: String,
     pub(super) spec: S,
-    /// As its controller has written it.
+    /// The status as JSON, as written by the object's controller.
     pub(super) status: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Stored<S> {
+struct Manifest<S> {
     spec: S,
 }
 
-/// What of an object nobody wants to see.
-pub(super) type Nothing = IgnoredAny;
+/// The spec type for callers that do not need the spec.
+pub(super) type IgnoredSpec = IgnoredAny;
 
-fn read<S: DeserializeOwned>(key: &ObjectKey, object: &Object) -> Option<Found<S>> {
-    let Stored { spec } = serde_json::from_str(&object.json).ok()?;
-    Some(Found {
+fn read<S: DeserializeOwned>(key: &ObjectKey, object: &Object) -> Option<StoredObject<S>> {
+    let Manifest { spec } = serde_json::from_str(&object.json).ok()?;
+    Some(StoredObject {
         key: key.clone(),
         uid: object.uid.0.clone(),
-        created: precisely(object.created),
+        created: rfc3339_millis(object.created),
         spec,
         status: object.status.clone(),
     })
 }
 
-/// With milliseconds: people start several runs within a second, and want them in their order.
-fn precisely(at: Timestamp) -> String {
+/// Formats a time with milliseconds, so that runs started within one second sort correctly.
+fn rfc3339_millis(at: Timestamp) -> String {
     let text = rfc3339(at);
     format!("{}.{:03}Z", text.trim_end_matches('Z'), at.0 % 1000)
 }
 
 impl Request<'_> {
-    /// The state that every write before is in.
+    /// Returns a snapshot that includes every acknowledged write.
     pub(super) async fn state(&self) -> Result<Arc<State>> {
         self.context.driver.snapshot().await.map_err(|error| driver_status(&error))
     }
 
-    /// All objects of a kind in a namespace.
-    pub(super) async fn all<S: DeserializeOwned>(
+    /// Lists the objects of a kind in a namespace, if the caller may.
+    pub(super) async fn list<S: DeserializeOwned>(
         &self,
         kind: Kind,
         namespace: &Namespace,
-    ) -> Result<Vec<Found<S>>> {
+    ) -> Result<Vec<StoredObject<S>>> {
         let resource = kind.resource()?;
         self.require(resource, "list", namespace, "")?;
         Ok(in_namespace(&*self.state().await?, kind, namespace)?.collect())
     }
 
-    /// The object with an id.
+    /// Finds an object by id, and requires permission for `verb` on it.
     pub(super) async fn find<S: DeserializeOwned>(
         &self,
         kind: Kind,
         verb: &str,
         id: &str,
-    ) -> Result<Found<S>> {
+    ) -> Result<StoredObject<S>> {
         let resource = kind.resource()?;
         let not_found = || {
-            let message = format!("there is no {} with the id {id}", kind.called);
+            let message = format!("there is no {} with the id {id}", kind.noun);
             ApiStatus::new(StatusReason::NotFound, message)
         };
         let state = self.state().await?;
@@ -133,8 +134,9 @@ impl Request<'_> {
         read(key, object).ok_or_else(not_found)
     }
 
-    /// Makes an object. `name` is its name, or what it begins with, if that ends with a dash. Answers its id.
-    pub(super) async fn make(
+    /// Creates an object and returns its id. A `name` that ends with a dash is the prefix of a
+    /// generated name.
+    pub(super) async fn create_named(
         &self,
         kind: Kind,
         namespace: &Namespace,
@@ -146,14 +148,14 @@ impl Request<'_> {
         self.create(kind, namespace, metadata, spec).await
     }
 
-    /// Makes an object that goes with another one.
-    pub(super) async fn make_owned<S>(
+    /// Creates an object that is owned by `owner` and deleted with it.
+    pub(super) async fn create_owned<S>(
         &self,
         kind: Kind,
         name: &str,
         spec: &Value,
         owner_kind: Kind,
-        owner: &Found<S>,
+        owner: &StoredObject<S>,
     ) -> Result<String> {
         let namespace = super::request::namespace(&owner.key.namespace)?;
         let owner = json!({
@@ -183,7 +185,7 @@ impl Request<'_> {
         self.write(kind, namespace, "", Change::Create(manifest)).await
     }
 
-    /// Changes fields of an object's specification.
+    /// Applies a merge patch to the spec of an object.
     pub(super) async fn patch(&self, kind: Kind, key: &ObjectKey, spec: Value) -> Result<()> {
         let namespace = super::request::namespace(&key.namespace)?;
         let patch = Change::Patch(Patch::Merge(json!({"spec": spec})));
@@ -209,15 +211,15 @@ impl Request<'_> {
             folder: String::new(),
         };
         let write = Write { resource, namespace: namespace.clone(), name: name.into(), change };
-        let called = write.place().1.unwrap_or_default().to_owned();
-        let done = self.context.writer.write(None, &[write], &options).await;
-        let done = done.map_err(|error| {
-            let mut status = refused(resource.info(), &called, error);
-            // Nobody has written a manifest: its fields are those of the pipeline.
+        let object_name = write.namespace_and_name().1.unwrap_or_default().to_owned();
+        let result = self.context.writer.write(None, &[write], &options).await;
+        let result = result.map_err(|error| {
+            let mut status = write_error_status(resource.info(), &object_name, error);
+            // The client sent no manifest, so report field paths without the `spec.` prefix.
             let causes = status.details.causes.iter();
-            let causes = causes.map(|one| {
-                let field = one.field.strip_prefix("spec.").unwrap_or(&one.field);
-                format!("{field}: {}", one.message)
+            let causes = causes.map(|cause| {
+                let field = cause.field.strip_prefix("spec.").unwrap_or(&cause.field);
+                format!("{field}: {}", cause.message)
             });
             let causes: Vec<String> = causes.collect();
             if !causes.is_empty() {
@@ -225,19 +227,19 @@ impl Request<'_> {
             }
             status
         })?;
-        let written = done.written.into_iter().next();
+        let written = result.written.into_iter().next();
         let written = written
             .ok_or_else(|| ApiStatus::new(StatusReason::InternalError, "nothing was written"))?;
         Ok(written.uid.0)
     }
 
-    /// Deletes an object, with what it owns.
+    /// Deletes an object and its dependents.
     pub(super) async fn delete(&self, kind: Kind, key: &ObjectKey) -> Result {
         self.delete_with(kind, key, Propagation::Background).await
     }
 
-    /// Deletes an object. What it owns stays.
-    pub(super) async fn delete_alone(&self, kind: Kind, key: &ObjectKey) -> Result {
+    /// Deletes an object and keeps its dependents.
+    pub(super) async fn delete_orphaning(&self, kind: Kind, key: &ObjectKey) -> Result {
         self.delete_with(kind, key, Propagation::Orphan).await
     }
 
@@ -254,30 +256,30 @@ impl Request<'_> {
             dry_run: false,
         };
         let deleted = self.context.writer.delete(None, &deletion).await;
-        deleted.map_err(|error| refused(resource.info(), &key.name, error))?;
+        deleted.map_err(|error| write_error_status(resource.info(), &key.name, error))?;
         Ok(json!({}))
     }
 }
 
-/// All objects of a kind in a namespace.
+/// Returns the objects of a kind in a namespace, without checking permissions.
 pub(super) fn in_namespace<S: DeserializeOwned>(
     state: &State,
     kind: Kind,
     namespace: &Namespace,
-) -> Result<impl Iterator<Item = Found<S>>> {
+) -> Result<impl Iterator<Item = StoredObject<S>>> {
     let objects = state.objects_in(&kind.resource()?.info().qualified(), namespace.as_str());
     Ok(objects.filter_map(|(key, object)| read(key, object)))
 }
 
-/// The name of the object for something that people call whatever they like: the same for the same.
-pub(super) fn object_name(called: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = called.chars().map(plain).take(40).collect();
+/// Derives a valid object name from an arbitrary display name, deterministically.
+pub(super) fn object_name(display_name: &str) -> String {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let name: String = display_name.chars().map(sanitize).take(40).collect();
     let name = name.trim_matches('-');
-    if name == called {
+    if name == display_name {
         return name.to_owned();
     }
-    let hash = format!("{:016x}", xxh3_64(called.as_bytes()));
+    let hash = format!("{:016x}", xxh3_64(display_name.as_bytes()));
     format!("{name}-{}", &hash[..8]).trim_start_matches('-').to_owned()
 }
 

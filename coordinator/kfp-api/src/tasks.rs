@@ -1,4 +1,4 @@
-//! The tasks of a run, as `run_details` has them.
+//! Renders the tasks of a run for `run_details`.
 
 use muster_controllers::RunProgress;
 use muster_kinds::rfc3339;
@@ -7,9 +7,9 @@ use muster_pipelines::{Attempt, StepId, TaskProgress, TaskState};
 use muster_state::State;
 use serde_json::{Map, Value, json};
 
-use super::experiments::put;
+use super::experiments::set_if_not_empty;
 
-/// One entry for each task, with those within loops and conditions.
+/// Returns one entry per task, including the tasks inside loops and conditions.
 pub(super) fn details(
     state: &State,
     key: &ObjectKey,
@@ -22,44 +22,48 @@ pub(super) fn details(
     tasks
         .iter()
         .map(|task| {
-            let children = tasks.iter().filter(|one| is_child(&task.path, &one.path));
+            let children = tasks.iter().filter(|child| is_child(&task.path, &child.path));
             let children: Vec<Value> = children
-                .map(|one| json!({"task_id": id(&one.path), "pod_name": one.name}))
+                .map(|child| json!({"task_id": id(&child.path), "pod_name": child.name}))
                 .collect();
-            let mut shown = json!({
+            let mut row = json!({
                 "run_id": run,
                 "task_id": id(&task.path),
                 "display_name": task.name,
-                "state": word(task.state),
+                "state": state_name(task.state),
             });
             if let Some(parent) = parent(&task.path) {
-                shown["parent_task_id"] = parent.into();
+                row["parent_task_id"] = parent.into();
             }
             if !children.is_empty() {
-                shown["child_tasks"] = children.into();
+                row["child_tasks"] = children.into();
             }
-            if let Some(why) = &task.error {
-                shown["error"] = json!({"code": 2, "message": why});
+            if let Some(message) = &task.error {
+                row["error"] = json!({"code": 2, "message": message});
             }
             for (name, artifacts) in
                 [("inputs", &task.inputs["artifacts"]), ("outputs", &json!(task.outputs.artifacts))]
             {
                 let ids = ids(artifacts);
                 if !ids.is_empty() {
-                    shown[name] = ids.into();
+                    row[name] = ids.into();
                 }
             }
             if let Some(times) = times(state, task) {
                 for (name, time) in times {
-                    put(&mut shown, name, &time);
+                    set_if_not_empty(&mut row, name, &time);
                 }
             }
-            put(&mut shown, "execution_id", task.step.as_ref().map_or("", |step| &step.0));
-            if shown["create_time"].is_null() {
+            set_if_not_empty(
+                &mut row,
+                "execution_id",
+                task.step.as_ref().map_or("", |step| &step.0),
+            );
+            if row["create_time"].is_null() {
                 let created = state.tables().objects.get(key).map(|run| rfc3339(run.created));
-                put(&mut shown, "create_time", &created.unwrap_or_default());
+                set_if_not_empty(&mut row, "create_time", &created.unwrap_or_default());
             }
-            shown
+            row
         })
         .collect()
 }
@@ -70,8 +74,8 @@ fn is_child(parent: &str, path: &str) -> bool {
     rest.is_some_and(|rest| !rest.contains('/'))
 }
 
-/// Upstream's word: it has none for results from earlier runs.
-fn word(state: TaskState) -> &'static str {
+/// Returns the upstream name of a state. Upstream has none for cached results.
+fn state_name(state: TaskState) -> &'static str {
     match state {
         TaskState::Pending => "PENDING",
         TaskState::Running => "RUNNING",
@@ -83,16 +87,16 @@ fn word(state: TaskState) -> &'static str {
 }
 
 fn ids(artifacts: &Value) -> Map<String, Value> {
-    let all = artifacts.as_object().into_iter().flatten();
-    let all = all.map(|(name, list)| {
+    let entries = artifacts.as_object().into_iter().flatten();
+    let entries = entries.map(|(name, list)| {
         let ids: Vec<&Value> =
-            list.as_array().into_iter().flatten().map(|one| &one["id"]).collect();
+            list.as_array().into_iter().flatten().map(|artifact| &artifact["id"]).collect();
         (name.clone(), json!({"artifact_ids": ids}))
     });
-    all.collect()
+    entries.collect()
 }
 
-/// When the job of a step was made, began and ended.
+/// Returns when the job of a step was created, started and completed.
 fn times(state: &State, task: &TaskProgress) -> Option<[(&'static str, String); 3]> {
     if task.state == TaskState::Cached {
         return None;

@@ -14,53 +14,54 @@ use muster_pipelines::Pipeline;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::experiments::put;
-use super::listing::{Listed, page};
-use super::package::{self, packed};
+use super::experiments::set_if_not_empty;
+use super::listing::{ListSchema, page};
+use super::package::{self, combine_specs};
 use super::request::{Request, Result, field, text};
-use super::stored::{Found, Nothing, PIPELINE, VERSION, object_name};
+use super::stored::{IgnoredSpec, PIPELINE, StoredObject, VERSION, object_name};
 
-const PIPELINES: Listed = Listed {
+const PIPELINES: ListSchema = ListSchema {
     key: "pipelines",
     id: "pipeline_id",
     fields: &["name", "display_name", "description", "created_at", "namespace"],
 };
 
-const VERSIONS: Listed = Listed {
+const VERSIONS: ListSchema = ListSchema {
     key: "pipeline_versions",
     id: "pipeline_version_id",
     fields: &["name", "display_name", "description", "created_at"],
 };
 
-/// What pipelines and versions say of themselves.
+/// The descriptive fields in the spec of a pipeline or a version.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Described {
+struct PipelineInfo {
     display_name: String,
     description: String,
     tags: Map<String, Value>,
-    /// Only versions have one.
+    /// Set only for versions.
     pipeline_name: String,
     #[serde(rename = "codeSourceURL")]
     code_source_url: String,
 }
 
-/// What somebody wants to call something.
-struct Wanted {
+/// The names, description and tags requested for a new pipeline or version.
+struct RequestedInfo {
     name: String,
     display_name: String,
     description: String,
     tags: Value,
 }
 
-impl Wanted {
-    /// What the query of an upload says. Without a name it is called as the pipeline itself.
-    fn uploaded(request: &Request<'_>, package: &Package) -> Result<Self> {
+impl RequestedInfo {
+    /// Reads the query of an upload. The name defaults to that of the compiled pipeline.
+    fn from_upload(request: &Request<'_>, package: &Package) -> Result<Self> {
         let given = |name: &str| request.query.get(name).unwrap_or_default().to_owned();
         let tags = match &*given("tags") {
             "" => Value::Null,
-            tags => serde_json::from_str(tags)
-                .map_err(|error| ApiStatus::bad_request(format!("tags are no JSON: {error}")))?,
+            tags => serde_json::from_str(tags).map_err(|error| {
+                ApiStatus::bad_request(format!("tags are not valid JSON: {error}"))
+            })?,
         };
         let info = field(&package.pipeline, "pipeline_info");
         let name = Some(given("name")).filter(|name| !name.is_empty());
@@ -70,11 +71,11 @@ impl Wanted {
             description: given("description"),
             tags,
         }
-        .checked()
+        .validate()
     }
 
-    /// What the body of a request says.
-    fn described(body: &Value) -> Result<Self> {
+    /// Reads the JSON body of a request.
+    fn from_body(body: &Value) -> Result<Self> {
         let (name, display_name) = (text(body, "name"), text(body, "display_name"));
         Self {
             name: if name.is_empty() { display_name.clone() } else { name },
@@ -82,32 +83,33 @@ impl Wanted {
             description: text(body, "description"),
             tags: body["tags"].clone(),
         }
-        .checked()
+        .validate()
     }
 
-    fn checked(self) -> Result<Self> {
+    fn validate(self) -> Result<Self> {
         for (field, text) in [("name", &self.name), ("display_name", &self.display_name)] {
             if text.chars().count() > 128 || (field == "name" && text.is_empty()) {
                 return Err(ApiStatus::bad_request(format!(
-                    "{field} has to have 1 to 128 characters"
+                    "{field} must have 1 to 128 characters"
                 )));
             }
         }
         let tags = self.tags.as_object();
-        let are_tags =
+        let are_tags_valid =
             tags.is_none_or(|tags| tags.len() <= 20 && tags.values().all(Value::is_string));
-        if !are_tags || !(self.tags.is_null() || self.tags.is_object()) {
+        if !are_tags_valid || !(self.tags.is_null() || self.tags.is_object()) {
             return Err(ApiStatus::bad_request(
-                "tags have to be at most 20 names with a text for each",
+                "tags must be an object with at most 20 string values",
             ));
         }
         Ok(self)
     }
 
     fn spec(&self) -> Value {
-        let called = if self.display_name.is_empty() { &self.name } else { &self.display_name };
-        let mut spec = json!({"displayName": called});
-        put(&mut spec, "description", &self.description);
+        let display_name =
+            if self.display_name.is_empty() { &self.name } else { &self.display_name };
+        let mut spec = json!({"displayName": display_name});
+        set_if_not_empty(&mut spec, "description", &self.description);
         if self.tags.is_object() {
             spec["tags"] = self.tags.clone();
         }
@@ -115,48 +117,49 @@ impl Wanted {
     }
 }
 
-fn shown(found: &Found<Described>) -> Value {
-    let called = &found.spec.display_name;
-    // Kubernetes' names have fewer letters than those here.
-    let is_name = called.is_empty() || object_name(called) != found.key.name;
-    let mut shown = json!({
+fn render(found: &StoredObject<PipelineInfo>) -> Value {
+    let display_name = &found.spec.display_name;
+    // Object names allow fewer characters, so report the display name if the object name was
+    // derived from it.
+    let use_object_name = display_name.is_empty() || object_name(display_name) != found.key.name;
+    let mut row = json!({
         "pipeline_id": found.uid,
-        "name": if is_name { &found.key.name } else { called },
-        "display_name": if called.is_empty() { &found.key.name } else { called },
+        "name": if use_object_name { &found.key.name } else { display_name },
+        "display_name": if display_name.is_empty() { &found.key.name } else { display_name },
         "created_at": found.created,
         "namespace": found.key.namespace,
     });
-    put(&mut shown, "description", &found.spec.description);
+    set_if_not_empty(&mut row, "description", &found.spec.description);
     if !found.spec.tags.is_empty() {
-        shown["tags"] = found.spec.tags.clone().into();
+        row["tags"] = found.spec.tags.clone().into();
     }
-    shown
+    row
 }
 
-fn shown_version(found: &Found<Described>, pipeline: &str) -> Value {
-    let mut shown = shown(found);
-    shown["pipeline_id"] = pipeline.into();
-    shown["pipeline_version_id"] = found.uid.clone().into();
-    shown["name"] = shown["display_name"].clone();
-    put(&mut shown, "code_source_url", &found.spec.code_source_url);
-    if let Some(shown) = shown.as_object_mut() {
-        shown.remove("namespace");
+fn render_version(found: &StoredObject<PipelineInfo>, pipeline: &str) -> Value {
+    let mut row = render(found);
+    row["pipeline_id"] = pipeline.into();
+    row["pipeline_version_id"] = found.uid.clone().into();
+    row["name"] = row["display_name"].clone();
+    set_if_not_empty(&mut row, "code_source_url", &found.spec.code_source_url);
+    if let Some(row) = row.as_object_mut() {
+        row.remove("namespace");
     }
-    shown
+    row
 }
 
-/// The file that was sent.
-async fn uploaded(request: &Request<'_>) -> Result<Package> {
-    let bad = |error: multer::Error| {
+/// Reads and validates the package in a multipart upload.
+async fn read_upload(request: &Request<'_>) -> Result<Package> {
+    let invalid_upload = |error: multer::Error| {
         ApiStatus::bad_request(format!("the upload cannot be read: {error}"))
     };
     let content = request.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let boundary = multer::parse_boundary(content.unwrap_or_default()).map_err(bad)?;
+    let boundary = multer::parse_boundary(content.unwrap_or_default()).map_err(invalid_upload)?;
     let body = Bytes::copy_from_slice(&request.bytes);
     let mut parts = Multipart::new(stream::once(async { Ok::<_, Infallible>(body) }), boundary);
-    while let Some(part) = parts.next_field().await.map_err(bad)? {
+    while let Some(part) = parts.next_field().await.map_err(invalid_upload)? {
         if part.name() == Some("uploadfile") {
-            let bytes = part.bytes().await.map_err(bad)?;
+            let bytes = part.bytes().await.map_err(invalid_upload)?;
             let package =
                 tokio::task::spawn_blocking(move || package::read(&bytes)).await.map_err(
                     |error| ApiStatus::new(StatusReason::InternalError, error.to_string()),
@@ -170,76 +173,81 @@ async fn uploaded(request: &Request<'_>) -> Result<Package> {
 }
 
 pub(super) async fn upload(request: &Request<'_>) -> Result {
-    let package = uploaded(request).await?;
-    let wanted = Wanted::uploaded(request, &package)?;
-    let id = make(request, &request.namespace()?, &wanted).await?;
-    let pipeline = request.find::<Described>(PIPELINE, "get", &id).await?;
-    add(request, &pipeline, &wanted, package).await?;
-    Ok(shown(&pipeline))
+    let package = read_upload(request).await?;
+    let info = RequestedInfo::from_upload(request, &package)?;
+    let id = create_pipeline(request, &request.namespace()?, &info).await?;
+    let pipeline = request.find::<PipelineInfo>(PIPELINE, "get", &id).await?;
+    add_version(request, &pipeline, &info, package).await?;
+    Ok(render(&pipeline))
 }
 
 pub(super) async fn upload_version(request: &Request<'_>) -> Result {
-    let package = uploaded(request).await?;
-    let wanted = Wanted::uploaded(request, &package)?;
+    let package = read_upload(request).await?;
+    let info = RequestedInfo::from_upload(request, &package)?;
     let id = request.query.get("pipelineid").unwrap_or_default();
-    let pipeline = request.find::<Described>(PIPELINE, "get", id).await?;
-    let id = add(request, &pipeline, &wanted, package).await?;
+    let pipeline = request.find::<PipelineInfo>(PIPELINE, "get", id).await?;
+    let id = add_version(request, &pipeline, &info, package).await?;
     version(request, &pipeline.uid, &id).await
 }
 
-async fn make(request: &Request<'_>, namespace: &Namespace, wanted: &Wanted) -> Result<String> {
-    request.make(PIPELINE, namespace, &object_name(&wanted.name), &wanted.spec()).await
+async fn create_pipeline(
+    request: &Request<'_>,
+    namespace: &Namespace,
+    info: &RequestedInfo,
+) -> Result<String> {
+    request.create_named(PIPELINE, namespace, &object_name(&info.name), &info.spec()).await
 }
 
 /// Adds a version to a pipeline.
-async fn add(
+async fn add_version(
     request: &Request<'_>,
-    pipeline: &Found<Described>,
-    wanted: &Wanted,
+    pipeline: &StoredObject<PipelineInfo>,
+    info: &RequestedInfo,
     package: Package,
 ) -> Result<String> {
-    let mut spec = wanted.spec();
+    let mut spec = info.spec();
     spec["pipelineName"] = pipeline.key.name.clone().into();
     spec["pipelineSpec"] = package.pipeline;
     if package.platform.is_object() {
         spec["platformSpec"] = package.platform;
     }
-    // No other pipeline has a version of this name: none has a space in its own.
-    let name = object_name(&format!("{} {}", pipeline.key.name, wanted.name));
-    request.make_owned(VERSION, &name, &spec, PIPELINE, pipeline).await
+    // The space keeps the name unique across pipelines, because the object name of a pipeline
+    // cannot contain one.
+    let name = object_name(&format!("{} {}", pipeline.key.name, info.name));
+    request.create_owned(VERSION, &name, &spec, PIPELINE, pipeline).await
 }
 
 pub(super) async fn create(request: &Request<'_>) -> Result {
     let body = request.body()?;
-    let wanted = Wanted::described(&body)?;
+    let info = RequestedInfo::from_body(&body)?;
     let namespace = match &*text(&body, "namespace") {
         "" => request.namespace()?,
         name => super::request::namespace(name)?,
     };
-    let id = make(request, &namespace, &wanted).await?;
+    let id = create_pipeline(request, &namespace, &info).await?;
     get(request, &id).await
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
-    let all = request.all::<Described>(PIPELINE, &request.namespace()?).await?;
-    page(&PIPELINES, all.iter().map(shown).collect(), &request.query, |row| row)
+    let objects = request.list::<PipelineInfo>(PIPELINE, &request.namespace()?).await?;
+    page(&PIPELINES, objects.iter().map(render).collect(), &request.query, |row| row)
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    Ok(shown(&request.find(PIPELINE, "get", id).await?))
+    Ok(render(&request.find(PIPELINE, "get", id).await?))
 }
 
-pub(super) async fn named(request: &Request<'_>, name: &str) -> Result {
-    let all = request.all::<Described>(PIPELINE, &request.namespace()?).await?;
-    let found = all.iter().find(|one| one.key.name == object_name(name));
-    found.map(shown).ok_or_else(|| {
+pub(super) async fn get_by_name(request: &Request<'_>, name: &str) -> Result {
+    let objects = request.list::<PipelineInfo>(PIPELINE, &request.namespace()?).await?;
+    let found = objects.iter().find(|pipeline| pipeline.key.name == object_name(name));
+    found.map(render).ok_or_else(|| {
         ApiStatus::new(StatusReason::NotFound, format!("there is no pipeline with the name {name}"))
     })
 }
 
 pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<Nothing>(PIPELINE, "delete", id).await?;
-    let versions = its_versions(request, &found).await?;
+    let found = request.find::<IgnoredSpec>(PIPELINE, "delete", id).await?;
+    let versions = versions_of(request, &found).await?;
     let cascades = request.query.get("cascade").is_some_and(|value| value == "true");
     if !versions.is_empty() && !cascades {
         let message = format!(
@@ -251,20 +259,20 @@ pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
     request.delete(PIPELINE, &found.key).await
 }
 
-async fn its_versions<S>(
+async fn versions_of<S>(
     request: &Request<'_>,
-    pipeline: &Found<S>,
-) -> Result<Vec<Found<Described>>> {
+    pipeline: &StoredObject<S>,
+) -> Result<Vec<StoredObject<PipelineInfo>>> {
     let namespace = super::request::namespace(&pipeline.key.namespace)?;
-    let mut all = request.all::<Described>(VERSION, &namespace).await?;
-    all.retain(|version| version.spec.pipeline_name == pipeline.key.name);
-    Ok(all)
+    let mut objects = request.list::<PipelineInfo>(VERSION, &namespace).await?;
+    objects.retain(|version| version.spec.pipeline_name == pipeline.key.name);
+    Ok(objects)
 }
 
 pub(super) async fn versions(request: &Request<'_>, id: &str) -> Result {
-    let pipeline = request.find::<Nothing>(PIPELINE, "get", id).await?;
-    let all = its_versions(request, &pipeline).await?;
-    let rows = all.iter().map(|version| shown_version(version, id)).collect();
+    let pipeline = request.find::<IgnoredSpec>(PIPELINE, "get", id).await?;
+    let objects = versions_of(request, &pipeline).await?;
+    let rows = objects.iter().map(|version| render_version(version, id)).collect();
     let state = request.state().await?;
     page(&VERSIONS, rows, &request.query, |mut row| {
         let reference = VersionReference {
@@ -272,48 +280,50 @@ pub(super) async fn versions(request: &Request<'_>, id: &str) -> Result {
             pipeline_version_id: text(&row, "pipeline_version_id"),
         };
         if let Some(version) = pipeline_version(&state, &reference) {
-            row["pipeline_spec"] = packed(version.spec.pipeline_spec, version.spec.platform_spec);
+            row["pipeline_spec"] =
+                combine_specs(version.spec.pipeline_spec, version.spec.platform_spec);
         }
         row
     })
 }
 
 pub(super) async fn version(request: &Request<'_>, pipeline: &str, id: &str) -> Result {
-    let found = request.find::<Described>(VERSION, "get", id).await?;
-    let mut shown = shown_version(&found, pipeline);
-    let version = referred(request, pipeline, id).await?;
-    shown["pipeline_spec"] = packed(version.spec.pipeline_spec, version.spec.platform_spec);
-    Ok(shown)
+    let found = request.find::<PipelineInfo>(VERSION, "get", id).await?;
+    let mut row = render_version(&found, pipeline);
+    let version = resolve_version(request, pipeline, id).await?;
+    row["pipeline_spec"] = combine_specs(version.spec.pipeline_spec, version.spec.platform_spec);
+    Ok(row)
 }
 
 /// Adds a version that is sent as JSON.
 pub(super) async fn create_version(request: &Request<'_>, id: &str) -> Result {
-    let pipeline = request.find::<Described>(PIPELINE, "get", id).await?;
+    let pipeline = request.find::<PipelineInfo>(PIPELINE, "get", id).await?;
     let body = request.body()?;
     let given = field(&body, "pipeline_spec");
     if !given.is_object() {
         let message =
-            "pipeline_spec is missing; nothing is fetched from a package_url: upload the file";
+            "pipeline_spec is missing; package_url is not supported, so upload the file instead";
         return Err(ApiStatus::bad_request(message));
     }
-    let whole = field(given, "pipeline_spec");
-    let package = match whole.is_object() {
+    let nested = field(given, "pipeline_spec");
+    let package = match nested.is_object() {
         true => {
-            Package { pipeline: whole.clone(), platform: field(given, "platform_spec").clone() }
+            Package { pipeline: nested.clone(), platform: field(given, "platform_spec").clone() }
         }
         false => Package { pipeline: given.clone(), platform: Value::Null },
     };
-    let id = add(request, &pipeline, &Wanted::described(&body)?, package).await?;
+    let id = add_version(request, &pipeline, &RequestedInfo::from_body(&body)?, package).await?;
     version(request, &pipeline.uid, &id).await
 }
 
 pub(super) async fn delete_version(request: &Request<'_>, id: &str) -> Result {
-    let found = request.find::<Nothing>(VERSION, "delete", id).await?;
+    let found = request.find::<IgnoredSpec>(VERSION, "delete", id).await?;
     request.delete(VERSION, &found.key).await
 }
 
-/// The version that a run is to be of; the newest one if it names none.
-pub(super) async fn referred(
+/// Returns the version that a run refers to, or the pipeline's latest version if `version`
+/// is empty.
+pub(super) async fn resolve_version(
     request: &Request<'_>,
     pipeline: &str,
     version: &str,
@@ -327,6 +337,6 @@ pub(super) async fn referred(
         };
         ApiStatus::new(StatusReason::NotFound, message)
     })?;
-    request.find::<Nothing>(VERSION, "get", &found.id.0).await?;
+    request.find::<IgnoredSpec>(VERSION, "get", &found.id.0).await?;
     Ok(found)
 }
