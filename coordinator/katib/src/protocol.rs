@@ -1,4 +1,4 @@
-//! Katib's requests for suggestions, as Muster's search algorithms understand them.
+//! Converts between Katib's suggestion messages and Muster's search algorithms.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -11,13 +11,13 @@ use muster_tuning::{
 };
 use tonic::Status;
 
-/// The search of an experiment, or all that is wrong with it.
+/// Builds the search for an experiment, or returns a status that lists all its problems.
 pub(crate) fn search(experiment: &wire::Experiment) -> Result<Search, Status> {
     let spec = experiment.spec.clone().unwrap_or_default();
-    Search::new(&description(spec)).map_err(|problems| refusal(&problems))
+    Search::new(&description(spec)).map_err(|problems| invalid_argument(&problems))
 }
 
-pub(crate) fn refusal(problems: &[muster_tuning::Problem]) -> Status {
+pub(crate) fn invalid_argument(problems: &[muster_tuning::Problem]) -> Status {
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     Status::invalid_argument(problems.join("; "))
 }
@@ -29,26 +29,32 @@ pub(crate) fn suggest(
     let search = search(&experiment)?;
     let objective = experiment.spec.and_then(|spec| spec.objective).unwrap_or_default();
     let mut trials = request.trials;
-    // The order of their creation. Those that have not begun yet are the last.
-    let begun = |trial: &wire::Trial| trial.status.as_ref().map(|status| status.start_time.clone());
+    // Sort by start time, with the trials that have not started last.
+    let start_time =
+        |trial: &wire::Trial| trial.status.as_ref().map(|status| status.start_time.clone());
     trials.sort_by_key(|trial| {
-        let begun = begun(trial).unwrap_or_default();
-        (begun.is_empty(), begun)
+        let start_time = start_time(trial).unwrap_or_default();
+        (start_time.is_empty(), start_time)
     });
-    let trials: Vec<Trial> =
-        trials.into_iter().map(|one| trial(one, &objective.objective_metric_name)).collect();
+    let trials: Vec<Trial> = trials
+        .into_iter()
+        .map(|message| trial(message, &objective.objective_metric_name))
+        .collect();
     let mut seed = DefaultHasher::new();
     experiment.name.hash(&mut seed);
     let count = usize::try_from(request.current_request_number).unwrap_or_default();
     let suggestions = search.suggest(seed.finish(), &trials, count).trials;
-    let assignments = suggestions.into_iter().map(|one| ParameterAssignments {
-        assignments: one
+    let assignments = suggestions.into_iter().map(|suggestion| ParameterAssignments {
+        assignments: suggestion
             .assignments
             .into_iter()
             .map(|(name, value)| wire::ParameterAssignment { name, value })
             .collect(),
-        trial_name: one.name.map(|end| format!("{}-{end}", experiment.name)).unwrap_or_default(),
-        labels: one.labels.into_iter().collect(),
+        trial_name: suggestion
+            .name
+            .map(|suffix| format!("{}-{suffix}", experiment.name))
+            .unwrap_or_default(),
+        labels: suggestion.labels.into_iter().collect(),
     });
     let parameter_assignments = assignments.collect();
     Ok(wire::GetSuggestionsReply { parameter_assignments, ..Default::default() })
@@ -69,7 +75,7 @@ fn trial(trial: wire::Trial, objective: &str) -> Trial {
     let assignments = spec.parameter_assignments.unwrap_or_default().assignments;
     Trial {
         name: trial.name,
-        assignments: assignments.into_iter().map(|one| (one.name, one.value)).collect(),
+        assignments: assignments.into_iter().map(|pair| (pair.name, pair.value)).collect(),
         labels: spec.labels.into_iter().collect(),
         outcome,
     }
@@ -82,11 +88,11 @@ fn description(spec: wire::ExperimentSpec) -> Description {
     };
     let algorithm = spec.algorithm.unwrap_or_default();
     let settings = algorithm.algorithm_settings.into_iter();
-    let all =
+    let convert_parameters =
         |parameters: Vec<wire::ParameterSpec>| parameters.into_iter().map(parameter).collect();
-    let operation = |one: wire::Operation| Operation {
-        kind: one.operation_type,
-        parameters: all(one.parameter_specs.unwrap_or_default().parameters),
+    let operation = |operation: wire::Operation| Operation {
+        kind: operation.operation_type,
+        parameters: convert_parameters(operation.parameter_specs.unwrap_or_default().parameters),
     };
     let count = |count: i32| u32::try_from(count).unwrap_or_default();
     let architecture = spec.nas_config.map(|nas| {
@@ -106,11 +112,11 @@ fn description(spec: wire::ExperimentSpec) -> Description {
     });
     Description {
         algorithm: algorithm.algorithm_name,
-        settings: settings.map(|one| Setting::new(one.name, one.value)).collect(),
+        settings: settings.map(|setting| Setting::new(setting.name, setting.value)).collect(),
         goal,
-        parameters: all(spec.parameter_specs.unwrap_or_default().parameters),
+        parameters: convert_parameters(spec.parameter_specs.unwrap_or_default().parameters),
         architecture,
-        max_trials: u64::try_from(spec.max_trial_count).ok().filter(|most| *most > 0),
+        max_trials: u64::try_from(spec.max_trial_count).ok().filter(|max| *max > 0),
     }
 }
 

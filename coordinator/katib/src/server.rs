@@ -17,7 +17,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 use crate::protocol;
-use crate::stopping::Rules;
+use crate::stopping::EarlyStoppingService;
 
 /// The service name in Katib's health checks.
 const HEALTH_SERVICE_NAME: &str = "manager.v1beta1.Suggestion";
@@ -38,24 +38,27 @@ pub async fn serve(
     health.set_service_status(HEALTH_SERVICE_NAME, tonic_health::ServingStatus::Serving).await;
     Server::builder()
         .add_service(health_service)
-        .add_service(SuggestionServer::new(Algorithms))
-        .add_optional_service(metrics.is_some().then(|| EarlyStoppingServer::new(Rules)))
+        .add_service(SuggestionServer::new(SuggestionService))
+        .add_optional_service(
+            metrics.is_some().then(|| EarlyStoppingServer::new(EarlyStoppingService)),
+        )
         .add_optional_service(metrics.map(DbManagerServer::new))
         .serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown)
         .await
 }
 
-/// Muster's search algorithms. They follow from what each request says; nothing is kept.
-struct Algorithms;
+/// The `Suggestion` service with Muster's search algorithms. It is stateless: each request carries
+/// all trials.
+struct SuggestionService;
 
 #[tonic::async_trait]
-impl Suggestion for Algorithms {
+impl Suggestion for SuggestionService {
     async fn get_suggestions(
         &self,
         request: Request<GetSuggestionsRequest>,
     ) -> Result<Response<GetSuggestionsReply>, Status> {
         let request = request.into_inner();
-        // Models take a while.
+        // Fitting a model can take a while.
         let suggested = tokio::task::spawn_blocking(move || protocol::suggest(request)).await;
         suggested.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
@@ -130,6 +133,8 @@ impl DbManager for TrialMetrics {
         &self,
         _: Request<DeleteObservationLogRequest>,
     ) -> Result<Response<DeleteObservationLogReply>, Status> {
-        Err(Status::permission_denied("the metrics of a trial go with the trial; delete that"))
+        Err(Status::permission_denied(
+            "metrics are deleted with their trial; delete the trial instead",
+        ))
     }
 }

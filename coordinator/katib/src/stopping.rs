@@ -11,32 +11,36 @@ use muster_tuning::{Goal, Setting};
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 
-use crate::protocol::refusal;
+use crate::protocol::invalid_argument;
 
-/// The bound follows from so many trials, the last ones.
-const MOST: usize = 100;
-/// How long the `DBManager` may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The bound is computed from at most this many of the latest trials.
+const MAX_TRIALS: usize = 100;
+/// Timeout for connecting to and calling the `DBManager`.
+const DB_MANAGER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// It keeps nothing: it reads the metrics of trials where each request says.
-pub(crate) struct Rules;
+/// A stateless service that reads the metrics of trials from the address in each request.
+pub(crate) struct EarlyStoppingService;
 
-fn read(spec: Option<wire::EarlyStoppingSpec>) -> Result<Stopping, Status> {
+fn parse_spec(spec: Option<wire::EarlyStoppingSpec>) -> Result<Stopping, Status> {
     let spec = spec.unwrap_or_default();
-    let settings = spec.algorithm_settings.into_iter().map(|one| Setting::new(one.name, one.value));
-    Stopping::new(&spec.algorithm_name, &settings.collect::<Vec<_>>()).map_err(|all| refusal(&all))
+    let settings = spec
+        .algorithm_settings
+        .into_iter()
+        .map(|setting| Setting::new(setting.name, setting.value));
+    Stopping::new(&spec.algorithm_name, &settings.collect::<Vec<_>>())
+        .map_err(|problems| invalid_argument(&problems))
 }
 
 #[tonic::async_trait]
-impl EarlyStopping for Rules {
+impl EarlyStopping for EarlyStoppingService {
     async fn get_early_stopping_rules(
         &self,
         request: Request<wire::GetEarlyStoppingRulesRequest>,
     ) -> Result<Response<wire::GetEarlyStoppingRulesReply>, Status> {
         let request = request.into_inner();
-        let spec = request.experiment.and_then(|one| one.spec).unwrap_or_default();
+        let spec = request.experiment.and_then(|experiment| experiment.spec).unwrap_or_default();
         let (stopping, objective) =
-            (read(spec.early_stopping)?, spec.objective.unwrap_or_default());
+            (parse_spec(spec.early_stopping)?, spec.objective.unwrap_or_default());
         let (goal, comparison) = match objective.r#type() {
             wire::ObjectiveType::Maximize => (Goal::Maximize, wire::ComparisonType::Less),
             _ => (Goal::Minimize, wire::ComparisonType::Greater),
@@ -45,34 +49,37 @@ impl EarlyStopping for Rules {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| Status::invalid_argument("db_manager_address must be HOST:PORT"))?;
         let mut metrics = DbManagerClient::new(
-            endpoint.connect_timeout(PATIENCE).timeout(PATIENCE).connect_lazy(),
+            endpoint.connect_timeout(DB_MANAGER_TIMEOUT).timeout(DB_MANAGER_TIMEOUT).connect_lazy(),
         );
         let trials = request
             .trials
             .into_iter()
-            .map(|one| (one.name, one.status.unwrap_or_default().condition()));
-        let ended =
-            trials.filter(|(_, how)| [Condition::Succeeded, Condition::Earlystopped].contains(how));
-        let mut all = Vec::new();
-        for (trial_name, how) in ended.rev().take(MOST) {
-            let asked = wire::GetObservationLogRequest {
+            .map(|trial| (trial.name, trial.status.unwrap_or_default().condition()));
+        let ended = trials.filter(|(_, condition)| {
+            [Condition::Succeeded, Condition::Earlystopped].contains(condition)
+        });
+        let mut histories = Vec::new();
+        for (trial_name, condition) in ended.rev().take(MAX_TRIALS) {
+            let log_request = wire::GetObservationLogRequest {
                 trial_name,
                 metric_name: name.clone(),
                 ..Default::default()
             };
-            let log = metrics.get_observation_log(asked).await;
+            let log = metrics.get_observation_log(log_request).await;
             let log = log.map_err(|_| {
-                Status::unavailable(format!("no metrics are to be had at {address}"))
+                Status::unavailable(format!("cannot read metrics from the DBManager at {address}"))
             })?;
             let log = log.into_inner().observation_log.unwrap_or_default().metric_logs;
-            let values = log.into_iter().filter_map(|one| one.metric?.value.trim().parse().ok());
+            let values =
+                log.into_iter().filter_map(|entry| entry.metric?.value.trim().parse().ok());
             let reports: Vec<_> =
                 (1..).zip(values).map(|(number, value)| Report { number, value }).collect();
-            all.push((reports, how));
+            histories.push((reports, condition));
         }
-        let curves = all
-            .iter()
-            .map(|(reports, how)| Curve { reports, is_complete: *how == Condition::Succeeded });
+        let curves = histories.iter().map(|(reports, condition)| Curve {
+            reports,
+            is_complete: *condition == Condition::Succeeded,
+        });
         let rule = stopping.first_bound(goal, &curves.collect::<Vec<_>>()).map(|bound| {
             wire::EarlyStoppingRule {
                 name,
@@ -96,7 +103,7 @@ impl EarlyStopping for Rules {
         &self,
         request: Request<wire::ValidateEarlyStoppingSettingsRequest>,
     ) -> Result<Response<wire::ValidateEarlyStoppingSettingsReply>, Status> {
-        read(request.into_inner().early_stopping)?;
+        parse_spec(request.into_inner().early_stopping)?;
         Ok(Response::new(wire::ValidateEarlyStoppingSettingsReply {}))
     }
 }

@@ -11,7 +11,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn all(list: &Value) -> impl Iterator<Item = &Value> {
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
@@ -19,7 +19,7 @@ fn count(value: &Value) -> i32 {
     value.as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or_default()
 }
 
-/// An experiment and its trials, as services are told of them.
+/// Builds the request that describes an experiment and its trials to a service.
 pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSuggestionsRequest> {
     let objects = &state.tables().objects;
     let experiment = objects.get(key)?;
@@ -34,35 +34,35 @@ pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSugges
         .filter(|key| key.resource == TRIALS)
         .filter_map(|key| Some((objects.get(key)?, key)))
         .collect();
-    // Uids begin with the number of the trial.
-    trials.sort_by(|(one, _), (other, _)| one.uid.cmp(&other.uid));
+    // Uids begin with the trial number, so this sorts by creation order.
+    trials.sort_by(|(left, _), (right, _)| left.uid.cmp(&right.uid));
     let total = status["memory"]["started"].as_u64().unwrap_or_default() as usize;
-    let wanted = Experiments::wanted(state, key);
+    let requested = Experiments::wanted(state, key);
     let number = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let trials = trials.into_iter().filter_map(|(object, key)| trial(&key.name, object, spec));
     Some(wire::GetSuggestionsRequest {
         experiment: Some(wire::Experiment {
             name: key.name.clone(),
-            spec: Some(specification(spec, &status["memory"]["settings"])),
+            spec: Some(experiment_spec(spec, &status["memory"]["settings"])),
         }),
         trials: trials.collect(),
-        current_request_number: number(wanted),
-        total_request_number: number(total + wanted),
+        current_request_number: number(requested),
+        total_request_number: number(total + requested),
     })
 }
 
-fn specification(spec: &Value, remembered: &Value) -> wire::ExperimentSpec {
+fn experiment_spec(spec: &Value, saved_settings: &Value) -> wire::ExperimentSpec {
     let algorithm = &spec["algorithm"];
-    // What the service gave back wins over what the experiment says.
+    // Settings returned by the service override those in the experiment.
     let mut settings: Vec<wire::AlgorithmSetting> = Vec::new();
-    for one in all(&algorithm["algorithmSettings"]).chain(all(remembered)) {
-        let (name, value) = (text(&one["name"]), text(&one["value"]));
-        match settings.iter_mut().find(|known| known.name == name) {
-            Some(known) => known.value = value,
+    for setting in items(&algorithm["algorithmSettings"]).chain(items(saved_settings)) {
+        let (name, value) = (text(&setting["name"]), text(&setting["value"]));
+        match settings.iter_mut().find(|existing| existing.name == name) {
+            Some(existing) => existing.value = value,
             None => settings.push(wire::AlgorithmSetting { name, value }),
         }
     }
-    let parameters = all(&spec["parameters"]).map(parameter).collect();
+    let parameters = items(&spec["parameters"]).map(parameter).collect();
     let nas = &spec["nasConfig"];
     wire::ExperimentSpec {
         parameter_specs: Some(wire::experiment_spec::ParameterSpecs { parameters }),
@@ -73,31 +73,31 @@ fn specification(spec: &Value, remembered: &Value) -> wire::ExperimentSpec {
         }),
         early_stopping: spec.get("earlyStopping").map(|stopping| wire::EarlyStoppingSpec {
             algorithm_name: text(&stopping["algorithmName"]),
-            algorithm_settings: all(&stopping["algorithmSettings"])
-                .map(|one| wire::EarlyStoppingSetting {
-                    name: text(&one["name"]),
-                    value: text(&one["value"]),
+            algorithm_settings: items(&stopping["algorithmSettings"])
+                .map(|setting| wire::EarlyStoppingSetting {
+                    name: text(&setting["name"]),
+                    value: text(&setting["value"]),
                 })
                 .collect(),
         }),
         parallel_trial_count: count(&spec["parallelTrialCount"]),
         max_trial_count: count(&spec["maxTrialCount"]),
         nas_config: nas.is_object().then(|| {
-            let operation = |one: &Value| wire::Operation {
-                operation_type: text(&one["operationType"]),
+            let operation = |operation: &Value| wire::Operation {
+                operation_type: text(&operation["operationType"]),
                 parameter_specs: Some(wire::operation::ParameterSpecs {
-                    parameters: all(&one["parameters"]).map(parameter).collect(),
+                    parameters: items(&operation["parameters"]).map(parameter).collect(),
                 }),
             };
             let graph = &nas["graphConfig"];
             wire::NasConfig {
                 graph_config: Some(wire::GraphConfig {
                     num_layers: count(&graph["numLayers"]),
-                    input_sizes: all(&graph["inputSizes"]).map(count).collect(),
-                    output_sizes: all(&graph["outputSizes"]).map(count).collect(),
+                    input_sizes: items(&graph["inputSizes"]).map(count).collect(),
+                    output_sizes: items(&graph["outputSizes"]).map(count).collect(),
                 }),
                 operations: Some(wire::nas_config::Operations {
-                    operation: all(&nas["operations"]).map(operation).collect(),
+                    operation: items(&nas["operations"]).map(operation).collect(),
                 }),
             }
         }),
@@ -106,15 +106,15 @@ fn specification(spec: &Value, remembered: &Value) -> wire::ExperimentSpec {
 
 fn objective(spec: &Value) -> wire::ObjectiveSpec {
     let objective = &spec["objective"];
-    let way = match objective["type"].as_str() {
+    let direction = match objective["type"].as_str() {
         Some("maximize") => wire::ObjectiveType::Maximize,
         _ => wire::ObjectiveType::Minimize,
     };
     wire::ObjectiveSpec {
-        r#type: way.into(),
+        r#type: direction.into(),
         goal: objective["goal"].as_f64().unwrap_or_default(),
         objective_metric_name: text(&objective["objectiveMetricName"]),
-        additional_metric_names: all(&objective["additionalMetricNames"]).map(text).collect(),
+        additional_metric_names: items(&objective["additionalMetricNames"]).map(text).collect(),
     }
 }
 
@@ -139,14 +139,15 @@ fn parameter(parameter: &Value) -> wire::ParameterSpec {
         feasible_space: Some(wire::FeasibleSpace {
             max: text(&space["max"]),
             min: text(&space["min"]),
-            list: all(&space["list"]).map(text).collect(),
+            list: items(&space["list"]).map(text).collect(),
             step: text(&space["step"]),
             distribution: distribution.into(),
         }),
     }
 }
 
-/// A trial as services see it. They do not see those that have told nothing.
+/// Converts a trial. Returns `None` for a trial that ended without reporting metrics, which
+/// services do not see.
 fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire::Trial> {
     use wire::trial_status::TrialConditionType as Condition;
     let manifest: Value = serde_json::from_str(&object.json).ok()?;
@@ -156,7 +157,7 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default();
     let metrics: Vec<wire::Metric> =
-        all(&status["observation"]["metrics"]).map(|one| metric(one, spec)).collect();
+        items(&status["observation"]["metrics"]).map(|item| metric(item, spec)).collect();
     let condition = match &*object.phase {
         "" | "Refused" => Condition::Created,
         "Running" => Condition::Running,
@@ -166,8 +167,8 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
         "EarlyStopped" | "MetricsUnavailable" => return None,
         _ => Condition::Failed,
     };
-    let assignments = all(&manifest["spec"]["parameterAssignments"]).map(|one| {
-        wire::ParameterAssignment { name: text(&one["name"]), value: text(&one["value"]) }
+    let assignments = items(&manifest["spec"]["parameterAssignments"]).map(|item| {
+        wire::ParameterAssignment { name: text(&item["name"]), value: text(&item["value"]) }
     });
     let assignments = assignments.collect();
     let labels = manifest["metadata"]["labels"].as_object().into_iter().flatten();
@@ -187,7 +188,7 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
     })
 }
 
-/// The value of a metric that counts.
+/// Converts an observed metric, using the value that the objective's strategy selects.
 fn metric(observed: &Value, spec: &Value) -> wire::Metric {
     let value = counted(&spec["objective"], observed).filter(|value| *value != "unavailable");
     let value = value.map_or_else(|| text(&observed["latest"]), str::to_owned);

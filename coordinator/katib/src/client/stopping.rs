@@ -1,4 +1,4 @@
-//! Asks early stopping services.
+//! Calls early stopping services.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tonic::Code;
 use super::connection::{Error, ServiceError, connect};
 use super::describe::describe;
 
-/// Asks the early stopping service of an experiment for the rules of its next trial.
+/// Requests the rules for an experiment's next trial from its early stopping service.
 ///
 /// # Errors
 /// When no service is configured for the algorithm, or the call fails.

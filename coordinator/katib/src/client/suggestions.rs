@@ -13,7 +13,7 @@ use tonic::Code;
 use super::connection::{Error, ServiceError, connect};
 use super::describe::describe;
 
-/// Asks the suggestion service of an experiment for its next trials.
+/// Requests an experiment's next trials from its suggestion service.
 ///
 /// # Errors
 /// When no service is configured for the algorithm, or the call fails.
@@ -37,18 +37,22 @@ async fn call(address: &str, request: wire::GetSuggestionsRequest) -> Result<Rep
                 return Ok(Reply::Refused(status.message().into()));
             }
             Err(status) if status.code() == Code::Unavailable => return Err(status.into()),
-            // Not every service has it.
+            // Not every service implements validation.
             _ => {}
         }
     }
     let reply = client.get_suggestions(request).await?.into_inner();
-    let trial = |one: wire::get_suggestions_reply::ParameterAssignments| Proposal {
-        name: one.trial_name,
-        assignments: one.assignments.into_iter().map(|one| (one.name, one.value)).collect(),
-        labels: one.labels.into_iter().collect(),
+    let trial = |suggested: wire::get_suggestions_reply::ParameterAssignments| Proposal {
+        name: suggested.trial_name,
+        assignments: suggested
+            .assignments
+            .into_iter()
+            .map(|pair| (pair.name, pair.value))
+            .collect(),
+        labels: suggested.labels.into_iter().collect(),
     };
     let settings = reply.algorithm.unwrap_or_default().algorithm_settings.into_iter();
-    let settings = settings.map(|one| Setting { name: one.name, value: one.value });
+    let settings = settings.map(|setting| Setting { name: setting.name, value: setting.value });
     Ok(Reply::Suggested {
         trials: reply.parameter_assignments.into_iter().map(trial).collect(),
         settings: settings.collect(),
