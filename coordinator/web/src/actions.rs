@@ -1,10 +1,12 @@
-//! What the buttons of the page do.
+//! Performs the actions behind the page's buttons.
 
 use std::collections::BTreeSet;
 
 use muster_apimachinery::{ApiStatus, Query};
-use muster_apiserver::answer::driver_status;
-use muster_apiserver::{Caller, Change, Deletion, Patch, Propagation, RestContext, Write, refused};
+use muster_apiserver::response::driver_status;
+use muster_apiserver::{
+    Caller, Change, Deletion, Patch, Propagation, RestContext, Write, write_error_status,
+};
 use muster_model::Uid;
 use muster_state::{Body, CordonNode, EvictGang};
 use serde_json::{Value, json};
@@ -15,14 +17,15 @@ use super::{nodes, submit};
 pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Query) -> Result {
     let action = query.get("action").unwrap_or_default();
     if matches!(action, "cordon" | "uncordon" | "drain") {
-        return on_node(context, caller, action, query).await;
+        return perform_on_node(context, caller, action, query).await;
     }
-    let subject = Subject::of(query)?;
+    let subject = Subject::from_query(query)?;
     subject.require(caller, if action == "delete" { "delete" } else { "patch" })?;
-    // The one that the user saw, and not a later one of the same name.
+    // The uid ensures that the action applies to the object the user saw, not to a later one of the
+    // same name.
     let uid = query.get("uid").ok_or_else(|| ApiStatus::bad_request("the uid is missing"))?;
     let (resource, name) = (subject.resource, subject.name.clone());
-    let done = if action == "delete" {
+    let result = if action == "delete" {
         let deletion = Deletion {
             resource,
             namespace: subject.namespace.to_string(),
@@ -41,7 +44,9 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
         let write = Write { resource, namespace: subject.namespace.clone(), name, change };
         context.writer.write(None, &[write], &submit::options(false)).await.map(drop)
     };
-    done.map(|()| json!({})).map_err(|error| refused(resource.info(), &subject.name, error))
+    result
+        .map(|()| json!({}))
+        .map_err(|error| write_error_status(resource.info(), &subject.name, error))
 }
 
 /// Adds the fields that an action sets to a merge patch.
@@ -57,7 +62,12 @@ fn add_action(patch: &mut Value, subject: &Subject, name: &str, query: &Query) -
     Ok(())
 }
 
-async fn on_node(context: &RestContext, caller: &Caller, action: &str, query: &Query) -> Result {
+async fn perform_on_node(
+    context: &RestContext,
+    caller: &Caller,
+    action: &str,
+    query: &Query,
+) -> Result {
     let name = query.get("name").unwrap_or_default();
     nodes::require(caller, "patch", name)?;
     if action == "drain" {
@@ -72,8 +82,8 @@ async fn on_node(context: &RestContext, caller: &Caller, action: &str, query: &Q
     if action == "drain" {
         let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
         let replicas = state.node_id(name).into_iter().flat_map(|node| state.replicas_on(node));
-        let live =
-            replicas.filter(|id| state.replica(*id).is_some_and(|one| !one.phase.is_exited()));
+        let live = replicas
+            .filter(|id| state.replica(*id).is_some_and(|replica| !replica.phase.is_exited()));
         let jobs: BTreeSet<_> = live.map(|replica| replica.job).collect();
         for job in jobs {
             let evict =

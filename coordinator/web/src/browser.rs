@@ -1,8 +1,9 @@
-//! Which requests of a browser are served. The same guard stands before the coordinator's port and before `muster web`.
+//! Decides which browser requests are served, on both the coordinator's port and `muster web`.
 //!
-//! A link has a code that works once. The page swaps it for a session, which it sends as a bearer token: a cookie would also go
-//! to every other port of this machine. Both are signed, so a session outlives a restart, and both count only on a socket of
-//! this process' user, so a link from the list of processes is worth nothing to others.
+//! A login link contains a single-use code. The page exchanges it for a session, which it sends as
+//! a bearer token, because a cookie would also be sent to every other port on this machine. Codes
+//! and sessions are signed, so a session survives a restart. Both are accepted only on sockets of
+//! this process's user, so other users cannot use a link that they see in the process list.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -24,17 +25,17 @@ use ring::hmac;
 
 const KEY_FILE: &str = "web.key";
 
-/// What a signed text is good for.
+/// The purpose and lifetime of a signed token.
 #[derive(Clone, Copy)]
 struct Purpose {
     name: &'static str,
-    lasts: Millis,
+    lifetime: Millis,
 }
 
-const CODE: Purpose = Purpose { name: "code", lasts: Millis(10 * 60 * 1000) };
-const SESSION: Purpose = Purpose { name: "session", lasts: Millis(24 * 60 * 60 * 1000) };
+const LOGIN_CODE: Purpose = Purpose { name: "code", lifetime: Millis(10 * 60 * 1000) };
+const SESSION: Purpose = Purpose { name: "session", lifetime: Millis(24 * 60 * 60 * 1000) };
 
-/// The calls that pages make. A session is good for no other.
+/// The API calls that the page makes. A session is valid for these only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
     Stream,
@@ -45,46 +46,48 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    pub(crate) fn of(method: &Method, path: &str) -> Result<Self, ApiStatus> {
+    pub(crate) fn from_route(method: &Method, path: &str) -> Result<Self, ApiStatus> {
         match (method.as_str(), path) {
             ("GET", "/web/stream") => Ok(Self::Stream),
             ("GET", "/web/log") => Ok(Self::Log),
             ("GET", "/web/manifest") => Ok(Self::Manifest),
             ("POST", "/web/submit") => Ok(Self::Submit),
             ("POST", "/web/action") => Ok(Self::Action),
-            _ => Err(forbidden("is none that the page makes")),
+            _ => Err(forbidden("is not one that the web page makes")),
         }
     }
 }
 
-/// What a request may have.
+/// The kind of response that an admitted request gets.
 pub(crate) enum Admitted {
-    /// A file of the page. They are the same for everybody.
+    /// A static file, which needs no authentication.
     File,
-    /// This new session.
+    /// A newly created session.
     Session(String),
-    /// The answer to a [`Call`].
+    /// The result of a [`Call`].
     Call,
 }
 
-/// Admits the browser of this process' user to one listener on loopback.
+/// Authenticates the browser of this process's user on one loopback listener.
 #[derive(Debug)]
 pub struct BrowserGuard {
     key: hmac::Key,
     address: SocketAddr,
-    /// Nobody knows whether a code from before was used.
+    /// Codes issued before this time are rejected, because `used` does not survive a restart.
     started: Timestamp,
     used: Mutex<BTreeSet<String>>,
 }
 
 impl BrowserGuard {
-    /// The guard of the listener at `address`, with the key in `folder`, which is created the first time.
+    /// Creates the guard for the listener at `address`. The key is read from `folder`, or
+    /// created there.
     ///
     /// # Errors
     /// When the key cannot be written.
     pub fn open(folder: &Path, address: SocketAddr) -> io::Result<Self> {
         let (path, new) = (folder.join(KEY_FILE), BASE64.encode(Seed::random().expose()));
-        // One that is damaged or that others could read is replaced, which only ends sessions.
+        // A key that is damaged or readable by others is replaced, which only invalidates existing
+        // sessions.
         if let Some(key) = read_private(&path).ok().filter(|key| key.len() == new.len()) {
             return Ok(Self::new(&key, address));
         }
@@ -97,19 +100,19 @@ impl BrowserGuard {
         Self { key, address, started: Clock.now(), used: Mutex::default() }
     }
 
-    /// Whether there is a key in `folder`. Coordinators without a web page make none.
+    /// Returns whether `folder` has a key. Coordinators without a web page do not create one.
     #[must_use]
     pub fn has_key(folder: &Path) -> bool {
         exists(&folder.join(KEY_FILE))
     }
 
-    /// A link that logs in once and goes on to the route `page`.
+    /// Returns a single-use login link that redirects to the route `page`.
     #[must_use]
     pub fn link(&self, page: &str) -> String {
-        format!("http://{}/#/login/{}{page}", self.address, self.sign(CODE, Clock.now()))
+        format!("http://{}/#/login/{}{page}", self.address, self.sign(LOGIN_CODE, Clock.now()))
     }
 
-    /// Judges a request that came from the socket at `from`.
+    /// Authenticates a request from the socket at `from`.
     pub(crate) async fn admit(
         &self,
         from: SocketAddr,
@@ -125,22 +128,23 @@ impl BrowserGuard {
         let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
         let (bearer, now) = (bearer.unwrap_or_default(), Clock.now());
         if request.method == Method::POST && path == "/web/login" {
-            // First, so that another user cannot use a code up.
+            // Check the user first, so that another user cannot consume a code.
             self.check_user(from).await?;
             let session = self.redeem(bearer, now).map(Admitted::Session);
             return session
                 .ok_or_else(|| unauthorized("This link was used already, or is too old"));
         }
-        Call::of(&request.method, path)?;
+        Call::from_route(&request.method, path)?;
         self.verify(SESSION, bearer, now).ok_or_else(|| unauthorized("Your session has ended"))?;
         self.check_user(from).await?;
         Ok(Admitted::Call)
     }
 
-    /// Only the user counts here, not the program: browsers run in sandboxes that look like containers.
+    /// Checks only the user, not the program, because browsers run in sandboxes that look
+    /// like containers.
     async fn check_user(&self, from: SocketAddr) -> Result<(), ApiStatus> {
-        let ours = self.address;
-        let socket = tokio::task::spawn_blocking(move || own_socket(from, ours)).await;
+        let server_address = self.address;
+        let socket = tokio::task::spawn_blocking(move || own_socket(from, server_address)).await;
         socket
             .unwrap_or_else(|error| Err(io::Error::other(error).into()))
             .map(drop)
@@ -148,9 +152,9 @@ impl BrowserGuard {
     }
 
     fn redeem(&self, code: &str, now: Timestamp) -> Option<String> {
-        self.verify(CODE, code, now).filter(|issued| *issued >= self.started)?;
+        self.verify(LOGIN_CODE, code, now).filter(|issued| *issued >= self.started)?;
         let mut used = self.used.lock();
-        used.retain(|old| self.verify(CODE, old, now).is_some());
+        used.retain(|old| self.verify(LOGIN_CODE, old, now).is_some());
         used.insert(code.to_owned()).then(|| self.sign(SESSION, now))
     }
 
@@ -160,13 +164,13 @@ impl BrowserGuard {
         format!("{claim}.{}", BASE64.encode(signature))
     }
 
-    /// When a text was signed, if it still counts.
+    /// Returns when a token was issued, if its signature is valid and it has not expired.
     fn verify(&self, purpose: Purpose, text: &str, now: Timestamp) -> Option<Timestamp> {
         let (claim, signature) = text.rsplit_once('.')?;
         let signature = BASE64.decode(signature).ok()?;
         hmac::verify(&self.key, self.message(purpose, claim).as_bytes(), &signature).ok()?;
         let issued = Timestamp(u64::from_str_radix(claim.split_once('.')?.0, 16).ok()?);
-        (now.since(issued) < purpose.lasts).then_some(issued)
+        (now.since(issued) < purpose.lifetime).then_some(issued)
     }
 
     fn message(&self, purpose: Purpose, claim: &str) -> String {
@@ -174,24 +178,28 @@ impl BrowserGuard {
     }
 }
 
-/// Refuses what another page makes a browser send. Links to the start page may stand anywhere, as in a notebook.
+/// Rejects cross-site requests. Links to the start page are allowed from anywhere, such as
+/// a notebook.
 fn check_site(headers: &HeaderMap, is_start_page: bool) -> Result<(), UntrustedOrigin> {
-    let own = format!("http://{}", check_host(headers)?);
+    let own_origin = format!("http://{}", check_host(headers)?);
     let is_link = is_start_page && headers.get("sec-fetch-dest").is_some_and(|to| to == "document");
-    let is_own = headers.get(header::ORIGIN).is_none_or(|origin| *origin == own)
+    let is_same_origin = headers.get(header::ORIGIN).is_none_or(|origin| *origin == own_origin)
         && headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin" || site == "none");
-    if is_own || is_link { Ok(()) } else { Err(UntrustedOrigin::OtherPage) }
+    if is_same_origin || is_link { Ok(()) } else { Err(UntrustedOrigin::OtherPage) }
 }
 
-fn forbidden(why: impl Display) -> ApiStatus {
+fn forbidden(reason: impl Display) -> ApiStatus {
     let message = format!(
-        "This request {why}. Run `muster web` as the user of your browser, and open its link."
+        "This request {reason}. Run `muster web` as the user of your browser, and open its link."
     );
     ApiStatus::new(StatusReason::Forbidden, message)
 }
 
-fn unauthorized(what: &str) -> ApiStatus {
-    ApiStatus::new(StatusReason::Unauthorized, format!("{what}. Run `muster web` for a new link."))
+fn unauthorized(problem: &str) -> ApiStatus {
+    ApiStatus::new(
+        StatusReason::Unauthorized,
+        format!("{problem}. Run `muster web` for a new link."),
+    )
 }
 
 #[cfg(test)]
@@ -207,12 +215,12 @@ mod tests {
 
     #[test]
     fn a_code_works_once_in_time_and_not_after_a_restart() {
-        let (ours, now) = (guard("a", 1), Timestamp(5));
-        let code = ours.sign(CODE, now);
-        assert_eq!(ours.verify(SESSION, &code, now), None);
-        assert_eq!(ours.redeem(&code, now.plus(CODE.lasts)), None);
-        assert!(ours.redeem(&code, now).is_some());
-        assert_eq!(ours.redeem(&code, now), None);
+        let (issuer, now) = (guard("a", 1), Timestamp(5));
+        let code = issuer.sign(LOGIN_CODE, now);
+        assert_eq!(issuer.verify(SESSION, &code, now), None);
+        assert_eq!(issuer.redeem(&code, now.plus(LOGIN_CODE.lifetime)), None);
+        assert!(issuer.redeem(&code, now).is_some());
+        assert_eq!(issuer.redeem(&code, now), None);
         let restarted = BrowserGuard { started: Timestamp(6), ..guard("a", 1) };
         assert_eq!(restarted.redeem(&code, Timestamp(7)), None);
     }
@@ -221,8 +229,11 @@ mod tests {
     fn a_session_counts_for_a_day_with_its_key_and_port() {
         let now = Timestamp(5);
         let session = guard("a", 1).sign(SESSION, now);
-        assert_eq!(guard("a", 1).verify(SESSION, &session, now.plus(CODE.lasts)), Some(now));
-        assert_eq!(guard("a", 1).verify(SESSION, &session, now.plus(SESSION.lasts)), None);
+        assert_eq!(
+            guard("a", 1).verify(SESSION, &session, now.plus(LOGIN_CODE.lifetime)),
+            Some(now)
+        );
+        assert_eq!(guard("a", 1).verify(SESSION, &session, now.plus(SESSION.lifetime)), None);
         assert_eq!(guard("a", 1).verify(SESSION, &format!("f{session}"), now), None);
         assert_eq!(guard("b", 1).verify(SESSION, &session, now), None);
         assert_eq!(guard("a", 2).verify(SESSION, &session, now), None);

@@ -1,4 +1,4 @@
-//! Experiments: what is best, and whether it is worth going on.
+//! The experiment list and the page of an experiment.
 
 use std::cmp::Reverse;
 
@@ -8,13 +8,14 @@ use muster_model::ObjectKey;
 use muster_state::{Object, Owned, Possessions};
 use serde_json::{Value, json};
 
-use super::subject::{Result, Subject, may};
-use super::view::{View, is_visible, shortened};
+use super::subject::{Result, Subject, is_allowed};
+use super::view::{View, is_visible, truncate_text};
 
-/// Of more trials, the charts show an even sample and each that was the best so far.
-const MOST_POINTS: usize = 500;
+/// With more trials than this, the charts show an even sample plus each trial that set a new
+/// best result.
+const MAX_CHART_POINTS: usize = 500;
 
-fn parsed(object: &Object) -> Value {
+fn parse_object(object: &Object) -> Value {
     let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
     value["metadata"]["uid"] = json!(object.uid);
     value["status"] = object
@@ -26,11 +27,14 @@ fn parsed(object: &Object) -> Value {
 }
 
 fn last_condition(object: &Value) -> &Value {
-    object["status"]["conditions"].as_array().and_then(|all| all.last()).unwrap_or(&Value::Null)
+    object["status"]["conditions"]
+        .as_array()
+        .and_then(|conditions| conditions.last())
+        .unwrap_or(&Value::Null)
 }
 
 fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    let experiment = parsed(object);
+    let experiment = parse_object(object);
     let (spec, condition) = (&experiment["spec"], last_condition(&experiment));
     Some(json!({
         "kind": "Experiment",
@@ -39,7 +43,7 @@ fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
         "uid": object.uid,
         "created": object.created,
         "phase": condition["type"].as_str().unwrap_or("Created"),
-        "detail": condition["message"].as_str().map(shortened),
+        "detail": condition["message"].as_str().map(truncate_text),
         "budget": spec["maxTrialCount"],
         "resumes": spec["resumePolicy"].as_str().is_some_and(|policy| policy != "Never"),
         "verbs": Subject::new("Experiment", &key.namespace, &key.name).ok()?.verbs(view.caller),
@@ -48,12 +52,12 @@ fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
 
 pub(super) fn list(view: View<'_>) -> Value {
     let matches = view.filter();
-    let mut all: Vec<_> = view
+    let mut experiments: Vec<_> = view
         .objects("Experiment")
         .filter(|(key, _)| matches(&[&key.name, &key.namespace]))
         .collect();
-    all.sort_by_key(|(_, object)| Reverse(object.created));
-    json!({"objects": view.rows(&all, |(key, object)| row(view, key, object))})
+    experiments.sort_by_key(|(_, object)| Reverse(object.created));
+    json!({"objects": view.rows(&experiments, |(key, object)| row(view, key, object))})
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
@@ -61,24 +65,27 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let owned = view
         .state
         .possessions(&object.uid)
-        .filter(|_| may(view.caller, "list", "Trial", Some(&subject.namespace)));
+        .filter(|_| is_allowed(view.caller, "list", "Trial", Some(&subject.namespace)));
     let keys = owned.into_iter().flat_map(Possessions::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
-    let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parsed);
-    let results = ExperimentResults::read(&parsed(object), trials.collect());
+    let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parse_object);
+    let results = ExperimentResults::read(&parse_object(object), trials.collect());
 
     let mut records = results.best_so_far();
     records.dedup_by_key(|(_, best)| *best);
-    let stride = results.trials.len().div_ceil(MOST_POINTS);
+    let stride = results.trials.len().div_ceil(MAX_CHART_POINTS);
     let is_record = |number| records.binary_search_by_key(&number, |(number, _)| *number).is_ok();
-    let points = results.measured().filter(|one| one.number % stride == 0 || is_record(one.number));
+    let points =
+        results.measured().filter(|point| point.number % stride == 0 || is_record(point.number));
     let points = points
-        .map(|one| json!({"number": one.number, "result": one.result, "values": one.trial.values}));
+        .map(|point| json!({"number": point.number, "result": point.result, "values": point.trial.values}));
 
     let matches = view.filter();
-    let mut listed: Vec<_> =
-        (1..).zip(&results.trials).filter(|(_, one)| matches(&[&one.name, &one.state])).collect();
+    let mut listed: Vec<_> = (1..)
+        .zip(&results.trials)
+        .filter(|(_, trial)| matches(&[&trial.name, &trial.state]))
+        .collect();
     listed.reverse();
     let trial_row = |number, trial| trial_row(view, subject, number, trial);
     let failed = listed.iter().find(|(_, trial)| trial.state == "Failed");
@@ -109,10 +116,10 @@ fn trial_row(view: View<'_>, experiment: &Subject, number: usize, trial: &Trial)
         "number": number,
         "name": trial.name,
         "phase": trial.state,
-        "detail": has_failed.then(|| last_condition(&parsed(object))["message"].as_str().map(shortened)),
+        "detail": has_failed.then(|| last_condition(&parse_object(object))["message"].as_str().map(truncate_text)),
         "values": trial.values,
         "result": trial.result,
         "job": job.map(|job| &job.key),
-        "log": job.filter(|_| has_failed).and_then(|job| super::log::of_interest(view, job)),
+        "log": job.filter(|_| has_failed).and_then(|job| super::log::most_relevant(view, job)),
     }))
 }

@@ -1,4 +1,4 @@
-//! The page of a job: its ranks, and which of them ended which generation.
+//! The page of a job: its ranks, its events and the failure that ended each generation.
 
 use muster_model::{Event, EventId, GangPhase, Millis, ReplicaId, Severity, Timestamp};
 use muster_state::{Job, Owned};
@@ -6,11 +6,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::jobs;
-use super::subject::{Result, Subject, may};
-use super::view::{View, shortened};
+use super::subject::{Result, Subject, is_allowed};
+use super::view::{View, truncate_text};
 
-/// Of a larger job, only the first ranks and those that have failed are shown.
-const MOST_RANKS: u32 = 4096;
+/// Ranks beyond this number are shown only if they have failed.
+const MAX_SHOWN_RANKS: u32 = 4096;
 
 #[derive(Serialize)]
 struct RankRow<'s> {
@@ -27,18 +27,18 @@ struct RankRow<'s> {
 #[derive(Serialize)]
 struct FailureRow {
     generation: u32,
-    /// The name of the rank that is blamed.
+    /// The name of the rank that caused the failure.
     rank: String,
     cause: String,
     at: Timestamp,
-    /// Not known if it was never started.
+    /// `None` if the generation never started.
     lasted: Option<Millis>,
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let job = subject.job(view.state)?;
     let gang = view.state.gang(job.id).ok_or_else(|| subject.missing())?;
-    let may_list = |kind| may(view.caller, "list", kind, Some(&subject.namespace));
+    let may_list = |kind| is_allowed(view.caller, "list", kind, Some(&subject.namespace));
     let events =
         view.state.tables().events.range((job.id, EventId(0))..=(job.id, EventId(u64::MAX)));
     let events: Vec<&Event> =
@@ -47,7 +47,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         json!({
             "at": event.last,
             "warns": event.severity == Severity::Warning,
-            "message": shortened(&event.message),
+            "message": truncate_text(&event.message),
             "count": event.count,
         })
     });
@@ -77,13 +77,13 @@ fn ranks<'v>(view: View<'v>, job: &Job) -> Vec<RankRow<'v>> {
             (_, None) if node.is_some_and(|node| !node.phase.is_ready()) => "Unreachable",
             (Some(replica), _) => replica.phase.as_str(),
         };
-        (rank.0 < MOST_RANKS || phase == "Failed").then(|| RankRow {
+        (rank.0 < MAX_SHOWN_RANKS || phase == "Failed").then(|| RankRow {
             rank: rank.0,
             name: job.gang.rank_name(rank),
             node: node.map(|node| node.name.as_str()),
             phase,
             detail: exit
-                .map(|exit| shortened(&exit.status.to_string()))
+                .map(|exit| truncate_text(&exit.status.to_string()))
                 .or_else(|| view.leader.details.get(id, replica?.fence)),
         })
     });
@@ -91,16 +91,16 @@ fn ranks<'v>(view: View<'v>, job: &Job) -> Vec<RankRow<'v>> {
 }
 
 fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
-    let judged = view.state.status(job.id).into_iter().flat_map(|status| &status.failures);
-    let rows = judged.map(|one| FailureRow {
-        generation: one.generation.0,
-        rank: job.gang.rank_name(one.rank),
-        cause: shortened(&one.cause),
-        at: one.at,
-        lasted: one.lasted,
+    let recorded = view.state.status(job.id).into_iter().flat_map(|status| &status.failures);
+    let rows = recorded.map(|failure| FailureRow {
+        generation: failure.generation.0,
+        rank: job.gang.rank_name(failure.rank),
+        cause: truncate_text(&failure.cause),
+        at: failure.at,
+        lasted: failure.lasted,
     });
     let mut rows: Vec<FailureRow> = rows.collect();
-    // While the other ranks stop, only the gang knows of it.
+    // While the other ranks are stopping, the failure is recorded only in the gang.
     if let Some(gang) = view.state.gang(job.id)
         && let Some(failure) = &gang.failure
         && rows.last().is_none_or(|last| last.generation != gang.generation.0)
@@ -108,7 +108,7 @@ fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
         let rank = job.gang.rank_name(failure.rank);
         rows.push(FailureRow {
             generation: gang.generation.0,
-            cause: shortened(&format!("{rank}: {}", failure.status)),
+            cause: truncate_text(&format!("{rank}: {}", failure.status)),
             rank,
             at: gang.since,
             lasted: gang.opened.map(|opened| gang.since.since(opened)),
@@ -117,7 +117,7 @@ fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
     rows
 }
 
-/// The run of a step, or the experiment of a trial.
+/// Returns the pipeline run or experiment that owns a job, if the user may see it.
 fn owner(view: View<'_>, job: &Job) -> Option<Value> {
     let owner_of = |owned| view.state.object_by_uid(view.state.owners_of(&owned).first()?);
     let mut key = owner_of(Owned::Job(job.id))?;

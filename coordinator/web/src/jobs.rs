@@ -1,4 +1,4 @@
-//! Lists of jobs: the cluster's page, the queue, and the search.
+//! Job lists for the cluster page, the queue and the search.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::nodes;
-use super::subject::{Subject, may};
-use super::view::{View, gpus, is_visible, shortened};
+use super::subject::{Subject, is_allowed};
+use super::view::{View, gpus, is_visible, truncate_text};
 
-/// What `muster get` says of a job.
+/// A row of a job table, with the same information as `muster get`.
 #[derive(Serialize)]
 pub(super) struct JobRow<'s> {
     #[serde(flatten)]
@@ -26,17 +26,17 @@ pub(super) struct JobRow<'s> {
     restarts: u32,
     since: Timestamp,
     deadline: Option<Timestamp>,
-    /// Its place in the queue, from 1.
+    /// The position in the queue, starting at 1.
     position: Option<usize>,
     verbs: Vec<&'static str>,
 }
 
-/// The jobs that a user sees, each list in the order in which it is shown.
+/// The jobs that a user may see, by phase and in display order.
 #[derive(Default)]
-struct Lists {
-    /// With their places among all that wait.
+struct JobLists {
+    /// Each with its position in the whole queue.
     waiting: Vec<(usize, JobId)>,
-    /// Those of other teams, too.
+    /// The length of the whole queue, including jobs that the user may not see.
     all_waiting: usize,
     running: Vec<JobId>,
     suspended: Vec<JobId>,
@@ -55,7 +55,7 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         key: &job.key,
         uid: &job.uid,
         phase: if summary.deleting { "Deleting".into() } else { summary.phase },
-        detail: anonymous.unwrap_or_else(|| shortened(&summary.detail)),
+        detail: anonymous.unwrap_or_else(|| truncate_text(&summary.detail)),
         gpus: gpus_at_once(&job.gang),
         ranks: job.gang.size(),
         restarts: summary.restarts,
@@ -66,15 +66,17 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     })
 }
 
-/// A `Job` may run only some of its replicas at a time.
+/// Returns the most GPUs that a job uses at once. A `Job` may run only some of its replicas at
+/// a time.
 fn gpus_at_once(gang: &GangSpec) -> u64 {
-    let of_roles = gang.roles.iter().map(|role| {
+    let per_role = gang.roles.iter().map(|role| {
         gpus(&role.pod.request()).saturating_mul(role.replicas.min(gang.places(0)).into())
     });
-    of_roles.fold(0, u64::saturating_add)
+    per_role.fold(0, u64::saturating_add)
 }
 
-/// Why a job waits, if the usual sentence would name a job that the user may not see.
+/// Returns an anonymized reason for waiting, if the usual text would name a job that the user may
+/// not see.
 pub(super) fn anonymous_wait(state: &State, caller: &Caller, wait: &Wait) -> Option<String> {
     let Wait::BehindOlder { job, .. } = wait else { return None };
     let is_hidden = state.job(*job).is_none_or(|older| !is_visible(caller, older));
@@ -83,23 +85,23 @@ pub(super) fn anonymous_wait(state: &State, caller: &Caller, wait: &Wait) -> Opt
     })
 }
 
-/// Only ids are collected for all jobs; rows are made of the few that are sent.
-fn lists(view: View<'_>) -> Lists {
+/// Collects job ids only. Rows are built later for the few jobs that are sent.
+fn lists(view: View<'_>) -> JobLists {
     let (tables, matches) = (view.state.tables(), view.filter());
     let sees_all = view.caller.require(muster_model::AccessRole::Viewer, None, "list").is_ok();
-    let takes_all = sees_all && view.text("filter").is_empty();
-    let mut rights = BTreeMap::new();
+    let shows_all = sees_all && view.text("filter").is_empty();
+    let mut may_list = BTreeMap::new();
     let mut is_shown = |id, phase: JobPhase| {
-        takes_all
+        shows_all
             || view.state.job(id).is_some_and(|job| {
                 let JobKey { kind, namespace, name } = &job.key;
-                *rights
+                *may_list
                     .entry((namespace, kind))
-                    .or_insert_with(|| may(view.caller, "list", &kind.0, Some(namespace)))
+                    .or_insert_with(|| is_allowed(view.caller, "list", &kind.0, Some(namespace)))
                     && matches(&[name.as_str(), namespace.as_str(), &kind.0, phase.as_str()])
             })
     };
-    let (mut lists, mut queue) = (Lists::default(), Vec::new());
+    let (mut lists, mut queue) = (JobLists::default(), Vec::new());
     for (&id, status) in tables.statuses.iter().rev() {
         match (status.phase, is_shown(id, status.phase)) {
             (JobPhase::Queued, shown) => {
@@ -111,20 +113,20 @@ fn lists(view: View<'_>) -> Lists {
             _ => lists.running.push(id),
         }
     }
-    // The scheduler's order.
+    // Sort in the scheduler's order.
     queue.sort_unstable();
     lists.all_waiting = queue.len();
     lists.waiting = (1..)
         .zip(queue)
-        .filter_map(|(place, (_, id, shown))| shown.then_some((place, id)))
+        .filter_map(|(position, (_, id, shown))| shown.then_some((position, id)))
         .collect();
     lists.ended.sort_by_key(|(completed, _)| *completed);
     lists
 }
 
-fn waiting(view: View<'_>, lists: &Lists) -> Value {
-    json!(view.rows(&lists.waiting, |(place, id)| Some(JobRow {
-        position: Some(*place),
+fn waiting(view: View<'_>, lists: &JobLists) -> Value {
+    json!(view.rows(&lists.waiting, |(position, id)| Some(JobRow {
+        position: Some(*position),
         ..row(view, *id)?
     })))
 }
@@ -152,18 +154,18 @@ pub(super) fn queue(view: View<'_>) -> Value {
     })
 }
 
-/// Where a job stands in the queue, and who runs meanwhile.
+/// Returns a job's position in the queue and the jobs that are running meanwhile.
 pub(super) fn ahead_of(view: View<'_>, id: JobId) -> Value {
     let lists = lists(view);
     json!({
         "totals": nodes::totals(view.state),
-        "position": lists.waiting.iter().find(|(_, one)| *one == id).map(|(place, _)| place),
+        "position": lists.waiting.iter().find(|(_, queued)| *queued == id).map(|(position, _)| position),
         "running": view.rows(&lists.running, |id| row(view, *id)),
     })
 }
 
 pub(super) fn all(view: View<'_>) -> Value {
-    let Lists { waiting, running, suspended, ended, .. } = lists(view);
+    let JobLists { waiting, running, suspended, ended, .. } = lists(view);
     let (waiting, ended) =
         (waiting.into_iter().map(|(_, id)| id), ended.into_iter().map(|(_, id)| id));
     let ids: Vec<JobId> = match view.text("only") {
@@ -178,7 +180,8 @@ pub(super) fn all(view: View<'_>) -> Value {
 fn quotas(view: View<'_>) -> Vec<Value> {
     let mut rows = Vec::new();
     for (key, object) in view.objects("ResourceQuota") {
-        let usage = Namespace::new(&*key.namespace).ok().and_then(|one| view.state.usage(&one));
+        let usage =
+            Namespace::new(&*key.namespace).ok().and_then(|namespace| view.state.usage(&namespace));
         for (name, limit) in object.quota.iter().flat_map(|quota| &quota.requests) {
             let used = usage.map_or(0, |usage| usage.requests.get(name));
             rows.push(json!({"namespace": key.namespace, "resource": name, "used": name.show(used), "limit": name.show(*limit)}));

@@ -1,7 +1,7 @@
-//! L2: the web page (`docs/web.md`): its files, and the calls that it makes.
+//! L2: the web page (`docs/web.md`): its static files and the API calls that it makes.
 //!
-//! A call comes from a browser to the HTTP port on loopback, or from the proxy of `muster web` to the gRPC port, which is the one
-//! that a login knows. The leader answers it.
+//! A call arrives either from a browser at the HTTP port on loopback, or from the `muster web`
+//! proxy at the gRPC port, which is the only port that a login records. The leader handles it.
 
 mod actions;
 mod browser;
@@ -22,5 +22,5 @@ mod view;
 
 pub use browser::BrowserGuard;
 pub use proxy::WebProxy;
-pub use routes::{WebService, is_call, is_site};
+pub use routes::{WebService, is_call_path, is_site_path};
 pub use streams::WebStreams;

@@ -1,11 +1,12 @@
-//! The log of a rank in any generation, with all its containers: its end and what follows, or all of it.
+//! Serves the log of a rank in any generation, with all its containers: either its tail and new
+//! output, or the whole log.
 
 use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use muster_apimachinery::{ApiStatus, Query};
-use muster_apiserver::answer::{self, Answer, driver_status};
+use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext};
 use muster_model::{Rank, ReplicaId};
 use muster_proto::v1::{LogCall, LogLine};
@@ -15,19 +16,24 @@ use serde_json::Value;
 use super::subject::{Result, Subject, not_found};
 use super::view::{MAX_STREAM_DURATION, View};
 
-/// How many lines a page begins with.
-const TAIL: u64 = 300;
-/// Separates the output from the reason why the log broke off (ASCII record separator). `log.js` has it, too.
+/// Number of existing lines that a page receives first.
+const TAIL_LINES: u64 = 300;
+/// Separates the output from the reason why the log failed (ASCII record separator). Must match
+/// `log.js`.
 const FAILURE_MARK: u8 = 0x1e;
 
-pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) -> Result<Answer> {
-    let subject = Subject::of(query)?;
+pub(super) async fn open(
+    context: &RestContext,
+    caller: &Caller,
+    query: &Query,
+) -> Result<HttpResponse> {
+    let subject = Subject::from_query(query)?;
     subject.require_logs(caller)?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let (is_whole, name) = (query.flag("whole"), query.get("rank").unwrap_or_default());
-    let empty = answer::bytes(200, "text/plain; charset=utf-8", Vec::new());
+    let empty = response::bytes(200, "text/plain; charset=utf-8", Vec::new());
     let job = match subject.job(&state) {
-        // The page is about to hear that the job is gone.
+        // The page's stream will soon report that the job is gone.
         Err(_) if !is_whole => return Ok(empty),
         job => job?,
     };
@@ -37,7 +43,7 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
     let generation = query.get("generation").and_then(|text| text.parse().ok());
     let generation =
         generation.ok_or_else(|| ApiStatus::bad_request("generation must be a number"))?;
-    // Where an earlier generation ran is not known, so all nodes are asked.
+    // The node of an earlier generation is unknown, so all nodes are queried.
     let replica = state.replica(ReplicaId { job: job.id, rank }).filter(|replica| {
         (replica.fence.generation.0..=replica.current_fence().generation.0).contains(&generation)
     });
@@ -49,11 +55,11 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
         replica: name.to_owned(),
         generation,
         follow,
-        tail: (!is_whole).then_some(TAIL),
+        tail: (!is_whole).then_some(TAIL_LINES),
         container: None,
     };
     let reader = context.calls.read_log(replica.map(|replica| replica.node), request);
-    let pieces = stream::unfold(Some(reader), move |reader| async move {
+    let chunks = stream::unfold(Some(reader), move |reader| async move {
         let mut reader = reader?;
         Some(match reader.next().await {
             Ok(lines) => {
@@ -61,15 +67,15 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
                 text.retain(|byte| is_whole || *byte != FAILURE_MARK);
                 (Ok(text), Some(reader))
             }
-            // A part must not be saved as if it were all.
-            Err(why) if is_whole => (Err(why), None),
-            Err(why) => (Ok([&[FAILURE_MARK], why.to_string().as_bytes()].concat()), None),
+            // Fail the download, so that a partial log is not saved as complete.
+            Err(error) if is_whole => (Err(error), None),
+            Err(error) => (Ok([&[FAILURE_MARK], error.to_string().as_bytes()].concat()), None),
         })
     });
-    // A page opens its log again whenever it has opened its stream again.
-    let longest = if follow { MAX_STREAM_DURATION } else { Duration::MAX };
-    let pieces = pieces.take_until(tokio::time::sleep(longest));
-    Ok(empty.map(|_| Body::from_stream(pieces)))
+    // A page reopens its log whenever it reopens its stream.
+    let max_duration = if follow { MAX_STREAM_DURATION } else { Duration::MAX };
+    let chunks = chunks.take_until(tokio::time::sleep(max_duration));
+    Ok(empty.map(|_| Body::from_stream(chunks)))
 }
 
 fn text(lines: &[LogLine]) -> Vec<u8> {
@@ -83,8 +89,9 @@ fn text(lines: &[LogLine]) -> Vec<u8> {
     text
 }
 
-/// The log that says most about a job that has run: that of the rank that is blamed, or else of the first.
-pub(super) fn of_interest(view: View<'_>, job: &Job) -> Option<Value> {
+/// Returns the most relevant log of a job that has run: that of the rank that failed, or else of
+/// the first rank.
+pub(super) fn most_relevant(view: View<'_>, job: &Job) -> Option<Value> {
     let subject =
         Subject::new(&job.key.kind.0, job.key.namespace.as_str(), job.key.name.as_str()).ok()?;
     subject.require_logs(view.caller).ok()?;

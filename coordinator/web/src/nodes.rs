@@ -1,19 +1,19 @@
-//! Nodes, and who has their GPUs.
+//! The nodes page, and the GPU usage of each node.
 
 use std::collections::BTreeMap;
 
 use muster_apimachinery::ApiStatus;
-use muster_apiserver::{Caller, Wish};
+use muster_apiserver::{AccessRequest, Caller};
 use muster_model::{JobId, JobKey, NodeId, ResourceName, RestartPolicy};
 use muster_state::{Node, NodePhase, State};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::subject::{Result, resource};
-use super::view::{ROWS, View, gpus, is_visible};
+use super::view::{PAGE_ROWS, View, gpus, is_visible};
 
-/// The cluster's page has a bar for each node up to so many, and one for all beyond.
-const MOST_BARS: usize = 256;
+/// With more GPU nodes than this, the cluster page shows one combined bar instead of one per node.
+const MAX_NODE_BARS: usize = 256;
 
 #[derive(Default, Serialize)]
 pub(super) struct Totals {
@@ -22,15 +22,15 @@ pub(super) struct Totals {
     cordoned: usize,
     gpus: u64,
     used: u64,
-    /// On nodes that take jobs.
+    /// Free GPUs on nodes that accept jobs.
     free: u64,
 }
 
-/// What a job holds.
+/// The resources that one job holds.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Share<'s> {
-    /// None: the jobs that the user may not see.
+    /// `None` for the combined share of the jobs that the user may not see.
     job: Option<&'s JobKey>,
     gpus: u64,
     ranks: u32,
@@ -40,15 +40,24 @@ struct Share<'s> {
 
 pub(super) fn require(caller: &Caller, verb: &str, name: &str) -> Result<()> {
     let resource = resource("Node").ok_or_else(ApiStatus::no_such_resource)?;
-    muster_apiserver::require(caller, Wish { resource, name, part: "", verb, namespace: None })
+    muster_apiserver::require(
+        caller,
+        AccessRequest { resource, name, subresource: "", verb, namespace: None },
+    )
 }
 
-/// Draining evicts the pods of all namespaces.
+/// Requires permission to evict pods in all namespaces, which draining needs.
 pub(super) fn require_eviction(caller: &Caller) -> Result<()> {
     let resource = resource("Pod").ok_or_else(ApiStatus::no_such_resource)?;
     muster_apiserver::require(
         caller,
-        Wish { resource, name: "", part: "eviction", verb: "create", namespace: None },
+        AccessRequest {
+            resource,
+            name: "",
+            subresource: "eviction",
+            verb: "create",
+            namespace: None,
+        },
     )
 }
 
@@ -63,20 +72,20 @@ fn phase(node: &Node) -> &'static str {
 pub(super) fn totals(state: &State) -> Totals {
     let mut totals = Totals::default();
     for (id, node) in state.tables().nodes.iter() {
-        let (all, used) = (gpus(&node.capacity), gpus(&state.reserved(*id)));
+        let (capacity, used) = (gpus(&node.capacity), gpus(&state.reserved(*id)));
         totals.nodes += 1;
-        totals.gpus += all;
+        totals.gpus += capacity;
         totals.used += used;
         match (node.phase.is_ready(), node.cordoned) {
             (false, _) => totals.unreachable += 1,
             (true, Some(_)) => totals.cordoned += 1,
-            (true, None) => totals.free += all.saturating_sub(used),
+            (true, None) => totals.free += capacity.saturating_sub(used),
         }
     }
     totals
 }
 
-/// The largest shares of some nodes.
+/// Returns the largest shares on `nodes`.
 fn shares<'v>(view: View<'v>, nodes: &[NodeId]) -> Vec<Share<'v>> {
     let mut counts = BTreeMap::new();
     for id in nodes.iter().flat_map(|node| view.state.replicas_on(*node)) {
@@ -97,15 +106,15 @@ fn shares<'v>(view: View<'v>, nodes: &[NodeId]) -> Vec<Share<'v>> {
     }
     let mut shares: Vec<_> = shares.into_values().collect();
     shares.sort_by_key(|share| std::cmp::Reverse(share.gpus));
-    shares.truncate(ROWS);
+    shares.truncate(PAGE_ROWS);
     shares
 }
 
-/// Whoever may not list nodes gets one bar for all of them.
+/// Returns the GPU usage bars. A user who may not list nodes gets one combined bar.
 pub(super) fn bars(view: View<'_>) -> Vec<Value> {
     let nodes = view.state.tables().nodes.iter();
     let mut nodes: Vec<_> = nodes.filter(|(_, node)| gpus(&node.capacity) > 0).collect();
-    if nodes.len() > MOST_BARS || require(view.caller, "list", "").is_err() {
+    if nodes.len() > MAX_NODE_BARS || require(view.caller, "list", "").is_err() {
         let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| **id).collect();
         let Totals { gpus, used, .. } = totals(view.state);
         return vec![json!({"gpus": gpus, "used": used, "shares": shares(view, &ids)})];
@@ -129,7 +138,7 @@ pub(super) fn page(view: View<'_>) -> Result {
     let (matches, nodes) = (view.filter(), view.state.tables().nodes.iter());
     let mut nodes: Vec<_> =
         nodes.filter(|(_, node)| matches(&[node.name.as_str(), phase(node)])).collect();
-    // Those that need attention come first.
+    // Nodes that need attention come first.
     nodes.sort_by_key(|(_, node)| {
         (node.phase.is_ready(), node.cordoned.is_none(), node.taints.is_empty(), &node.name)
     });

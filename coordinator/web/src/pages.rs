@@ -4,17 +4,18 @@ use muster_apiserver::{Caller, user};
 use muster_model::{AccessRole, Namespace};
 use serde_json::{Value, json};
 
-use super::subject::{Result, Subject, may, not_found};
-use super::view::{View, shortened};
+use super::subject::{Result, Subject, is_allowed, not_found};
+use super::view::{View, truncate_text};
 use super::{experiment, job, jobs, nodes, run};
 
 impl View<'_> {
-    /// An object of sections. What is missing or forbidden is a view, too: it may change while the page is open.
+    /// Renders the page as an object of sections. A missing or forbidden page is rendered as a
+    /// `problem` section, because that can change while the page is open.
     pub(super) fn render(self) -> Value {
-        let mut view = self.page().unwrap_or_else(|status| json!({"problem": {"code": status.code(), "message": shortened(&status.message)}}));
+        let mut view = self.page().unwrap_or_else(|status| json!({"problem": {"code": status.code(), "message": truncate_text(&status.message)}}));
         view["user"] = json!({
             "name": (*self.caller != Caller::Owner).then(|| user(self.caller)),
-            "seesNodes": may(self.caller, "list", "Node", None),
+            "seesNodes": is_allowed(self.caller, "list", "Node", None),
             "submitsTo": self.namespace_to_submit_to(),
             "seesExperiments": self.objects("Experiment").next().is_some(),
             "seesRuns": self.objects("PipelineRun").next().is_some(),
@@ -37,12 +38,12 @@ impl View<'_> {
                 None => run::page(self, &self.subject()?),
             },
             "submit" => Ok(json!({})),
-            _ => Err(not_found("There is no such page. The link may be cut short.")),
+            _ => Err(not_found("There is no such page. The link may be incomplete.")),
         }
     }
 
     fn subject(self) -> Result<Subject> {
-        let subject = Subject::of(self.query)?;
+        let subject = Subject::from_query(self.query)?;
         subject.require(self.caller, "get")?;
         Ok(subject)
     }
@@ -54,6 +55,8 @@ impl View<'_> {
         };
         let granted = grants.iter().filter_map(|grant| grant.namespace.clone());
         let mut namespaces = [Namespace::default_namespace()].into_iter().chain(granted);
-        namespaces.find(|one| self.caller.require(AccessRole::Editor, Some(one), "submit").is_ok())
+        namespaces.find(|namespace| {
+            self.caller.require(AccessRole::Editor, Some(namespace), "submit").is_ok()
+        })
     }
 }

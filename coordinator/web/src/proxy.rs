@@ -1,4 +1,5 @@
-//! The page of a coordinator elsewhere, served on loopback: browsers do not trust a cluster's own authority.
+//! Serves the page of a remote coordinator on loopback, because browsers do not trust a cluster's
+//! own CA.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,8 +12,8 @@ use axum::extract::{ConnectInfo, Request};
 use axum::serve::ListenerExt as _;
 use http::{Method, StatusCode};
 use muster_apimachinery::{ApiStatus, StatusReason};
-use muster_apiserver::answer::Answer;
 use muster_apiserver::body;
+use muster_apiserver::response::HttpResponse;
 use muster_trust::Credentials;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
@@ -28,15 +29,16 @@ use super::subject::Result;
 /// The response header that tells the proxy the addresses of all members.
 pub(super) const MEMBERS_HEADER: &str = "muster-members";
 
-/// A member that is silent for so long is given up.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// The connect timeout, and the keep-alive interval and timeout, for connections to members.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Passes the calls of the page to any member, with the user's credentials. The browser never has them.
+/// Forwards the page's calls to any member with the user's credentials, which the browser
+/// never sees.
 #[derive(Debug)]
 pub struct WebProxy {
     guard: BrowserGuard,
     credentials: Credentials,
-    /// The one to ask comes first.
+    /// The members in the order in which they are tried.
     members: Mutex<VecDeque<Member>>,
 }
 
@@ -47,7 +49,8 @@ struct Member {
 }
 
 impl WebProxy {
-    /// A proxy to the members at these URLs, separated by commas, and to those that they name.
+    /// Creates a proxy to the comma-separated URLs in `servers`. It learns of other members
+    /// from responses.
     #[must_use]
     pub fn new(guard: BrowserGuard, servers: &str, credentials: Credentials) -> Self {
         let proxy = Self { guard, credentials, members: Mutex::default() };
@@ -55,16 +58,16 @@ impl WebProxy {
         proxy
     }
 
-    /// Serves browsers until it is dropped.
+    /// Serves browsers until the future is dropped.
     ///
     /// # Errors
     /// When the listener fails.
     pub async fn serve(self, listener: TcpListener) -> std::io::Result<()> {
         let proxy = Arc::new(self);
-        let answer = |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request| async move {
-            site::serve(&proxy.guard, from, request, |request| proxy.pass(request)).await
+        let handler = |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request| async move {
+            site::serve(&proxy.guard, from, request, |request| proxy.forward(request)).await
         };
-        let routes = Router::new().fallback(answer);
+        let routes = Router::new().fallback(handler);
         let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
         axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>()).await
     }
@@ -77,13 +80,13 @@ impl WebProxy {
         let (mut members, dialler) = (self.members(), self.credentials.dialler());
         for url in list.split(',') {
             let address = url.trim().trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-            if members.iter().all(|known| known.address != address)
+            if members.iter().all(|member| member.address != address)
                 && let Ok(endpoint) = dialler.endpoint(address)
             {
                 let endpoint = endpoint
-                    .connect_timeout(PATIENCE)
-                    .http2_keep_alive_interval(PATIENCE)
-                    .keep_alive_timeout(PATIENCE);
+                    .connect_timeout(MEMBER_TIMEOUT)
+                    .http2_keep_alive_interval(MEMBER_TIMEOUT)
+                    .keep_alive_timeout(MEMBER_TIMEOUT);
                 members.push_back(Member {
                     address: address.into(),
                     channel: dialler.channel(&endpoint),
@@ -92,22 +95,22 @@ impl WebProxy {
         }
     }
 
-    async fn pass(&self, request: Request) -> Result<Answer> {
+    async fn forward(&self, request: Request) -> Result<HttpResponse> {
         let (head, body) = request.into_parts();
         let bytes = Bytes::from(body::read(body, body::MAX_BODY_BYTES).await?);
         let members = self.members().clone();
-        // A change whose answer was lost may have been made, so it is not sent again.
-        let tries = if head.method == Method::GET { members.len() } else { 1 };
-        let mut last = Err(ApiStatus::unavailable("no member of the coordinator answers", 1));
-        for member in members.into_iter().take(tries) {
+        // Only reads are retried, because a write whose response was lost may have been applied.
+        let max_attempts = if head.method == Method::GET { members.len() } else { 1 };
+        let mut last = Err(ApiStatus::unavailable("no member of the coordinator responds", 1));
+        for member in members.into_iter().take(max_attempts) {
             let mut request = Request::new(tonic::body::Body::new(Body::from(bytes.clone())));
             *request.method_mut() = head.method.clone();
             *request.uri_mut() = head.uri.clone();
             match self.send(member.channel, request).await {
-                Some(answer) if answer.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                    last = Ok(answer)
+                Some(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
+                    last = Ok(response)
                 }
-                Some(answer) => return self.for_browser(answer),
+                Some(response) => return self.for_browser(response),
                 None => {}
             }
             let mut members = self.members();
@@ -122,25 +125,25 @@ impl WebProxy {
         &self,
         mut channel: Channel,
         request: Request<tonic::body::Body>,
-    ) -> Option<Answer> {
+    ) -> Option<HttpResponse> {
         std::future::poll_fn(|context| channel.poll_ready(context)).await.ok()?;
         let mut service = InterceptedService::new(channel, self.credentials.clone());
         Some(service.call(request).await.ok()?.map(Body::new))
     }
 
-    fn for_browser(&self, mut answer: Answer) -> Result<Answer> {
-        // The guard of the gRPC port refuses in gRPC's form.
-        if let Some(status) = Status::from_header_map(answer.headers()) {
+    fn for_browser(&self, mut response: HttpResponse) -> Result<HttpResponse> {
+        // The guard on the gRPC port reports errors as gRPC statuses.
+        if let Some(status) = Status::from_header_map(response.headers()) {
             let message = match status.code() {
                 Code::Unimplemented => "this coordinator is too old to have a web page; upgrade it",
                 _ => status.message(),
             };
             return Err(ApiStatus::new(StatusReason::Forbidden, message));
         }
-        if let Some(members) = answer.headers_mut().remove(MEMBERS_HEADER) {
+        if let Some(members) = response.headers_mut().remove(MEMBERS_HEADER) {
             self.add_members(members.to_str().unwrap_or_default());
         }
-        *answer.version_mut() = http::Version::HTTP_11;
-        Ok(answer)
+        *response.version_mut() = http::Version::HTTP_11;
+        Ok(response)
     }
 }

@@ -1,4 +1,4 @@
-//! The entry points of the page, and the table of its calls.
+//! The entry points of the web page, and the routing of its calls.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use axum::extract::Request;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use muster_apimachinery::{ApiStatus, Query};
-use muster_apiserver::answer::{self, Answer};
-use muster_apiserver::{Caller, Received, RestContext, body, forward, user};
+use muster_apiserver::response::{self, HttpResponse};
+use muster_apiserver::{Caller, ReceivedRequest, RestContext, body, forward, user};
 use muster_trust::Peer;
 
 use super::browser::{BrowserGuard, Call};
@@ -19,15 +19,15 @@ use super::streams::{self, WebStreams};
 use super::subject::Result;
 use super::{actions, log, site, submit};
 
-/// Whether a path is that of the page, one of its files, or one of its calls.
+/// Returns whether a path belongs to the page, its files or its calls.
 #[must_use]
-pub fn is_site(path: &str) -> bool {
-    path == "/" || path.starts_with("/assets/") || is_call(path)
+pub fn is_site_path(path: &str) -> bool {
+    path == "/" || path.starts_with("/assets/") || is_call_path(path)
 }
 
-/// Whether a path is that of a call of the page.
+/// Returns whether a path belongs to the page's calls.
 #[must_use]
-pub fn is_call(path: &str) -> bool {
+pub fn is_call_path(path: &str) -> bool {
     path.starts_with("/web/")
 }
 
@@ -40,37 +40,40 @@ pub struct WebService {
 }
 
 impl WebService {
-    /// Answers a browser. Only the owner of the data directory can make a link.
-    pub async fn serve(&self, peer: &Peer, request: Request) -> Answer {
+    /// Handles a browser's request. The caller is the owner of the data directory, because nobody
+    /// else can create a login link.
+    pub async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
         let call = |request| self.receive(Caller::Owner, request);
         site::serve(&self.browsers, peer.address, request, call).await
     }
 
-    async fn receive(&self, caller: Caller, request: Request) -> Result<Answer> {
-        let call = Call::of(request.method(), request.uri().path())?;
-        let answer =
-            self.respond(Received::read(caller, request, body::MAX_BODY_BYTES).await?).await?;
+    async fn receive(&self, caller: Caller, request: Request) -> Result<HttpResponse> {
+        let call = Call::from_route(request.method(), request.uri().path())?;
+        let response = self
+            .respond(ReceivedRequest::read(caller, request, body::MAX_BODY_BYTES).await?)
+            .await?;
         if call != Call::Stream {
-            return Ok(answer);
+            return Ok(response);
         }
-        // An open page must not hold up a member that stops, whether it leads or passes the stream on.
-        let stops = self.context.tasks.token().clone().cancelled_owned();
-        Ok(answer.map(|body| Body::from_stream(body.into_data_stream().take_until(stops))))
+        // An open page must not delay shutdown, whether this member serves the stream or forwards
+        // it.
+        let shutdown = self.context.tasks.token().clone().cancelled_owned();
+        Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(shutdown))))
     }
 
-    /// Answers an authenticated call, or forwards it to the leader.
+    /// Handles an authenticated call, or forwards it to the leader.
     ///
     /// # Errors
-    /// The refusal that the page should show.
-    pub async fn respond(&self, received: Received) -> Result<Answer> {
+    /// The error that the page should show.
+    pub async fn respond(&self, received: ReceivedRequest) -> Result<HttpResponse> {
         let context = &self.context;
         if let Some(leader) = forward::destination(context, &received) {
             return forward::to_leader(context, &leader, received).await;
         }
-        let Received { caller, method, target, bytes, .. } = received;
+        let ReceivedRequest { caller, method, target, bytes, .. } = received;
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         let query = Query::parse(query);
-        let done = match Call::of(&method, path)? {
+        let result = match Call::from_route(&method, path)? {
             Call::Stream => return streams::open(context, &self.streams, caller, query).await,
             Call::Log => return log::open(context, &caller, &query).await,
             Call::Manifest => submit::manifest(context, &caller, &query).await,
@@ -78,10 +81,10 @@ impl WebService {
             Call::Action => actions::perform(context, &caller, &query).await,
         };
         if method != http::Method::GET {
-            let code = done.as_ref().map_or_else(ApiStatus::code, |_| 200);
+            let code = result.as_ref().map_or_else(ApiStatus::code, |_| 200);
             tracing::info!(target: "audit", user = user(&caller), %method, path = target, code);
         }
-        Ok(answer::json(200, &done?))
+        Ok(response::json(200, &result?))
     }
 }
 
@@ -90,9 +93,9 @@ impl tonic::server::NamedService for WebService {
 }
 
 impl tower_service::Service<Request<tonic::body::Body>> for WebService {
-    type Response = Answer;
+    type Response = HttpResponse;
     type Error = Infallible;
-    type Future = BoxFuture<'static, std::result::Result<Answer, Infallible>>;
+    type Future = BoxFuture<'static, std::result::Result<HttpResponse, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::result::Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -101,17 +104,17 @@ impl tower_service::Service<Request<tonic::body::Body>> for WebService {
     fn call(&mut self, mut request: Request<tonic::body::Body>) -> Self::Future {
         let service = self.clone();
         Box::pin(async move {
-            let answer = match request.extensions_mut().remove::<Caller>() {
+            let response = match request.extensions_mut().remove::<Caller>() {
                 Some(caller) => service.receive(caller, request.map(Body::new)).await,
                 None => Err(ApiStatus::no_such_resource()),
             };
-            let mut answer = answer.unwrap_or_else(|status| answer::refusal(&status));
+            let mut response = response.unwrap_or_else(|status| response::error(&status));
             let members: Vec<String> =
                 service.context.driver.members().borrow().values().cloned().collect();
             if let Ok(members) = members.join(",").parse() {
-                answer.headers_mut().insert(MEMBERS_HEADER, members);
+                response.headers_mut().insert(MEMBERS_HEADER, members);
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 }

@@ -1,11 +1,11 @@
-//! What a browser gets: the embedded files, and answers that the guard admits.
+//! Serves a browser: the embedded files, and the calls that the guard admits.
 
 use std::net::SocketAddr;
 
 use axum::extract::Request;
 use http::HeaderValue;
 use muster_apimachinery::ApiStatus;
-use muster_apiserver::answer::{self, Answer};
+use muster_apiserver::response::{self, HttpResponse};
 use serde_json::json;
 
 use super::browser::{Admitted, BrowserGuard};
@@ -38,12 +38,13 @@ const FILES: &[(&str, &str)] = embedded![
     "vendor/lit-html.LICENSE",
 ];
 
-/// Only the page's own files run, and only lit-html makes elements of text.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+/// The content security policy: only the page's own files may run, and only lit-html may turn text
+/// into elements.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types lit-html";
 
-const HEADERS: [(&str, &str); 7] = [
-    ("content-security-policy", POLICY),
+const SECURITY_HEADERS: [(&str, &str); 7] = [
+    ("content-security-policy", CONTENT_SECURITY_POLICY),
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
     ("cross-origin-opener-policy", "same-origin"),
@@ -52,39 +53,41 @@ const HEADERS: [(&str, &str); 7] = [
     ("cache-control", "no-store"),
 ];
 
-/// Answers a request from the socket at `from`; `call` answers those that are about the cluster.
-pub(super) async fn serve<F: Future<Output = Result<Answer>>>(
+/// Handles a request from the socket at `from`. Admitted API calls are passed to `call`.
+pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     guard: &BrowserGuard,
     from: SocketAddr,
     request: Request,
     call: impl FnOnce(Request) -> F,
-) -> Answer {
+) -> HttpResponse {
     let (head, body) = request.into_parts();
-    let answer = match guard.admit(from, &head).await {
+    let response = match guard.admit(from, &head).await {
         Ok(Admitted::File) => file(head.uri.path()),
-        Ok(Admitted::Session(session)) => Ok(answer::json(200, &json!({"session": session}))),
+        Ok(Admitted::Session(session)) => Ok(response::json(200, &json!({"session": session}))),
         Ok(Admitted::Call) => call(Request::from_parts(head, body)).await,
         Err(status) => Err(status),
     };
-    let mut answer = answer.unwrap_or_else(|status| answer::refusal(&status));
-    for (name, value) in HEADERS {
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    let mut response = response.unwrap_or_else(|status| response::error(&status));
+    for (name, value) in SECURITY_HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }
 
-fn file(path: &str) -> Result<Answer> {
+fn file(path: &str) -> Result<HttpResponse> {
     let name = path.strip_prefix("/assets/").unwrap_or("index.html");
-    let (_, text) =
-        FILES.iter().find(|(known, _)| *known == name).ok_or_else(ApiStatus::no_such_resource)?;
-    let kind = match name.rsplit('.').next() {
+    let (_, text) = FILES
+        .iter()
+        .find(|(file_name, _)| *file_name == name)
+        .ok_or_else(ApiStatus::no_such_resource)?;
+    let content_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/plain; charset=utf-8",
     };
-    Ok(answer::bytes(200, kind, text.as_bytes().to_vec()))
+    Ok(response::bytes(200, content_type, text.as_bytes().to_vec()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! The stream of an open page: lines of JSON, first its whole view, then the sections of it that have changed.
+//! Streams the view of an open page as JSON lines: first the whole view, then the sections that
+//! changed.
 //!
-//! Tabs that show the same to the same user share a view. Views are rendered from snapshots, in turn and with pauses, so
-//! that many pages make each other slower, and not the coordinator. A slow reader gets the latest view, and nothing queues up.
+//! Tabs that show the same page to the same user share one view. Views are rendered from snapshots,
+//! one at a time and with pauses, so that many open pages slow each other down but not the
+//! coordinator. A slow reader skips to the latest view; nothing is queued.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use muster_apimachinery::Query;
-use muster_apiserver::answer::{self, Answer, driver_status};
+use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{Caller, LeaderView, PendingReasons, RestContext};
 use muster_driver::Clock;
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -24,11 +26,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::subject::Result;
 use super::view::{MAX_STREAM_DURATION, View};
 
-const RENDER: TaskKind = TaskKind { name: "web-view", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-/// The least time between two renderings of a view.
-const PAUSE: Duration = Duration::from_millis(40);
-/// A line goes out at least so often. By that a page notices a dead connection, and knows the coordinator's time.
-const HEARTBEAT: Duration = Duration::from_secs(5);
+const RENDER_TASK: TaskKind =
+    TaskKind { name: "web-view", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+/// Minimum time between two renderings of a view.
+const MIN_RENDER_INTERVAL: Duration = Duration::from_millis(40);
+/// Maximum time between two lines. The page uses them to detect a dead connection and to learn the
+/// coordinator's time.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The JSON of each section of a view, by its name.
 type Sections = Arc<BTreeMap<String, String>>;
@@ -39,21 +43,22 @@ pub struct WebStreams {
     waits: Arc<PendingReasons>,
     details: Arc<PreparationProgress>,
     open: Mutex<Vec<Weak<Subscription>>>,
-    /// Held while a view is rendered, and for twice as long after it.
+    /// Held while a view is rendered, and then for twice as long again.
     rendering: Arc<tokio::sync::Mutex<()>>,
-    /// The same for experiments and runs, whose views take longer with every trial and step, and must not hold up the others.
+    /// A separate lock for experiments and runs, whose rendering time grows with their trials and
+    /// steps and must not delay other pages.
     slow_rendering: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
 struct Subscription {
-    wanted: Wanted,
-    /// Never read itself, so that each copy begins with the latest view.
+    key: ViewKey,
+    /// Only cloned and never read, so that each clone sees the latest view as new.
     sections: watch::Receiver<Sections>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Wanted {
+struct ViewKey {
     caller: Caller,
     query: Query,
 }
@@ -65,7 +70,7 @@ struct Reader {
 }
 
 impl WebStreams {
-    /// With what the leader knows beside the state.
+    /// Creates the registry of views from the information that only the leader has.
     #[must_use]
     pub fn new(waits: Arc<PendingReasons>, details: Arc<PreparationProgress>) -> Self {
         Self {
@@ -83,35 +88,31 @@ pub(super) async fn open(
     streams: &Arc<WebStreams>,
     caller: Caller,
     query: Query,
-) -> Result<Answer> {
+) -> Result<HttpResponse> {
     context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
-    let subscription = subscribe(context, streams, Wanted { caller, query });
+    let subscription = subscribe(context, streams, ViewKey { caller, query });
     let sections = subscription.sections.clone();
     let reader = Reader { _subscription: subscription, sections, sent: Sections::default() };
     let lines = stream::unfold(reader, |mut reader| async {
         Some((Ok::<_, Infallible>(reader.next().await?), reader))
     });
     let lines = lines.take_until(sleep(MAX_STREAM_DURATION));
-    Ok(answer::bytes(200, "application/x-ndjson", Vec::new()).map(|_| Body::from_stream(lines)))
+    Ok(response::bytes(200, "application/x-ndjson", Vec::new()).map(|_| Body::from_stream(lines)))
 }
 
-fn subscribe(
-    context: &RestContext,
-    streams: &Arc<WebStreams>,
-    wanted: Wanted,
-) -> Arc<Subscription> {
+fn subscribe(context: &RestContext, streams: &Arc<WebStreams>, key: ViewKey) -> Arc<Subscription> {
     let mut open = streams.open.lock();
-    open.retain(|one| one.upgrade().is_some_and(|one| one.sections.has_changed().is_ok()));
-    if let Some(same) = open.iter().filter_map(Weak::upgrade).find(|one| one.wanted == wanted) {
-        return same;
+    open.retain(|weak| weak.upgrade().is_some_and(|view| view.sections.has_changed().is_ok()));
+    if let Some(existing) = open.iter().filter_map(Weak::upgrade).find(|view| view.key == key) {
+        return existing;
     }
     let (sender, sections) = watch::channel(Sections::default());
-    let subscription = Arc::new(Subscription { wanted: wanted.clone(), sections });
+    let subscription = Arc::new(Subscription { key: key.clone(), sections });
     open.push(Arc::downgrade(&subscription));
     let (context, streams) = (context.clone(), Arc::clone(streams));
-    context.tasks.clone().spawn(RENDER, async move {
+    context.tasks.clone().spawn(RENDER_TASK, async move {
         tokio::select! {
-            _ = keep_rendered(&context, &streams, &wanted, &sender) => {}
+            _ = keep_rendered(&context, &streams, &key, &sender) => {}
             _ = context.driver.deposed() => {}
             () = sender.closed() => {}
         }
@@ -120,47 +121,47 @@ fn subscribe(
     subscription
 }
 
-/// Renders after every change, until the user's rights change.
+/// Renders the view after every change, until the user's permissions change.
 async fn keep_rendered(
     context: &RestContext,
     streams: &Arc<WebStreams>,
-    wanted: &Wanted,
-    to: &watch::Sender<Sections>,
+    key: &ViewKey,
+    sender: &watch::Sender<Sections>,
 ) -> Option<()> {
     let (watcher, mut states) = (context.hub.watch(), context.driver.states());
-    let rights = || match &wanted.caller {
-        Caller::User { name, groups, .. } => Some(context.guard.vouched(name, groups)),
+    let permissions = || match &key.caller {
+        Caller::User { name, groups, .. } => Some(context.guard.forwarded_caller(name, groups)),
         _ => None,
     };
-    let mut changes_of_rights = context.guard.changes();
-    let rights_at_first = rights();
-    let rendering = match wanted.query.get("page") {
+    let mut permission_changes = context.guard.changes();
+    let initial_permissions = permissions();
+    let rendering = match key.query.get("page") {
         Some("experiment" | "run" | "runs") => &streams.slow_rendering,
         _ => &streams.rendering,
     };
-    while rights() == rights_at_first {
-        let turn = Arc::clone(rendering).lock_owned().await;
-        let (began, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
-        let (pages, Wanted { caller, query }) = (Arc::clone(streams), wanted.clone());
+    while permissions() == initial_permissions {
+        let render_guard = Arc::clone(rendering).lock_owned().await;
+        let (started, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
+        let (pages, ViewKey { caller, query }) = (Arc::clone(streams), key.clone());
         let rendered = tokio::task::spawn_blocking(move || {
             let leader = LeaderView { waits: &pages.waits, details: &pages.details };
             let view = View { state: &state, leader, caller: &caller, query: &query }.render();
             let sections = view.as_object().into_iter().flatten();
             let sections: Sections =
                 Arc::new(sections.map(|(name, value)| (name.clone(), value.to_string())).collect());
-            // The lock is held here, because this goes on when its page is closed.
-            (sections, turn)
+            // The closure owns the lock, because it keeps running if the page is closed.
+            (sections, render_guard)
         });
-        let (sections, turn) = rendered.await.ok()?;
-        if *to.borrow() != sections {
-            to.send_replace(sections);
+        let (sections, render_guard) = rendered.await.ok()?;
+        if *sender.borrow() != sections {
+            sender.send_replace(sections);
         }
-        sleep(began.elapsed() * 2).await;
-        drop(turn);
-        sleep(PAUSE.saturating_sub(began.elapsed())).await;
+        sleep(started.elapsed() * 2).await;
+        drop(render_guard);
+        sleep(MIN_RENDER_INTERVAL.saturating_sub(started.elapsed())).await;
         tokio::select! {
             changed = states.changed() => changed.ok()?,
-            changed = changes_of_rights.changed() => changed.ok()?,
+            changed = permission_changes.changed() => changed.ok()?,
             _ = watcher.take() => {}
         }
     }
@@ -169,7 +170,7 @@ async fn keep_rendered(
 
 impl Reader {
     async fn next(&mut self) -> Option<String> {
-        if let Ok(changed) = timeout(HEARTBEAT, self.sections.changed()).await {
+        if let Ok(changed) = timeout(HEARTBEAT_INTERVAL, self.sections.changed()).await {
             changed.ok()?;
         }
         let sections = Arc::clone(&self.sections.borrow_and_update());

@@ -1,7 +1,7 @@
 //! The job, experiment or run that a call is about.
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
-use muster_apiserver::{Caller, Wish, object_key, require};
+use muster_apiserver::{AccessRequest, Caller, object_key, require};
 use muster_kinds::Resource;
 use muster_model::{JobKey, JobKind, JobName, Namespace, ObjectKey};
 use muster_state::{Job, Object, State};
@@ -20,15 +20,22 @@ pub(super) fn resource(kind: &str) -> Option<Resource> {
     Resource::all().find(|resource| resource.info().kind == kind)
 }
 
-/// Calls are about nothing else, so that no page reads Secrets or changes roles.
+/// Returns whether a resource has a page. Calls are limited to these, so that no page can read
+/// Secrets or change roles.
 pub(super) fn has_page(resource: Resource) -> bool {
     resource.is_job() || matches!(resource.info().kind, "Experiment" | "Trial" | "PipelineRun")
 }
 
-/// Whether somebody may do something with all objects of a kind in a namespace, or, without one, in the cluster.
-pub(super) fn may(caller: &Caller, verb: &str, kind: &str, namespace: Option<&Namespace>) -> bool {
+/// Returns whether the caller may use `verb` on all objects of a kind in a namespace, or
+/// cluster-wide if `namespace` is `None`.
+pub(super) fn is_allowed(
+    caller: &Caller,
+    verb: &str,
+    kind: &str,
+    namespace: Option<&Namespace>,
+) -> bool {
     resource(kind).is_some_and(|resource| {
-        Wish { resource, name: "", part: "", verb, namespace }.is_allowed(caller)
+        AccessRequest { resource, name: "", subresource: "", verb, namespace }.is_allowed(caller)
     })
 }
 
@@ -37,7 +44,7 @@ pub(super) fn not_found(message: impl Into<String>) -> ApiStatus {
 }
 
 impl Subject {
-    pub(super) fn of(query: &Query) -> Result<Self> {
+    pub(super) fn from_query(query: &Query) -> Result<Self> {
         let text = |name| query.get(name).unwrap_or_default();
         Self::new(text("kind"), text("namespace"), text("name"))
     }
@@ -61,7 +68,13 @@ impl Subject {
         let namespace = Some(&self.namespace);
         require(
             caller,
-            Wish { resource: self.resource, name: &self.name, part: "", verb, namespace },
+            AccessRequest {
+                resource: self.resource,
+                name: &self.name,
+                subresource: "",
+                verb,
+                namespace,
+            },
         )
     }
 
@@ -69,11 +82,17 @@ impl Subject {
         let resource = resource("Pod").ok_or_else(ApiStatus::no_such_resource)?;
         require(
             caller,
-            Wish { resource, name: "", part: "log", verb: "get", namespace: Some(&self.namespace) },
+            AccessRequest {
+                resource,
+                name: "",
+                subresource: "log",
+                verb: "get",
+                namespace: Some(&self.namespace),
+            },
         )
     }
 
-    /// The verbs that somebody may use on it.
+    /// Returns the write verbs that the caller may use on the subject.
     pub(super) fn verbs(&self, caller: &Caller) -> Vec<&'static str> {
         ["create", "patch", "delete"]
             .into_iter()
@@ -96,7 +115,7 @@ impl Subject {
         state.tables().objects.get(&self.key()).ok_or_else(|| self.missing())
     }
 
-    /// What a link to its page is made of.
+    /// Returns the fields from which the page builds a link to the subject.
     pub(super) fn reference(&self) -> Value {
         json!({"kind": self.kind(), "namespace": self.namespace, "name": self.name})
     }

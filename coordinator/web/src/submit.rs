@@ -1,10 +1,11 @@
-//! Manifests from the page: checked, tried on the scheduler, and created, all of them or none.
+//! Validates manifests from the page, previews their scheduling, and creates their objects
+//! atomically.
 
 use muster_apimachinery::{ApiStatus, Query};
-use muster_apiserver::answer::driver_status;
+use muster_apiserver::response::driver_status;
 use muster_apiserver::{
-    Caller, Change, Done, MUSTER, Refusal, RestContext, UnknownFields, Wish, Write, WriteError,
-    WriteOptions, name_suffix, user, wait_text,
+    AccessRequest, Caller, Change, MUSTER_MANAGER, Refusal, RestContext, UnknownFields, Write,
+    WriteError, WriteOptions, WriteSummary, name_suffix, user, wait_text,
 };
 use muster_driver::{Clock, DriverError};
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
@@ -16,12 +17,12 @@ use serde_json::{Value, json};
 
 use super::jobs::anonymous_wait;
 use super::subject::{Result, Subject, has_page};
-use super::view::shortened;
+use super::view::truncate_text;
 
-/// Something that is wrong with a manifest.
+/// An error in a manifest.
 #[derive(Serialize)]
 struct Problem {
-    /// Where its document begins.
+    /// The line on which the document starts.
     line: Option<usize>,
     field: String,
     message: String,
@@ -30,13 +31,13 @@ struct Problem {
 impl Problem {
     fn new(document: Option<&Document>, field: &str, message: impl ToString) -> Self {
         let line = document.map(|document| document.place.line);
-        Self { line, field: shortened(field), message: shortened(&message.to_string()) }
+        Self { line, field: truncate_text(field), message: truncate_text(&message.to_string()) }
     }
 }
 
 pub(super) fn options(dry_run: bool) -> WriteOptions {
     WriteOptions {
-        manager: MUSTER.to_owned(),
+        manager: MUSTER_MANAGER.to_owned(),
         dry_run,
         unknown_fields: UnknownFields::RefuseTypos,
         submit_dir: String::new(),
@@ -45,22 +46,25 @@ pub(super) fn options(dry_run: bool) -> WriteOptions {
     }
 }
 
-/// Answers with `problems` or with `objects`.
+/// Submits a manifest. The response has either `problems` or `objects`.
 pub(super) async fn submit(
     context: &RestContext,
     caller: &Caller,
     query: &Query,
     text: &[u8],
 ) -> Result {
-    let only = |message: String| Ok(json!({"problems": [Problem::new(None, "", message)]}));
+    let single_problem =
+        |message: String| Ok(json!({"problems": [Problem::new(None, "", message)]}));
     let namespace = match Namespace::new(query.get("namespace").unwrap_or("default")) {
         Ok(namespace) => namespace,
-        Err(error) => return only(format!("namespace: {error}")),
+        Err(error) => return single_problem(format!("namespace: {error}")),
     };
     let documents = match parse_documents(text) {
-        Ok(documents) if documents.is_empty() => return only("the manifest is empty".into()),
+        Ok(documents) if documents.is_empty() => {
+            return single_problem("the manifest is empty".into());
+        }
         Ok(documents) => documents,
-        Err(error) => return only(format!("the manifest cannot be read: {error}")),
+        Err(error) => return single_problem(format!("the manifest cannot be read: {error}")),
     };
     let (mut writes, mut sources, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     for document in &documents {
@@ -72,30 +76,31 @@ pub(super) async fn submit(
             Err(problem) => problems.push(problem),
         }
     }
-    // After a problem the others are still checked, so that all are reported at once.
+    // After a problem, the other documents are still checked so that all problems are reported at
+    // once.
     let dry_run = query.flag("dryRun") || !problems.is_empty();
     match context.writer.write(None, &writes, &options(dry_run)).await {
-        Ok(done) if problems.is_empty() => {
-            for one in done.written.iter().filter(|_| !dry_run) {
-                let resource = one.resource.info().qualified();
-                tracing::info!(target: "audit", user = user(caller), resource, namespace = one.namespace, name = one.name, "created");
+        Ok(summary) if problems.is_empty() => {
+            for object in summary.written.iter().filter(|_| !dry_run) {
+                let resource = object.resource.info().qualified();
+                tracing::info!(target: "audit", user = user(caller), resource, namespace = object.namespace, name = object.name, "created");
             }
             let caller = caller.clone();
-            let outlook = tokio::task::spawn_blocking(move || outlook(&caller, &done)).await;
-            return outlook.map_err(|_| driver_status(&DriverError::Stopping));
+            let preview = tokio::task::spawn_blocking(move || preview(&caller, &summary)).await;
+            return preview.map_err(|_| driver_status(&DriverError::Stopping));
         }
         Ok(_) => {}
         Err(WriteError::Refused(refusals)) => {
             problems.extend(
-                refusals.iter().flat_map(|(at, refusal)| problems_of(sources[*at], refusal)),
+                refusals.iter().flat_map(|(index, refusal)| problems_of(sources[*index], refusal)),
             );
         }
-        Err(WriteError::Driver(DriverError::Rejected(why))) => {
-            problems.push(Problem::new(None, "", why))
+        Err(WriteError::Driver(DriverError::Rejected(reason))) => {
+            problems.push(Problem::new(None, "", reason))
         }
         Err(WriteError::Driver(error)) => return Err(driver_status(&error)),
         Err(WriteError::Contended) => {
-            return only("somebody else keeps changing these objects; try again".into());
+            return single_problem("somebody else keeps changing these objects; try again".into());
         }
     }
     problems.sort_by_key(|problem| problem.line);
@@ -120,8 +125,16 @@ fn write(
     let named =
         document.value["metadata"]["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
     let namespace = named.unwrap_or_else(|| namespace.clone());
-    let wish = Wish { resource, name: "", part: "", verb: "create", namespace: Some(&namespace) };
-    wish.require(caller).map_err(|status| problem("metadata.namespace", status.message()))?;
+    let access_request = AccessRequest {
+        resource,
+        name: "",
+        subresource: "",
+        verb: "create",
+        namespace: Some(&namespace),
+    };
+    access_request
+        .require(caller)
+        .map_err(|status| problem("metadata.namespace", status.message()))?;
     Ok(Write {
         resource,
         namespace,
@@ -143,19 +156,19 @@ fn problems_of(document: &Document, refusal: &Refusal) -> Vec<Problem> {
     }
 }
 
-/// The objects, with what the scheduler would do with the jobs among them.
-fn outlook(caller: &Caller, done: &Done) -> Value {
-    let state = &done.state;
+/// Describes the written objects, with what the scheduler would do with the jobs among them.
+fn preview(caller: &Caller, summary: &WriteSummary) -> Value {
+    let state = &summary.state;
     let plan = plan(&state.view(), &Policy::default(), Clock.now());
-    let objects = done.written.iter().map(|one| {
-        let job = state.job_by_uid(&one.uid);
+    let objects = summary.written.iter().map(|object| {
+        let job = state.job_by_uid(&object.uid);
         let wait = job.and_then(|job| plan.waits.get(&job));
         json!({
-            "kind": one.resource.info().kind,
-            "namespace": one.namespace,
-            "name": one.name,
-            "hasPage": has_page(one.resource),
-            "warnings": one.warnings,
+            "kind": object.resource.info().kind,
+            "namespace": object.namespace,
+            "name": object.name,
+            "hasPage": has_page(object.resource),
+            "warnings": object.warnings,
             "starts": plan.placements.iter().any(|placement| Some(placement.job) == job),
             "waits": wait.map(|wait| anonymous_wait(state, caller, wait).unwrap_or_else(|| wait_text(state, wait))),
         })
@@ -163,9 +176,10 @@ fn outlook(caller: &Caller, done: &Done) -> Value {
     json!({"objects": objects.collect::<Vec<_>>()})
 }
 
-/// A manifest that runs the same again under a new name. That of a trial is its job's.
+/// Returns a manifest that reruns an object under a new name. For a trial, it is the manifest of
+/// the trial's job.
 pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Query) -> Result {
-    let subject = Subject::of(query)?;
+    let subject = Subject::from_query(query)?;
     subject.require(caller, "get")?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let stored = match subject.resource.is_job() {
@@ -176,7 +190,7 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
     if subject.kind() == "Trial" {
         old = old["spec"]["runSpec"].clone();
     }
-    let of_the_old_run = [
+    let run_specific_fields = [
         (
             "/spec",
             &["suspend", "terminate", "retries", "archived", "recurringRun", "scheduledTime"][..],
@@ -185,8 +199,8 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
         ("/metadata/annotations", &["kubectl.kubernetes.io/last-applied-configuration", RUN]),
         ("/spec/pytorchReplicaSpecs/Worker/template/metadata/annotations", &[ORIGIN]),
     ];
-    for (place, fields) in of_the_old_run {
-        if let Some(object) = old.pointer_mut(place).and_then(Value::as_object_mut) {
+    for (pointer, fields) in run_specific_fields {
+        if let Some(object) = old.pointer_mut(pointer).and_then(Value::as_object_mut) {
             object.retain(|field, _| !fields.contains(&field.as_str()));
         }
     }

@@ -1,4 +1,4 @@
-// Buttons that change something, the question before a loss, and what went wrong.
+// Action buttons, their confirmation dialog and their error messages.
 import { html } from './vendor/lit-html.js';
 import { call, redraw } from './connection.js';
 import { sentence } from './format.js';
@@ -21,7 +21,10 @@ export async function perform(action, object, options) {
   }
 }
 
-/** A button for the action of the same name. With `loss` it says that, and asks first. */
+/**
+ * A button for the action of the same name. With `loss`, it shows that text and asks for
+ * confirmation.
+ */
 export function button(label, object, { loss, ...options } = {}) {
   const act = () => perform(label.toLowerCase(), object, options);
   const ask = () => {
@@ -61,7 +64,7 @@ export function dialog() {
   if (!open) return null;
   const { title, text, label, act } = open;
   const close = () => {
-    // This gives the focus back.
+    // Closing the dialog restores the focus.
     document.querySelector('dialog').close();
     open = undefined;
     redraw();

@@ -1,4 +1,4 @@
-// The frame around all pages, and when it is drawn.
+// The frame around all pages, and the scheduling of redraws.
 import { html, render } from './vendor/lit-html.js';
 import { dialog } from './actions.js';
 import { cluster, queue } from './cluster.js';

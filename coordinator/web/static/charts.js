@@ -6,7 +6,10 @@ const TOP = 32;
 const BOTTOM = 220;
 const LEFT = 64;
 
-/** Where values stand on a vertical axis: words evenly, numbers of many magnitudes by their logarithm. */
+/**
+ * Maps values to a vertical axis: strings evenly, and numbers that span magnitudes
+ * logarithmically.
+ */
 function scale(values) {
   const height = (part) => BOTTOM - (Number.isFinite(part) ? part : 0.5) * (BOTTOM - TOP);
   if (!values.every((value) => Number.isFinite(Number(value)))) {
@@ -53,7 +56,9 @@ export function history({ points, records, started, objective }, width) {
   ]);
 }
 
-/** A line for each trial, the best `percent` of them in colour. */
+/**
+ * A parallel coordinates chart with one line per trial, and the best `percent` of them in colour.
+ */
 export function parallel({ points, parameters, objective }, room, percent) {
   const sorted = points.toSorted((a, b) => (a.result - b.result) * (objective.maximizes ? -1 : 1));
   const rows = sorted.map((point) => [

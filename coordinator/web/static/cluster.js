@@ -1,4 +1,4 @@
-// Who has the GPUs, and what waits and why.
+// The cluster and queue pages: GPU usage, and which jobs are waiting and why.
 import { html } from './vendor/lit-html.js';
 import { jobButtons } from './actions.js';
 import { age, count, heading, link, phase, section, sentence } from './format.js';
@@ -41,7 +41,9 @@ function node(bar) {
   </div>`;
 }
 
-/** The scheduler's sentence, after the most common reason in plain words. */
+/**
+ * Explains why a job waits: the most common reason in plain words, then the scheduler's message.
+ */
 export function whyItWaits(job, { free, gpus }) {
   const has =
     job.gpus > gpus ? `the cluster has ${gpus || 'none'}` : `${count(free, 'is', 'are')} free`;

@@ -1,7 +1,7 @@
-// The session, calls, and the stream of this tab. Browsers open six connections to a server, so a
-// hidden tab has none.
+// The session, API calls and the stream of this tab. Browsers allow only six connections per
+// server, so a hidden tab closes its stream.
 
-/** Three heartbeats. */
+/** The stream counts as lost after three missed heartbeats. */
 const SILENCE_MS = 15000;
 /** Control characters, and marks that change the direction of the text after them. */
 const INVISIBLE = /[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
@@ -20,12 +20,12 @@ let clockOffset = 0;
 let following;
 let frame;
 
-/** The coordinator's time: this machine's clock may be wrong. */
+/** Returns the coordinator's time, because this machine's clock may be wrong. */
 export const now = () => Date.now() + clockOffset;
 
 export const printable = (text) => text.replace(INVISIBLE, '\ufffd');
 
-/** Asks for the page to be drawn, once for each frame. */
+/** Schedules a redraw, at most once per frame. */
 export function redraw() {
   frame ??= requestAnimationFrame(() => {
     frame = undefined;
@@ -44,7 +44,7 @@ export async function call(name, query, { bearer = localStorage.session, ...opti
   throw Object.assign(new Error(message), { status: answer.status });
 }
 
-/** The text of an answer as it arrives. Safari cannot iterate over streams. */
+/** Yields the text of a response as it arrives. Safari cannot iterate over streams. */
 export async function* pieces(answer) {
   const reader = answer.body.getReader();
   const decoder = new TextDecoder();
@@ -53,7 +53,7 @@ export async function* pieces(answer) {
   }
 }
 
-/** Swaps the code of a link for a session. */
+/** Exchanges the code in a login link for a session. */
 export async function logIn() {
   const [, code, page] = location.hash.match(/^#\/login\/([\w.-]*)(.*)$/) ?? [];
   if (code === undefined) return;
@@ -71,13 +71,13 @@ function set(state, message = '') {
   redraw();
 }
 
-/** Keeps `connection.view` current for a query, in place of the one before. */
+/** Keeps `connection.view` up to date for a query, replacing the previous stream. */
 export async function follow(query) {
   following?.abort();
   following = new AbortController();
   const { signal } = following;
   if (!localStorage.session) {
-    // Links log in at 127.0.0.1, and each name of a host has a storage of its own.
+    // Login links use 127.0.0.1, and each host name has its own storage.
     if (location.hostname === 'localhost' && !connection.message) location.hostname = '127.0.0.1';
     return set('refused', connection.message || 'Run `muster web` to log in.');
   }

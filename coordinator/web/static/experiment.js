@@ -1,4 +1,4 @@
-// What is best, and whether it is worth going on.
+// The page of an experiment: its best trial and the progress of its search.
 import { html } from './vendor/lit-html.js';
 import { againButton, deleteButton, hasEnded, perform } from './actions.js';
 import { history, parallel } from './charts.js';

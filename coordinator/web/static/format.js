@@ -1,4 +1,4 @@
-// Numbers, times and states as people read them.
+// Formats numbers, times and states for display.
 import { html } from './vendor/lit-html.js';
 import { now } from './connection.js';
 import { pageOf } from './route.js';
@@ -17,7 +17,7 @@ export const age = (time) => duration(now() - time);
 
 export const timeLeft = (time) => duration(time - now());
 
-/** Four digits of a fraction. Anything else stays as it is. */
+/** Rounds a fractional number to four digits. Other values are returned unchanged. */
 export function rounded(value) {
   const number = Number(value);
   return Number.isFinite(number) && !Number.isInteger(number)
@@ -32,13 +32,13 @@ export const phaseName = (name) =>
 export const phase = (name) =>
   html`<span class="phase ${phaseName(name)}">${phaseName(name)}</span>`;
 
-/** A message of the coordinator, which has commands in backquotes. */
+/** Renders a message from the coordinator, in which commands are in backquotes. */
 export const sentence = (text) =>
   text?.split('`').map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 
 export const link = (object, text = object.name) => html`<a href=${pageOf(object)}>${text}</a>`;
 
-/** Names with their values, without those that have none. */
+/** Renders name and value pairs, skipping names without a value. */
 export function facts(values, look = 'facts') {
   const known = Object.entries(values).filter(([, value]) => value || value === 0);
   const fact = ([name, value]) =>
@@ -58,7 +58,7 @@ export const section = (title, shown, content) =>
       </section>`
     : null;
 
-/** The top of a page: its answer, more about it, and what can be done. */
+/** Renders the top of a page: the headline, a lead text and the action buttons. */
 export function heading(answer, lead, actions) {
   document.title = `${answer} · Muster`;
   return html`<div class="head">

@@ -1,6 +1,8 @@
-// Where the steps of a run stand: columns by depth, rows near the steps before them.
+// Lays out the steps of a run: columns by depth, and each step in a row near its predecessors.
 
-/** The steps in a group come after the group's own box, and what follows it after the last of them. */
+/**
+ * Steps in a group follow the group's own box, and the group's successors follow its last steps.
+ */
 function connect(steps) {
   const nodes = new Map(
     steps.map((step, index) => [step.path, { ...step, index, children: [], next: [], column: 0 }]),
@@ -25,7 +27,9 @@ function connect(steps) {
   return [...nodes.values()];
 }
 
-/** Columns of steps, each step with its `index` in `steps`, `column`, `row` and `previous` steps. */
+/**
+ * Columns of steps, each step with its `index` in `steps`, `column`, `row` and `previous` steps.
+ */
 export function layOut(steps) {
   const ready = connect(steps).filter((node) => !node.missing);
   const columns = [];

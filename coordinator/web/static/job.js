@@ -1,4 +1,4 @@
-// Whether a job is well, and if not, which rank is to blame.
+// The page of a job: its health, and the rank that caused a failure.
 import { html } from './vendor/lit-html.js';
 import { againButton, jobButtons } from './actions.js';
 import { jobSection, whyItWaits } from './cluster.js';
@@ -18,9 +18,9 @@ import {
 import { table } from './lists.js';
 import { logView } from './log.js';
 
-/** The log that the user has chosen. Without a generation it is that of the current one. */
+/** The log that the user has selected. Without a generation, the current one is shown. */
 let chosen;
-/** The ranks of a large job appear over several frames, so that none takes long. */
+/** The ranks of a large job are drawn over several frames, to keep each frame short. */
 const RANKS_PER_FRAME = 200;
 let drawnRanks = 0;
 
@@ -110,7 +110,7 @@ function logSection(view, { rank, generation }) {
   );
 }
 
-/** All ranks are one stop of the tab key, and arrows move among them. */
+/** The ranks form a single tab stop, within which the arrow keys move the focus. */
 function moveFocus(event) {
   const step = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 }[event.key];
   if (!step) return;
@@ -186,7 +186,7 @@ export function job(view) {
 
   return [
     heading(`${job.name} ${answer(view)}`, ahead ? whyItWaits(job, ahead.totals) : sentence(lead), [
-      // A copy of a step would write over the artifacts of its run.
+      // A copy of a step would overwrite the artifacts of its run.
       view.owner ? null : againButton(job),
       jobButtons(job),
     ]),

@@ -1,4 +1,4 @@
-// Tables, with the filter and the pages that the coordinator applies.
+// Tables, with filtering and pagination done by the coordinator.
 import { html } from './vendor/lit-html.js';
 import { hasEnded } from './actions.js';
 import { age, count, heading, link, phase, sentence, timeLeft } from './format.js';
@@ -6,7 +6,10 @@ import { route, withOptions } from './route.js';
 
 const ROWS = 50;
 
-/** A column has a `title` and a `cell`. With the `look` "wide", narrow screens leave it out. */
+/**
+ * Renders a table. A column has a `title` and a `cell`; narrow screens hide it if its `look` is
+ * "wide".
+ */
 export function table(columns, rows) {
   const head = ({ title, look }) => html`<th class=${look}>${title}</th>`;
   const cells = (row) => columns.map(({ cell, look }) => html`<td class=${look}>${cell(row)}</td>`);

@@ -1,11 +1,11 @@
-// The end of one log, as a terminal would show it. Its size is bounded whatever a program prints.
+// Shows the tail of a log as a terminal would. Its size is bounded whatever a program prints.
 import { html } from './vendor/lit-html.js';
 import { showError } from './actions.js';
 import { call, connection, pieces, printable, redraw } from './connection.js';
 
-const MOST_LINES = 300;
-const LONGEST_LINE = 2000;
-const MOST_CHARACTERS = 40000;
+const MAX_LINES = 300;
+const MAX_LINE_LENGTH = 2000;
+const MAX_CHARACTERS = 40000;
 const PAUSE_MS = 100;
 const RETRY_MS = 2000;
 /** The server sends this after the output, followed by the reason, if the log breaks off. */
@@ -14,14 +14,14 @@ const ESCAPES = /\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|\([A-Z])/g
 
 let open;
 
-/** Of a progress bar its last state, and of a long line its beginning. */
+/** Keeps the last state of a progress bar, and the beginning of a long line. */
 function lastState(line) {
   const state = line.slice(line.lastIndexOf('\r', line.length - 2) + 1);
-  return state.length > LONGEST_LINE ? `${state.slice(0, LONGEST_LINE)} […]` : state;
+  return state.length > MAX_LINE_LENGTH ? `${state.slice(0, MAX_LINE_LENGTH)} […]` : state;
 }
 
 function show(log, lines) {
-  const text = lines.join('\n').slice(-MOST_CHARACTERS).replace(ESCAPES, '').replaceAll('\r', '');
+  const text = lines.join('\n').slice(-MAX_CHARACTERS).replace(ESCAPES, '').replaceAll('\r', '');
   log.text = printable(text) || 'Nothing was printed.';
   redraw();
 }
@@ -35,8 +35,8 @@ async function read(log, query) {
       const [text, reason] =
         failure === undefined ? piece.split(FAILURE_MARK) : ['', failure + piece];
       failure = reason;
-      const added = (lines.pop() + text).split('\n').slice(-MOST_LINES);
-      lines = lines.concat(added.map(lastState)).slice(-MOST_LINES);
+      const added = (lines.pop() + text).split('\n').slice(-MAX_LINES);
+      lines = lines.concat(added.map(lastState)).slice(-MAX_LINES);
       timer ??= setTimeout(() => {
         timer = undefined;
         show(log, lines);

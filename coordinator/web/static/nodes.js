@@ -1,4 +1,4 @@
-// Which machine needs attention.
+// The nodes page, with the nodes that need attention first.
 import { html } from './vendor/lit-html.js';
 import { button } from './actions.js';
 import { freeGpus, gpuBar, nodeHealth } from './cluster.js';

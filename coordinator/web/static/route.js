@@ -1,9 +1,9 @@
-// From the address of the tab to a page, and back.
+// Converts between the tab's URL and a page.
 
 const PAGES = [
   [/^\/?$/, 'cluster'],
   [/^\/(?<page>queue|jobs|nodes|experiments|runs|submit)$/],
-  // kfp.Client prints these three. Its experiments are groups of runs.
+  // kfp.Client prints these three routes. Its experiments are groups of runs.
   [/^\/runs\/details\/(?<id>[^/]+)$/, 'run'],
   [/^\/experiments\/details\/(?<id>[^/]+)$/, 'runs'],
   [/^\/pipelines\/details\//, 'runs'],
@@ -12,7 +12,7 @@ const PAGES = [
   [/^\/(?<kind>[^/]+)\/(?<namespace>[^/]+)\/(?<name>[^/]+)$/, 'job'],
 ];
 
-/** The path of the tab, the options after it, and the query for its stream. */
+/** Returns the tab's path, the options after it, and the query for its stream. */
 export function route() {
   const [path, search] = location.hash.slice(1, 2000).split('?');
   const options = Object.fromEntries(new URLSearchParams(search));
@@ -20,7 +20,7 @@ export function route() {
   return { path, options, query: { ...options, page, ...pattern.exec(path).groups } };
 }
 
-/** A link to this page with other options. */
+/** Returns a link to this page with changed options. */
 export function withOptions(changes) {
   const { path, options } = route();
   const kept = Object.entries({ ...options, ...changes }).filter(([, value]) => value);

@@ -1,4 +1,4 @@
-// Where a run of a pipeline stands, and what broke.
+// The page of a pipeline run: its progress, and the step that failed.
 import { html } from './vendor/lit-html.js';
 import { againButton, button, deleteButton } from './actions.js';
 import { redraw } from './connection.js';
@@ -10,7 +10,7 @@ import { route, withOptions } from './route.js';
 
 const BOX = { width: 160, height: 50 };
 const CELL = { width: 204, height: 66 };
-/** A step in a loop shows the first of these that any iteration has. */
+/** A step in a loop shows the first of these states that any iteration has. */
 const STATES = ['FAILED', 'RUNNING', 'PENDING', 'CANCELED', 'SUCCEEDED', 'CACHED', 'SKIPPED'];
 
 let layout;
@@ -21,7 +21,7 @@ function edge(from, to) {
   const gap = CELL.width - BOX.width;
   const curve = (x, y1, y2) => `C${x + gap / 2} ${y1} ${x + gap / 2} ${y2} ${x + gap} ${y2}`;
   if (to.column === from.column + 1) return `M${left} ${y(from)}${curve(left, y(from), y(to))}`;
-  // A longer one runs between two rows, so that it does not seem to end at the boxes on its way.
+  // A longer edge runs between two rows, so that it does not seem to end at the boxes it passes.
   const between = y(from) + CELL.height / 2;
   return `M${left} ${y(from)}${curve(left, y(from), between)}H${right - gap}${curve(right - gap, between, y(to))}`;
 }

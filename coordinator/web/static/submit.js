@@ -1,4 +1,4 @@
-// Whether a manifest would run, and when.
+// The submit page, which checks whether and when a manifest would run.
 import { html } from './vendor/lit-html.js';
 import { call, printable, redraw } from './connection.js';
 import { count, heading, sentence } from './format.js';
@@ -7,7 +7,7 @@ import { pageOf, route } from './route.js';
 const LARGEST = 3 * 1024 * 1024;
 const PAUSE_MS = 400;
 
-/** It stays while the user looks at other pages. */
+/** The draft is kept while the user visits other pages. */
 const draft = {
   text: '',
   namespace: undefined,
@@ -69,7 +69,9 @@ function load(event) {
   else file.text().then((text) => edit({ text: text.replaceAll('\r\n', '\n') }), fail);
 }
 
-/** The index of the line of a field such as `spec.containers[0].name`, or of its nearest parent. */
+/**
+ * Returns the line index of a field such as `spec.containers[0].name`, or of its nearest parent.
+ */
 function lineOf(lines, { line, field }) {
   const depth = (text) => text.search(/[^\s-]/);
   const isBlank = (text) => /^\s*(#|$)/.test(text);
