@@ -1,79 +1,78 @@
-//! When the probes of a container are due, and what comes of them.
+//! Schedules the probes of a container and evaluates their results.
 //!
-//! The rules are the kubelet's: the startup probe comes first, alone; each probe starts after its initial delay and is
-//! repeated after its period; only so many equal results in a row count. A container without a probe is as if that
-//! succeeded. Times are those of any clock that only goes forward.
+//! The rules are the kubelet's. The startup probe runs first, alone. Each probe starts after its
+//! initial delay and repeats at its period. A result counts only after the threshold of equal
+//! results in a row. A missing probe counts as succeeding. Times come from any monotonic clock.
 
 use muster_model::{Millis, Probe, ProbeKind, Probes};
 
-/// The state of one container.
+/// The probe state of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
     probes: Probes,
-    began: Millis,
-    startup: Course,
-    readiness: Course,
-    liveness: Course,
+    started: Millis,
+    startup: ProbeState,
+    readiness: ProbeState,
+    liveness: ProbeState,
 }
 
-/// What a result means.
+/// The effect of a probe result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing new.
-    AsBefore,
-    /// The container has become ready, or is no longer.
-    Readiness,
-    /// The container is to be killed, after so many failures in a row.
+    Unchanged,
+    /// The container has become ready or unready.
+    ReadinessChanged,
+    /// The container must be killed. Holds the number of consecutive failures.
     Kill(u32),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Course {
-    /// When it was tried last.
-    tried: Option<Millis>,
-    /// Whether the result is still to come.
-    waits: bool,
-    last: bool,
-    /// How often the last result came in a row.
-    row: u32,
-    /// What counts.
+struct ProbeState {
+    /// When the probe was last started.
+    last_started: Option<Millis>,
+    /// Whether the probe is running.
+    is_running: bool,
+    last_result: bool,
+    /// The number of consecutive results equal to `last_result`.
+    streak: u32,
+    /// The effective result, after thresholds.
     passes: bool,
 }
 
 impl Health {
-    /// Of a container that has just been started.
+    /// Creates the state of a container that has just started.
     #[must_use]
     pub fn new(probes: Probes, now: Millis) -> Self {
-        let course =
-            |probe: &Option<Probe>| Course { passes: probe.is_none(), ..Course::default() };
+        let initial =
+            |probe: &Option<Probe>| ProbeState { passes: probe.is_none(), ..ProbeState::default() };
         Self {
-            startup: course(&probes.startup),
-            readiness: course(&probes.readiness),
-            liveness: Course { passes: true, ..Course::default() },
+            startup: initial(&probes.startup),
+            readiness: initial(&probes.readiness),
+            liveness: ProbeState { passes: true, ..ProbeState::default() },
             probes,
-            began: now,
+            started: now,
         }
     }
 
-    /// Whether others should talk to the container.
+    /// Whether the container is ready to receive traffic.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.startup.passes && self.readiness.passes
     }
 
-    /// When the next probe is due; `None` while all that there are run.
+    /// Returns when the next probe is due, or `None` if all probes are running.
     #[must_use]
-    pub fn next(&self) -> Option<Millis> {
+    pub fn next_due(&self) -> Option<Millis> {
         self.planned().map(|(_, at)| at).min()
     }
 
-    /// The probes that are due. They count as begun.
+    /// Returns the probes that are due, and marks them as running.
     pub fn due(&mut self, now: Millis) -> Vec<ProbeKind> {
         let due: Vec<ProbeKind> =
             self.planned().filter(|(_, at)| *at <= now).map(|(kind, _)| kind).collect();
         for kind in &due {
-            let course = self.course(*kind);
-            (course.tried, course.waits) = (Some(now), true);
+            let state = self.state_mut(*kind);
+            (state.last_started, state.is_running) = (Some(now), true);
         }
         due
     }
@@ -84,15 +83,17 @@ impl Health {
             false => &[ProbeKind::Startup],
         };
         kinds.iter().filter_map(|kind| {
-            let (probe, course) = (self.probes.get(*kind)?, self.state(*kind));
-            let next = course.tried.map_or(Millis(self.began.0 + probe.initial_delay.0), |tried| {
-                Millis(tried.0 + probe.period.0)
-            });
-            (!course.waits).then_some((*kind, next))
+            let (probe, state) = (self.probes.get(*kind)?, self.state(*kind));
+            let next = state
+                .last_started
+                .map_or(Millis(self.started.0 + probe.initial_delay.0), |last_started| {
+                    Millis(last_started.0 + probe.period.0)
+                });
+            (!state.is_running).then_some((*kind, next))
         })
     }
 
-    fn state(&self, kind: ProbeKind) -> &Course {
+    fn state(&self, kind: ProbeKind) -> &ProbeState {
         match kind {
             ProbeKind::Startup => &self.startup,
             ProbeKind::Readiness => &self.readiness,
@@ -100,7 +101,7 @@ impl Health {
         }
     }
 
-    fn course(&mut self, kind: ProbeKind) -> &mut Course {
+    fn state_mut(&mut self, kind: ProbeKind) -> &mut ProbeState {
         match kind {
             ProbeKind::Startup => &mut self.startup,
             ProbeKind::Readiness => &mut self.readiness,
@@ -108,24 +109,24 @@ impl Health {
         }
     }
 
-    /// Takes the result of a probe that was due.
-    pub fn told(&mut self, kind: ProbeKind, success: bool) -> Outcome {
-        let Some(probe) = self.probes.get(kind) else { return Outcome::AsBefore };
+    /// Records the result of a probe.
+    pub fn record(&mut self, kind: ProbeKind, success: bool) -> Outcome {
+        let Some(probe) = self.probes.get(kind) else { return Outcome::Unchanged };
         let threshold = if success { probe.success_threshold } else { probe.failure_threshold };
         let before = self.is_ready();
-        let course = self.course(kind);
-        course.waits = false;
-        course.row = if course.last == success { course.row + 1 } else { 1 };
-        course.last = success;
-        if course.row < threshold {
-            return Outcome::AsBefore;
+        let state = self.state_mut(kind);
+        state.is_running = false;
+        state.streak = if state.last_result == success { state.streak + 1 } else { 1 };
+        state.last_result = success;
+        if state.streak < threshold {
+            return Outcome::Unchanged;
         }
-        course.passes = success;
-        let row = course.row;
+        state.passes = success;
+        let streak = state.streak;
         if !success && kind != ProbeKind::Readiness {
-            return Outcome::Kill(row);
+            return Outcome::Kill(streak);
         }
-        if self.is_ready() == before { Outcome::AsBefore } else { Outcome::Readiness }
+        if self.is_ready() == before { Outcome::Unchanged } else { Outcome::ReadinessChanged }
     }
 }
 
@@ -151,7 +152,7 @@ mod tests {
     fn a_container_without_probes_is_ready_and_never_looked_at() {
         let health = Health::new(Probes::default(), Millis(5));
         assert!(health.is_ready());
-        assert_eq!(health.next(), None);
+        assert_eq!(health.next_due(), None);
     }
 
     #[test]
@@ -159,20 +160,28 @@ mod tests {
         let probes = Probes { readiness: probe(3, 2, 2), ..Probes::default() };
         let mut health = Health::new(probes, Millis(100));
         assert!(!health.is_ready());
-        assert_eq!(health.next(), Some(Millis(103)));
+        assert_eq!(health.next_due(), Some(Millis(103)));
         assert_eq!(health.due(Millis(102)), []);
         let mut now = 103;
         let mut results = Vec::new();
         for success in [true, true, false, true, false, false, true, true] {
             assert_eq!(health.due(Millis(now)), [ProbeKind::Readiness]);
-            assert_eq!(health.next(), None, "one at a time");
-            results.push(health.told(ProbeKind::Readiness, success));
+            assert_eq!(health.next_due(), None, "one at a time");
+            results.push(health.record(ProbeKind::Readiness, success));
             now += 10;
-            assert_eq!(health.next(), Some(Millis(now)));
+            assert_eq!(health.next_due(), Some(Millis(now)));
         }
-        use Outcome::{AsBefore, Readiness};
-        let expected =
-            [AsBefore, Readiness, AsBefore, AsBefore, AsBefore, Readiness, AsBefore, Readiness];
+        use Outcome::{ReadinessChanged, Unchanged};
+        let expected = [
+            Unchanged,
+            ReadinessChanged,
+            Unchanged,
+            Unchanged,
+            Unchanged,
+            ReadinessChanged,
+            Unchanged,
+            ReadinessChanged,
+        ];
         assert_eq!(results, expected);
         assert!(health.is_ready());
     }
@@ -186,23 +195,23 @@ mod tests {
         };
         let mut health = Health::new(probes, Millis(0));
         assert_eq!(health.due(Millis(0)), [ProbeKind::Startup]);
-        assert_eq!(health.told(ProbeKind::Startup, false), Outcome::AsBefore);
+        assert_eq!(health.record(ProbeKind::Startup, false), Outcome::Unchanged);
         assert_eq!(health.due(Millis(10)), [ProbeKind::Startup]);
-        assert_eq!(health.told(ProbeKind::Startup, true), Outcome::AsBefore);
+        assert_eq!(health.record(ProbeKind::Startup, true), Outcome::Unchanged);
         assert_eq!(health.due(Millis(10)), [ProbeKind::Readiness]);
-        assert_eq!(health.told(ProbeKind::Readiness, true), Outcome::Readiness);
+        assert_eq!(health.record(ProbeKind::Readiness, true), Outcome::ReadinessChanged);
         assert_eq!(health.due(Millis(50)), [ProbeKind::Readiness, ProbeKind::Liveness]);
-        assert_eq!(health.told(ProbeKind::Liveness, false), Outcome::AsBefore);
+        assert_eq!(health.record(ProbeKind::Liveness, false), Outcome::Unchanged);
         assert_eq!(health.due(Millis(60)), [ProbeKind::Liveness]);
-        assert_eq!(health.told(ProbeKind::Liveness, false), Outcome::Kill(2));
+        assert_eq!(health.record(ProbeKind::Liveness, false), Outcome::Kill(2));
     }
 
     #[test]
     fn a_container_that_does_not_start_is_killed() {
         let probes = Probes { startup: probe(0, 1, 2), ..Probes::default() };
         let mut health = Health::new(probes, Millis(0));
-        for outcome in [Outcome::AsBefore, Outcome::Kill(2)] {
-            assert_eq!(health.told(ProbeKind::Startup, false), outcome);
+        for outcome in [Outcome::Unchanged, Outcome::Kill(2)] {
+            assert_eq!(health.record(ProbeKind::Startup, false), outcome);
         }
         assert!(!health.is_ready());
     }

@@ -1,5 +1,5 @@
-//! What a container of a replica is started with: its environment, its argument list, and the
-//! places where its program may lie. Pure: the facts of the node are arguments.
+//! Computes how a container is started: its environment, its arguments, and the candidate paths of
+//! its program. This module is pure; facts about the node are passed as arguments.
 
 mod base;
 mod command;
@@ -14,17 +14,17 @@ mod sub_path;
 mod threads;
 
 pub use base::{host_variables, network_variables, path_of, portable_variables};
-pub use command::{Start, argv, candidates, start_directory, words};
+pub use command::{StartDirectory, argv, candidates, command_and_args, start_directory};
 pub use content::{ProjectedFile, logins, projected_files};
-pub use environment::{Inputs, NodeFacts, Reports, Toolbox, compose, fill, value_of};
+pub use environment::{Inputs, NodeFacts, ProgressEndpoint, Toolbox, compose, fill, value_of};
 pub use error::Error;
 pub use expand::expand;
 pub use field::field_value;
-pub use hosts::{hosts, mentioned};
+pub use hosts::{hosts, mentioned_replica};
 pub use mention::mentions;
 pub use sub_path::mounts;
 pub use threads::threads;
 
-/// The variable that marks every process of a replica. Its value is drawn at random for each replica
-/// and generation, so that whoever carries it was started by that replica.
+/// The variable that marks every process of a replica. Its value is random for each replica and
+/// generation, so any process that has it was started by that replica.
 pub const MARKER_VARIABLE: &str = "MUSTER_REPLICA_TOKEN";

@@ -1,11 +1,11 @@
-//! L1: desired and observed replicas in, actions out.
+//! L1: the agent's pure logic. It turns desired and observed replica state into actions.
 
 mod health;
 pub mod launch;
+mod lease;
 mod replicas;
-mod standing;
 pub mod training;
 
 pub use health::{Health, Outcome};
+pub use lease::{Deadline, FencingPromise, Heartbeat, LeaderQuery, LeaderStatus, LeaseTracker};
 pub use replicas::{Action, Observation, Order, Replicas, Update};
-pub use standing::{Answer, Beat, Deadline, Promise, Questions, Standing};

@@ -1,9 +1,9 @@
-//! What an agent does about its replicas: orders and observations in, actions and reports out.
+//! The state machine of an agent's replicas: orders and observations in, actions and reports out.
 //!
 //! Orders are level-triggered and fenced. The same order twice is one action; an order with a newer fence
-//! means that whatever the agent still has under older fences goes first; what a full list of orders does not
-//! name goes, too. The agent never decides about a job: it does as told and reports what it sees. Without a
-//! coordinator it simply goes on.
+//! means that whatever the agent still has under older fences is removed first; replicas that a full list of orders does not
+//! name are removed, too. The agent never decides about a job: it follows orders and reports what it sees. Without a
+//! coordinator it keeps its replicas running.
 //!
 //! ```text
 //!  order Prepare        Ready seen        order Run         Running seen
@@ -29,20 +29,21 @@ pub enum Order {
     Run(GenerationContext),
     /// Stop within the grace period.
     Stop(Millis),
-    /// Forget; stop first what still runs.
+    /// Remove the replica, stopping it first if it still runs.
     Clear,
-    /// One that cannot be read, and why. A coordinator of another version may send it.
+    /// An order that cannot be decoded, with the reason. A coordinator of another version may send
+    /// one.
     Unreadable(String),
 }
 
-/// What the runtime saw of a replica.
+/// A lifecycle change that the runtime has observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Observation {
     /// It is prepared.
     Ready {
         /// The rendezvous store's port, if it holds the store.
         store_port: Option<u16>,
-        /// A port reserved for its program, likewise.
+        /// A port reserved for its program, if it needs one.
         free_port: Option<u16>,
     },
     /// Its processes run.
@@ -51,22 +52,22 @@ pub enum Observation {
     Exited(Exit),
 }
 
-/// What may change while a replica runs.
+/// A status change of a running replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Update {
-    /// Whether its readiness probes say that it is ready for others.
+    /// Whether its readiness probes succeed.
     Serving(bool),
-    /// What its program says of its progress.
+    /// The progress that its program reports.
     Progress(Progress),
-    /// What it measures, all of it.
+    /// All its metrics.
     Metrics(Vec<Metric>),
-    /// What it returns as a step of a pipeline.
+    /// Its outputs as a pipeline step.
     Outputs(StepOutputs),
-    /// How its training stands.
+    /// Its training status.
     Training(Box<TrainingReport>),
 }
 
-/// What the agent shall do.
+/// An action for the agent to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Let the runtime prepare a replica.
@@ -77,13 +78,13 @@ pub enum Action {
     Stop(ReplicaId, Fence, Millis),
     /// Let the runtime remove what is left of an ended replica.
     Remove(ReplicaId, Fence),
-    /// Tell the coordinator.
+    /// Report an observation to the coordinator.
     Report(ReplicaId, Fence, Observation),
-    /// Tell the coordinator.
+    /// Report an update to the coordinator.
     Update(ReplicaId, Fence, Update),
 }
 
-/// How far a replica is.
+/// The lifecycle stage of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
     /// To be prepared once everything with an older fence is gone.
@@ -99,7 +100,7 @@ enum Stage {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Local {
+struct Replica {
     spec: Box<LaunchSpec>,
     stage: Stage,
     /// Whether it is to be removed once it has ended.
@@ -114,23 +115,27 @@ struct Local {
 /// All replicas of one agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replicas {
-    known: BTreeMap<(ReplicaId, Fence), Local>,
+    known: BTreeMap<(ReplicaId, Fence), Replica>,
 }
 
 impl Replicas {
-    /// No replicas.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes over a replica that the runtime found when the agent started. `seen` is `None` while it is
-    /// still being prepared; `updates` is what it had reported when it ended.
-    pub fn adopt(&mut self, spec: LaunchSpec, seen: Option<Observation>, updates: Vec<Update>) {
+    /// Adopts a replica that the runtime found when the agent started. `observation` is `None`
+    /// while it is still being prepared. `updates` are the last that it reported before it exited.
+    pub fn adopt(
+        &mut self,
+        spec: LaunchSpec,
+        observation: Option<Observation>,
+        updates: Vec<Update>,
+    ) {
         if muster_model::seeded_bug("adopt_nothing") {
             return;
         }
-        let stage = match seen {
+        let stage = match observation {
             None => Stage::Preparing,
             Some(Observation::Ready { store_port, free_port }) => {
                 Stage::Ready { store_port, free_port }
@@ -139,55 +144,58 @@ impl Replicas {
             Some(Observation::Exited(exit)) => Stage::Exited(exit),
         };
         let key = (spec.id, spec.fence);
-        let mut local = Local::new(Box::new(spec), stage);
+        let mut replica = Replica::new(Box::new(spec), stage);
         for update in updates {
-            local.remember(update);
+            replica.remember(update);
         }
-        self.known.insert(key, local);
+        self.known.insert(key, replica);
     }
 
     /// Every replica that has not ended.
     pub fn live(&self) -> impl Iterator<Item = (ReplicaId, Fence, &LaunchSpec)> {
-        let live = self.known.iter().filter(|(_, local)| !matches!(local.stage, Stage::Exited(_)));
-        live.map(|((id, fence), local)| (*id, *fence, &*local.spec))
+        let live =
+            self.known.iter().filter(|(_, replica)| !matches!(replica.stage, Stage::Exited(_)));
+        live.map(|((id, fence), replica)| (*id, *fence, &*replica.spec))
     }
 
-    /// The witnesses of a replica. A survivor has none from when its gang may have moved: the leader counts on others then.
+    /// Returns the witnesses of a replica. A survivor has none once its gang may have moved,
+    /// because the leader then relies on other witnesses.
     #[must_use]
     pub fn witnesses(&self, id: ReplicaId, fence: Fence) -> &[String] {
         let has_moved = |report: &TrainingReport| {
             matches!(report.survival, Survival::Paused { .. })
                 || report.adopted.is_some_and(|adopted| adopted.attempt != fence.attempt)
         };
-        let local = self.known.get(&(id, fence));
-        let local = local.filter(|local| !local.training.as_deref().is_some_and(has_moved));
-        local.map_or(&[], |local| &local.spec.witnesses)
+        let replica = self.known.get(&(id, fence));
+        let replica = replica.filter(|replica| !replica.training.as_deref().is_some_and(has_moved));
+        replica.map_or(&[], |replica| &replica.spec.witnesses)
     }
 
     /// Whether any replica has not ended.
     #[must_use]
     pub fn any_live(&self) -> bool {
-        self.known.values().any(|local| !matches!(local.stage, Stage::Exited(_)))
+        self.known.values().any(|replica| !matches!(replica.stage, Stage::Exited(_)))
     }
 
-    /// Everything that was seen, for a coordinator that may not know it yet.
+    /// Returns reports of the whole state, for a coordinator that may have missed some.
     #[must_use]
     pub fn reports(&self) -> Vec<Action> {
         let mut actions = Vec::new();
-        for ((id, fence), local) in &self.known {
-            let updates = local.updates().map(|update| Action::Update(*id, *fence, update));
-            let seen = local.seen().map(|seen| Action::Report(*id, *fence, seen));
-            // Nothing is taken of a replica that has ended, and readiness only of one that runs.
-            match local.stage {
-                Stage::Exited(_) => actions.extend(updates.chain(seen)),
-                _ => actions.extend(seen.into_iter().chain(updates)),
+        for ((id, fence), replica) in &self.known {
+            let updates = replica.updates().map(|update| Action::Update(*id, *fence, update));
+            let observation =
+                replica.observation().map(|observation| Action::Report(*id, *fence, observation));
+            // The coordinator ignores updates after an exit, and readiness before the replica runs.
+            match replica.stage {
+                Stage::Exited(_) => actions.extend(updates.chain(observation)),
+                _ => actions.extend(observation.into_iter().chain(updates)),
             }
         }
         actions
     }
 
-    /// Takes orders. `full`: whatever is not named is to be cleared.
-    pub fn ordered(
+    /// Applies orders. If `full` is set, replicas without an order are cleared.
+    pub fn apply_orders(
         &mut self,
         full: bool,
         orders: impl IntoIterator<Item = (ReplicaId, Fence, Order)>,
@@ -216,7 +224,7 @@ impl Replicas {
     fn order(&mut self, key: (ReplicaId, Fence), order: Order, actions: &mut Vec<Action>) {
         let (id, fence) = key;
         if self.fences(id).any(|known| known > fence) {
-            // Overtaken: a newer order for the same replica is here already.
+            // The order is stale: a newer fence of this replica is already known.
             if order != Order::Clear {
                 return;
             }
@@ -226,7 +234,7 @@ impl Replicas {
                 self.clear((id, old), actions);
             }
         }
-        if let Some(Local { stage: Stage::Exited(exit), .. }) = self.known.get(&key)
+        if let Some(Replica { stage: Stage::Exited(exit), .. }) = self.known.get(&key)
             && order != Order::Clear
         {
             actions.push(Action::Report(id, fence, Observation::Exited(exit.clone())));
@@ -237,9 +245,9 @@ impl Replicas {
             Order::Run(context) => self.run(key, context, actions),
             Order::Stop(grace) => self.stop(key, grace, actions),
             Order::Clear => self.clear(key, actions),
-            // One that runs goes on: it was understood when it was begun.
-            Order::Unreadable(why) if !self.known.contains_key(&key) => {
-                let status = ExitStatus::StartFailed { why, permanent: true, cause: None };
+            // A known replica keeps running, because its original order was readable.
+            Order::Unreadable(reason) if !self.known.contains_key(&key) => {
+                let status = ExitStatus::StartFailed { why: reason, permanent: true, cause: None };
                 let exit = Exit { status, after_stop: false, message: None };
                 actions.push(Action::Report(id, fence, Observation::Exited(exit)));
             }
@@ -265,7 +273,7 @@ impl Replicas {
         if alone {
             actions.push(Action::Prepare(spec.clone()));
         }
-        self.known.insert(key, Local::new(spec, stage));
+        self.known.insert(key, Replica::new(spec, stage));
     }
 
     fn run(
@@ -276,15 +284,16 @@ impl Replicas {
     ) {
         let (id, fence) = key;
         match self.known.get_mut(&key) {
-            Some(local) => match local.stage {
+            Some(replica) => match replica.stage {
                 Stage::Ready { .. } => {
-                    local.stage = Stage::Starting;
+                    replica.stage = Stage::Starting;
                     actions.push(Action::Start(id, fence, context));
                 }
                 Stage::Starting | Stage::Running | Stage::Exited(_) => {}
-                // It was ready once, or its generation would not be open: what was prepared is lost.
+                // An open generation implies that the replica was ready before, so its prepared
+                // state was lost.
                 Stage::Preparing => {
-                    let grace = local.spec.role.pod.termination_grace;
+                    let grace = replica.spec.role.pod.termination_grace;
                     actions.push(Action::Stop(id, fence, grace));
                 }
                 Stage::Held => {
@@ -299,13 +308,13 @@ impl Replicas {
     fn stop(&mut self, key: (ReplicaId, Fence), grace: Millis, actions: &mut Vec<Action>) {
         let (id, fence) = key;
         match self.known.get_mut(&key) {
-            Some(local) if local.stage == Stage::Held => {
+            Some(replica) if replica.stage == Stage::Held => {
                 self.known.remove(&key);
                 let exit =
                     Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None };
                 actions.push(Action::Report(id, fence, Observation::Exited(exit)));
             }
-            Some(local) if matches!(local.stage, Stage::Exited(_)) => {}
+            Some(replica) if matches!(replica.stage, Stage::Exited(_)) => {}
             Some(_) => {
                 actions.push(Action::Stop(id, fence, grace));
                 if muster_model::seeded_bug("report_stopped_early") {
@@ -318,56 +327,61 @@ impl Replicas {
 
     fn clear(&mut self, key: (ReplicaId, Fence), actions: &mut Vec<Action>) {
         let (id, fence) = key;
-        let Some(local) = self.known.get_mut(&key) else {
+        let Some(replica) = self.known.get_mut(&key) else {
             return;
         };
-        match local.stage {
+        match replica.stage {
             Stage::Held => {
                 self.known.remove(&key);
             }
             Stage::Exited(_) => {
                 actions.push(Action::Remove(id, fence));
-                self.gone(key, actions);
+                self.forget(key, actions);
             }
-            _ if local.clear => {}
+            _ if replica.clear => {}
             _ => {
-                local.clear = true;
-                actions.push(Action::Stop(id, fence, local.spec.role.pod.termination_grace));
+                replica.clear = true;
+                actions.push(Action::Stop(id, fence, replica.spec.role.pod.termination_grace));
             }
         }
     }
 
-    /// A replica is removed; one with a newer fence that waited for it can be prepared.
-    fn gone(&mut self, key: (ReplicaId, Fence), actions: &mut Vec<Action>) {
+    /// Forgets a replica, and prepares the one with a newer fence that was waiting for it.
+    fn forget(&mut self, key: (ReplicaId, Fence), actions: &mut Vec<Action>) {
         self.known.remove(&key);
         let id = key.0;
         let mut rest = self.known.iter_mut().filter(|((known, _), _)| *known == id);
-        if let (Some((_, local)), None) = (rest.next(), rest.next())
-            && local.stage == Stage::Held
+        if let (Some((_, replica)), None) = (rest.next(), rest.next())
+            && replica.stage == Stage::Held
         {
-            local.stage = Stage::Preparing;
-            actions.push(Action::Prepare(local.spec.clone()));
+            replica.stage = Stage::Preparing;
+            actions.push(Action::Prepare(replica.spec.clone()));
         }
     }
 
-    /// Takes what has changed while a replica runs.
-    pub fn updated(&mut self, id: ReplicaId, fence: Fence, update: Update) -> Option<Action> {
-        let local = self.known.get_mut(&(id, fence))?;
-        if matches!(local.stage, Stage::Exited(_)) {
+    /// Applies a status change of a running replica.
+    pub fn apply_update(&mut self, id: ReplicaId, fence: Fence, update: Update) -> Option<Action> {
+        let replica = self.known.get_mut(&(id, fence))?;
+        if matches!(replica.stage, Stage::Exited(_)) {
             return None;
         }
-        local.remember(update.clone());
+        replica.remember(update.clone());
         Some(Action::Update(id, fence, update))
     }
 
-    /// Takes what the runtime saw.
-    pub fn observed(&mut self, id: ReplicaId, fence: Fence, seen: Observation) -> Vec<Action> {
+    /// Applies an observation of the runtime.
+    pub fn apply_observation(
+        &mut self,
+        id: ReplicaId,
+        fence: Fence,
+        observation: Observation,
+    ) -> Vec<Action> {
         let mut actions = Vec::new();
         let key = (id, fence);
-        let Some(local) = self.known.get_mut(&key) else {
+        let Some(replica) = self.known.get_mut(&key) else {
             return actions;
         };
-        let next = match (&local.stage, &seen) {
+        let next = match (&replica.stage, &observation) {
             (Stage::Exited(_), _) => return actions,
             (Stage::Preparing, Observation::Ready { store_port, free_port }) => {
                 Stage::Ready { store_port: *store_port, free_port: *free_port }
@@ -376,18 +390,18 @@ impl Replicas {
             (_, Observation::Running) => Stage::Running,
             (_, Observation::Exited(exit)) => Stage::Exited(exit.clone()),
         };
-        local.stage = next;
-        let clear = local.clear && matches!(local.stage, Stage::Exited(_));
-        actions.push(Action::Report(id, fence, seen));
+        replica.stage = next;
+        let clear = replica.clear && matches!(replica.stage, Stage::Exited(_));
+        actions.push(Action::Report(id, fence, observation));
         if clear {
             actions.push(Action::Remove(id, fence));
-            self.gone(key, &mut actions);
+            self.forget(key, &mut actions);
         }
         actions
     }
 }
 
-impl Local {
+impl Replica {
     fn new(spec: Box<LaunchSpec>, stage: Stage) -> Self {
         Self {
             spec,
@@ -422,7 +436,7 @@ impl Local {
             .flatten()
     }
 
-    fn seen(&self) -> Option<Observation> {
+    fn observation(&self) -> Option<Observation> {
         match &self.stage {
             Stage::Held | Stage::Preparing | Stage::Starting => None,
             Stage::Ready { store_port, free_port } => {

@@ -1,7 +1,8 @@
-//! The training processes of one replica: their calls and the coordinator's order in, replies and a report out.
+//! The state machine of one replica's training processes. It takes their calls and the
+//! coordinator's order, and produces replies and a report.
 //!
-//! A call only notes what a process waits for. [`Trainers::replies`] answers those that need not wait any longer. Every
-//! wait has an end, so that a training goes on without a coordinator.
+//! A call only records what a process waits for. [`Trainers::replies`] returns the replies that are
+//! due. Every wait has a timeout, so that training continues without a coordinator.
 
 mod copier;
 mod messages;
@@ -20,17 +21,17 @@ use muster_model::{
 pub use copier::{CopierOrder, CopierReport};
 pub use messages::{Call, Hello, Reply};
 
-/// The version of the protocol.
-const VERSION: u32 = 1;
-/// How often rank 0 reports its step: reports enter the replicated log.
-const REPORT_EVERY: Millis = Millis(10_000);
-/// How much of what a program says is passed on.
-const LONGEST_TEXT: usize = 400;
-const LONGEST_PATH: usize = 4096;
-const MOST_VALUES: usize = 16;
-const MOST_FRAMES: usize = 5;
+const PROTOCOL_VERSION: u32 = 1;
+/// How often rank 0 reports its step. The rate is limited because reports are written to the
+/// replicated log.
+const REPORT_INTERVAL: Millis = Millis(10_000);
+/// The length to which text from a program is truncated.
+const MAX_TEXT_CHARS: usize = 400;
+const MAX_PATH_BYTES: usize = 4096;
+const MAX_VALUES: usize = 16;
+const MAX_FRAMES: usize = 5;
 
-/// See the module. Times are those of any monotonic clock.
+/// The training processes of one replica. Times come from any monotonic clock.
 #[derive(Debug, Clone, Default)]
 pub struct Trainers {
     replica: Rank,
@@ -40,33 +41,33 @@ pub struct Trainers {
     processes: BTreeMap<ProcessRank, Process>,
     verifying: Option<Round>,
     saving: Option<Round>,
-    /// The last step that processes began to save before their launcher started them again.
+    /// The last step that processes began to save before their launcher restarted them.
     begun_before_restart: Option<TrainingStep>,
     report: TrainingReport,
-    /// When the report's step was renewed.
-    renewed: Millis,
+    /// When the step in the report was last updated.
+    updated_at: Millis,
     /// When the first step was reported.
     first_step: Option<Millis>,
-    /// The time of training up to the last commit: what a process has that its launcher starts again.
+    /// The training time up to the last commit, which a restarted process resumes with.
     saved: Millis,
     values: BTreeMap<String, String>,
     is_stopping: bool,
-    /// What the copier has said, while it is connected.
+    /// The copier's latest report, while it is connected.
     copier: Option<CopierReport>,
-    /// When the processes must have paused, once that is ordered.
+    /// The deadline for pausing, once a pause is ordered.
     pause_by: Option<Millis>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Process {
     state: State,
-    /// Since when it is in that state.
+    /// When it entered that state.
     since: Millis,
-    /// The last step that was answered.
+    /// The last step that got a reply.
     step: Option<TrainingStep>,
     /// The last step that it began to save.
     begun: Option<TrainingStep>,
-    /// How much of this generation's time of training it has in memory.
+    /// The training time of this generation that its in-memory state represents.
     trained: Millis,
 }
 
@@ -74,11 +75,11 @@ struct Process {
 enum State {
     #[default]
     Gone,
-    /// Waits to be told where to resume, having verified this.
+    /// Waits for the checkpoint to resume from. Holds the result of its last verification.
     Restoring(Option<Ack>),
     Verifying(CheckpointId),
     Training,
-    /// Waits to be told whether to save this step.
+    /// Waits to learn whether to save this step.
     Stepped(TrainingStep),
     Writing(CheckpointId),
     /// Waits for the barrier.
@@ -90,7 +91,7 @@ enum State {
     Paused,
 }
 
-/// The shards of the processes, until they make up the replica's acknowledgement.
+/// Collects the shards of the replica's processes into one acknowledgement.
 #[derive(Debug, Clone)]
 struct Round {
     checkpoint: CheckpointId,
@@ -104,8 +105,9 @@ impl Round {
         Self { checkpoint, shards: BTreeMap::new(), acked: None }
     }
 
-    /// Takes the part of one of `size` processes. Answers the replica's acknowledgement, once.
-    fn take(&mut self, rank: ProcessRank, part: Ack, size: u32, now: Millis) -> Option<Ack> {
+    /// Adds the part of one of `size` processes. Returns the replica's acknowledgement once, when
+    /// it is complete or a part has failed.
+    fn add_part(&mut self, rank: ProcessRank, part: Ack, size: u32, now: Millis) -> Option<Ack> {
         if part.checkpoint != self.checkpoint || self.acked.is_some() {
             return None;
         }
@@ -122,64 +124,66 @@ impl Round {
 }
 
 impl Trainers {
-    /// Before any process has called.
     #[must_use]
     pub fn new(replica: Rank, generation: Generation) -> Self {
         Self { replica, generation, ..Self::default() }
     }
 
-    /// What the coordinator should know; nothing before the first process has called.
+    /// Returns the report for the coordinator, or `None` before the first process has connected.
     #[must_use]
     pub fn report(&self) -> Option<&TrainingReport> {
         (!self.processes.is_empty()).then_some(&self.report)
     }
 
-    /// Takes the coordinator's order.
-    pub fn ordered(&mut self, order: TrainingOrder) {
+    /// Applies the coordinator's order.
+    pub fn apply_order(&mut self, order: TrainingOrder) {
         if let Some(request) = order.request
             && self.report.offer.is_none_or(|offer| offer.request != request.id)
         {
-            let passed = self.processes.values().filter_map(|one| one.step.max(one.begun)).max();
-            let step = TrainingStep(passed.map_or(0, |step| step.0.saturating_add(1)));
+            let last_step =
+                self.processes.values().filter_map(|process| process.step.max(process.begun)).max();
+            let step = TrainingStep(last_step.map_or(0, |step| step.0.saturating_add(1)));
             self.report.offer = Some(Offer { request: request.id, step });
         }
         self.order = Some(order);
     }
 
-    /// Takes a new process.
+    /// Registers a new process.
     ///
     /// # Errors
-    /// The reply to one that is not taken.
+    /// Returns the reply for a process that is rejected.
     pub fn hello(&mut self, hello: Hello, now: Millis) -> Result<(), Reply> {
         let Hello { version, rank, local_size, settings } = hello;
         let refuse = |why| Err(Reply::Error { why });
-        if version != VERSION {
+        if version != PROTOCOL_VERSION {
             return refuse(format!(
-                "the program speaks version {version} of the protocol and the agent version {VERSION}; use the module \
+                "the program speaks version {version} of the protocol and the agent version {PROTOCOL_VERSION}; use the module \
                  that the agent puts on PYTHONPATH"
             ));
         }
         if self.order.is_none() {
             return Err(Reply::Unavailable);
         }
-        if self.attached().any(|other| other == rank)
-            || self.attached().count() >= local_size as usize
+        if self.connected_ranks().any(|other| other == rank)
+            || self.connected_ranks().count() >= local_size as usize
         {
             return refuse(format!(
                 "rank {rank} is taken, or more than {local_size} processes train in this replica; set RANK, \
                  WORLD_SIZE, LOCAL_RANK and LOCAL_WORLD_SIZE in each, as torchrun does"
             ));
         }
-        if settings.folder.len().max(settings.upload.as_ref().map_or(0, String::len)) > LONGEST_PATH
+        if settings.folder.len().max(settings.upload.as_ref().map_or(0, String::len))
+            > MAX_PATH_BYTES
         {
-            return refuse(format!("the folder's path is longer than {LONGEST_PATH} bytes"));
+            return refuse(format!("the folder's path is longer than {MAX_PATH_BYTES} bytes"));
         }
-        // A launcher starts its processes again. Shards of before and after must not make up one checkpoint.
+        // A launcher has restarted its processes. Shards from before and after must not form one
+        // checkpoint.
         if self.processes.contains_key(&rank) || self.processes.len() >= local_size as usize {
             self.fail_save(format!("rank {rank} was started again"), now);
             self.report.fault = None;
             self.begun_before_restart = self.saving.as_ref().map(|round| round.checkpoint.step);
-            self.processes.retain(|_, one| one.state != State::Gone);
+            self.processes.retain(|_, process| process.state != State::Gone);
         }
         let begun = self.begun_before_restart;
         self.local_size = local_size;
@@ -198,15 +202,17 @@ impl Trainers {
         Ok(())
     }
 
-    /// Takes a call. Answers its reply, unless that comes from [`Self::replies`].
+    /// Handles a call. Returns its reply, or `None` if that will come from [`Self::replies`].
     pub fn call(&mut self, rank: ProcessRank, call: Call, now: Millis) -> Option<Reply> {
         let process = self.processes.get_mut(&rank)?;
         match (call, &process.state) {
             (Call::Step { step, values }, State::Training) => {
                 process.enter(State::Stepped(step), now);
                 if self.processes.keys().next() == Some(&rank) && !values.is_empty() {
-                    let values = values.iter().take(MOST_VALUES);
-                    self.values = values.map(|(name, value)| (short(name), short(value))).collect();
+                    let values = values.iter().take(MAX_VALUES);
+                    self.values = values
+                        .map(|(name, value)| (sanitize_text(name), sanitize_text(value)))
+                        .collect();
                 }
                 None
             }
@@ -223,9 +229,9 @@ impl Trainers {
                 Some(Reply::Write { checkpoint: Some(checkpoint) })
             }
             (Call::Done(shards), _) => self.acknowledge(rank, Ok(shards), now),
-            (Call::Failed(why), _) => self.acknowledge(rank, Err(short(&why)), now),
+            (Call::Failed(why), _) => self.acknowledge(rank, Err(sanitize_text(&why)), now),
             (Call::Fault(what), _) => {
-                let fault = Fault { step: process.step, what: short(&what) };
+                let fault = Fault { step: process.step, what: sanitize_text(&what) };
                 self.report.fault.get_or_insert(fault);
                 None
             }
@@ -233,7 +239,7 @@ impl Trainers {
                 process.enter(State::Paused, now);
                 None
             }
-            (Call::Broken {}, state) if *state != State::Paused => self.broken(rank, now),
+            (Call::Broken {}, state) if *state != State::Paused => self.handle_broken(rank, now),
             _ => Some(out_of_turn()),
         }
     }
@@ -250,21 +256,21 @@ impl Trainers {
                 let part = Ack { checkpoint, shards };
                 process.enter(State::Restoring(Some(part.clone())), now);
                 self.report.verified =
-                    Some(self.verifying.as_mut()?.take(rank, part, self.local_size, now)?);
+                    Some(self.verifying.as_mut()?.add_part(rank, part, self.local_size, now)?);
             }
             State::Writing(checkpoint) => {
                 process.enter(State::Written(checkpoint), now);
                 let part = Ack { checkpoint, shards };
                 self.report.saved =
-                    Some(self.saving.as_mut()?.take(rank, part, self.local_size, now)?);
-                self.renew(now);
+                    Some(self.saving.as_mut()?.add_part(rank, part, self.local_size, now)?);
+                self.update_report(now);
             }
             _ => return Some(out_of_turn()),
         }
         None
     }
 
-    /// Withdraws from the newest checkpoint. One that is committed stays so.
+    /// Reports the newest checkpoint as failed. This has no effect if it is already committed.
     fn fail_save(&mut self, why: String, now: Millis) {
         if let Some(round) = &mut self.saving {
             round.acked = Some(now);
@@ -272,18 +278,23 @@ impl Trainers {
         }
     }
 
-    /// A process has closed its connection.
-    pub fn left(&mut self, rank: ProcessRank, now: Millis) {
-        self.acknowledge_nothing(rank, now);
+    /// Records that a process has closed its connection.
+    pub fn disconnect(&mut self, rank: ProcessRank, now: Millis) {
+        self.fail_unfinished_write(rank, now);
         if let Some(process) = self.processes.get_mut(&rank) {
             process.enter(State::Gone, now);
         }
-        self.renew(now);
+        self.update_report(now);
     }
 
-    /// Only of what is written: a process that dies while it verifies says nothing about the checkpoint.
-    fn acknowledge_nothing(&mut self, rank: ProcessRank, now: Millis) {
-        if self.processes.get(&rank).is_some_and(|one| matches!(one.state, State::Writing(_))) {
+    /// Fails the checkpoint that the process was writing. A process that dies while verifying does
+    /// not show that the checkpoint is damaged.
+    fn fail_unfinished_write(&mut self, rank: ProcessRank, now: Millis) {
+        if self
+            .processes
+            .get(&rank)
+            .is_some_and(|process| matches!(process.state, State::Writing(_)))
+        {
             self.acknowledge(rank, Err(format!("rank {rank} ended while it wrote")), now);
         }
     }
@@ -310,38 +321,41 @@ impl Trainers {
         }
     }
 
-    /// The replica has failed, perhaps without a process saying why.
-    pub fn failed(&mut self, what: String) {
-        let step = self.processes.values().filter_map(|one| one.step).min();
+    /// Records that the replica has failed, unless a process has already reported a fault.
+    pub fn record_failure(&mut self, what: String) {
+        let step = self.processes.values().filter_map(|process| process.step).min();
         self.report.fault.get_or_insert(Fault { step, what });
     }
 
-    fn renew(&mut self, now: Millis) {
+    fn update_report(&mut self, now: Millis) {
         if let Some(first) = self.processes.values().next() {
             self.report.step = first.step;
             self.first_step = self.first_step.or(first.step.map(|_| now));
-            let without_pauses = later(self.first_step.unwrap_or(now), first.trained);
+            let without_pauses = add(self.first_step.unwrap_or(now), first.trained);
             self.report.paused = Millis(first.since.0.saturating_sub(without_pauses.0));
             self.report.values.clone_from(&self.values);
-            self.renewed = now;
+            self.updated_at = now;
         }
     }
 
     /// The processes that are connected.
-    pub fn attached(&self) -> impl Iterator<Item = ProcessRank> {
-        self.processes.iter().filter(|(_, one)| one.state != State::Gone).map(|(rank, _)| *rank)
+    pub fn connected_ranks(&self) -> impl Iterator<Item = ProcessRank> {
+        self.processes
+            .iter()
+            .filter(|(_, process)| process.state != State::Gone)
+            .map(|(rank, _)| *rank)
     }
 
-    /// The replica is ordered to stop. Its processes are told so once no checkpoint is asked for.
+    /// Records a stop order. The processes learn of it once no checkpoint is requested.
     pub fn stop(&mut self) {
         self.is_stopping = true;
     }
 
-    /// Whether a checkpoint is asked for, and somebody is there to write it.
+    /// Whether a checkpoint is requested and a process is connected to write it.
     #[must_use]
-    pub fn is_asked_to_save(&self) -> bool {
+    pub fn is_save_requested(&self) -> bool {
         self.order.as_ref().is_some_and(|order| order.request.is_some())
-            && self.attached().next().is_some()
+            && self.connected_ranks().next().is_some()
     }
 
     /// Whether a process writes a checkpoint or waits for its barrier.
@@ -349,18 +363,18 @@ impl Trainers {
     pub fn is_saving(&self) -> bool {
         self.processes
             .values()
-            .any(|one| matches!(one.state, State::Writing(_) | State::Written(_)))
+            .any(|process| matches!(process.state, State::Writing(_) | State::Written(_)))
     }
 
-    /// When a process hangs unless it calls before.
+    /// Returns the earliest time at which a process counts as hung if it makes no call.
     fn hangs_at(&self) -> Option<Millis> {
         let settings = &self.report.settings;
-        let patience = settings.hang_after?;
-        let at = |one: &Process| match one.state {
-            State::Training if one.step.is_some() => Some(later(one.since, patience)),
+        let hang_after = settings.hang_after?;
+        let at = |process: &Process| match process.state {
+            State::Training if process.step.is_some() => Some(add(process.since, hang_after)),
             // Loading, compiling and saving take longer than a step.
             State::Training | State::Verifying(_) | State::Writing(_) => {
-                Some(later(later(one.since, patience), settings.timeout))
+                Some(add(add(process.since, hang_after), settings.timeout))
             }
             _ => None,
         };
@@ -375,21 +389,21 @@ impl Trainers {
     /// Whether the report lacks the stacks of the processes.
     #[must_use]
     pub fn needs_stacks(&self, now: Millis) -> bool {
-        self.report.stacks.is_empty() && self.attached().next().is_some() && self.hangs(now)
+        self.report.stacks.is_empty() && self.connected_ranks().next().is_some() && self.hangs(now)
     }
 
-    /// Takes the stacks of the processes, if they are needed.
-    pub fn take_stacks(&mut self, stacks: &[Stack], now: Millis) {
+    /// Stores the stacks of the processes, if they are needed.
+    pub fn set_stacks(&mut self, stacks: &[Stack], now: Millis) {
         if self.needs_stacks(now) {
             self.report.stacks = stacks.to_vec();
-            self.report.stacks.iter_mut().for_each(|stack| stack.frames.truncate(MOST_FRAMES));
+            self.report.stacks.iter_mut().for_each(|stack| stack.frames.truncate(MAX_FRAMES));
         }
     }
 
-    /// When, after `now`, time alone changes something.
+    /// Returns the next timeout after `now`.
     #[must_use]
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
-        let waits = self.processes.values().filter_map(|one| self.waits_until(one));
+        let waits = self.processes.values().filter_map(|process| self.waits_until(process));
         waits.chain(self.hangs_at()).chain(self.pause_deadline()).filter(|at| *at > now).min()
     }
 }
@@ -404,14 +418,18 @@ impl Process {
     }
 }
 
-fn later(time: Millis, span: Millis) -> Millis {
+fn add(time: Millis, span: Millis) -> Millis {
     Millis(time.0.saturating_add(span.0))
 }
 
-/// A program's text as one line of a message.
+/// Truncates a program's text and replaces its control characters, so that it fits on one line of a
+/// message.
 #[must_use]
-pub fn short(text: &str) -> String {
-    text.chars().take(LONGEST_TEXT).map(|one| if one.is_control() { ' ' } else { one }).collect()
+pub fn sanitize_text(text: &str) -> String {
+    text.chars()
+        .take(MAX_TEXT_CHARS)
+        .map(|character| if character.is_control() { ' ' } else { character })
+        .collect()
 }
 
 fn out_of_turn() -> Reply {

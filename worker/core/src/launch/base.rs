@@ -16,7 +16,7 @@
 //!
 //! `PATH` is treated by [`path_of`].
 
-const PORTABLE: &[&str] = &[
+const PORTABLE_VARIABLES: &[&str] = &[
     "HOME",
     "USER",
     "LOGNAME",
@@ -57,7 +57,7 @@ const PORTABLE: &[&str] = &[
     "I_MPI_HYDRA_IFACE",
 ];
 
-const HOST: &[&str] = &[
+const HOST_VARIABLES: &[&str] = &[
     "LD_LIBRARY_PATH",
     "LIBRARY_PATH",
     "CPATH",
@@ -80,9 +80,9 @@ const HOST: &[&str] = &[
     "HF_HUB_*",
 ];
 
-/// What a container with an image of its own may see of them: it runs in the machine's network, and in no other way
-/// on the machine.
-const NETWORK: &[&str] = &[
+/// The variables for a container that runs from its own image. It shares only the network with the
+/// host.
+const NETWORK_VARIABLES: &[&str] = &[
     "HTTP_PROXY",
     "HTTPS_PROXY",
     "FTP_PROXY",
@@ -101,25 +101,25 @@ const NETWORK: &[&str] = &[
     "I_MPI_HYDRA_IFACE",
 ];
 
-/// Where programs are looked for on a machine whose agent has no `PATH`.
+/// The search path if the agent has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The variables that every container may see, out of the agent's.
+/// Selects the agent's variables that every container may see.
 #[must_use]
 pub fn portable_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    pick(agent, PORTABLE)
+    pick(agent, PORTABLE_VARIABLES)
 }
 
-/// The variables that only a container in the machine's own environment may see.
+/// Selects the agent's variables that only containers in the host environment may see.
 #[must_use]
 pub fn host_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    pick(agent, HOST)
+    pick(agent, HOST_VARIABLES)
 }
 
-/// The variables that tell how to reach the network, out of the agent's.
+/// Selects the agent's proxy and network interface variables.
 #[must_use]
 pub fn network_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    pick(agent, NETWORK)
+    pick(agent, NETWORK_VARIABLES)
 }
 
 fn pick(agent: &[(String, String)], allowed: &[&str]) -> Vec<(String, String)> {
@@ -134,7 +134,7 @@ fn pick(agent: &[(String, String)], allowed: &[&str]) -> Vec<(String, String)> {
     picked
 }
 
-/// The search path of a container: the environment's folders before the agent's.
+/// Returns the `PATH` of a container: the environment's directories, then the agent's.
 #[must_use]
 pub fn path_of(prefix: &[String], agent_path: Option<&str>) -> String {
     let rest = agent_path.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH);

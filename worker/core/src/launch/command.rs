@@ -1,4 +1,4 @@
-//! The argument list of a container, and where its program and its starting directory may lie.
+//! The arguments of a container, the candidate paths of its program, and its working directory.
 
 use muster_model::ContainerSpec;
 
@@ -20,15 +20,15 @@ pub fn argv(
             image: container.image.clone(),
         });
     }
-    words(container, environment).map(|(command, args)| [command, args].concat())
+    command_and_args(container, environment).map(|(command, args)| [command, args].concat())
 }
 
-/// `command` and `args` apart, each with its `$(NAME)` replaced from `environment`: what a container engine puts in
-/// place of the image's entry point and of its arguments. An empty one leaves the image's.
+/// Returns `command` and `args` separately, with `$(NAME)` expanded from `environment`. They
+/// replace the image's entry point and arguments, unless they are empty.
 ///
 /// # Errors
-/// When an argument holds a NUL byte.
-pub fn words(
+/// Fails if an argument contains a NUL byte.
+pub fn command_and_args(
     container: &ContainerSpec,
     environment: &[(String, String)],
 ) -> Result<(Vec<String>, Vec<String>), Error> {
@@ -44,9 +44,9 @@ pub fn words(
     }
 }
 
-/// The files that `program` may be, in the order in which they are tried: the program itself when it
-/// names a folder, relative to `directory`; otherwise one for each folder of `path`. An empty
-/// folder of `path` is `directory`, as in a shell.
+/// Returns the paths to try for `program`, in order. A name with a slash is resolved against
+/// `directory`. Any other is looked up in each entry of `path`, where an empty entry means
+/// `directory`, as in a shell.
 #[must_use]
 pub fn candidates(program: &str, path: &str, directory: &str) -> Vec<String> {
     let within = |folder: &str| match folder {
@@ -67,27 +67,27 @@ fn join(folder: &str, rest: &str) -> String {
     format!("{}/{rest}", folder.trim_end_matches('/'))
 }
 
-/// Where a container starts.
+/// The working directory of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Start {
-    /// In the directory that its manifest names. It must be there.
+pub enum StartDirectory {
+    /// The manifest's `workingDir`, which must exist.
     Named(String),
-    /// In the directory that the job was submitted from, if this node has it.
+    /// The directory that the job was submitted from, if this node has it.
     Submitted(String),
-    /// In a directory of the replica's own: nothing is known.
+    /// The replica's own working directory.
     Own,
 }
 
-/// Where a container starts: its `workingDir`, a relative one taken from the directory that the job was
-/// submitted from; without one, that directory itself.
+/// Returns the working directory of a container: its `workingDir`, resolved against the submit
+/// directory if relative, or else the submit directory.
 #[must_use]
-pub fn start_directory(container: &ContainerSpec, submit_dir: Option<&str>) -> Start {
+pub fn start_directory(container: &ContainerSpec, submit_dir: Option<&str>) -> StartDirectory {
     let named = container.working_dir.as_deref().filter(|dir| !dir.is_empty());
     match (named, submit_dir) {
-        (Some(dir), Some(base)) if !dir.starts_with('/') => Start::Named(join(base, dir)),
-        (Some(dir), _) => Start::Named(dir.to_owned()),
-        (None, Some(base)) => Start::Submitted(base.to_owned()),
-        (None, None) => Start::Own,
+        (Some(dir), Some(base)) if !dir.starts_with('/') => StartDirectory::Named(join(base, dir)),
+        (Some(dir), _) => StartDirectory::Named(dir.to_owned()),
+        (None, Some(base)) => StartDirectory::Submitted(base.to_owned()),
+        (None, None) => StartDirectory::Own,
     }
 }
 
@@ -148,14 +148,14 @@ mod tests {
     #[test]
     fn a_relative_start_is_taken_from_the_submission_directory() {
         let at = |dir: Option<&str>, base| {
-            let mut one = container(&["a"], &[]);
-            one.working_dir = dir.map(str::to_owned);
-            start_directory(&one, base)
+            let mut spec = container(&["a"], &[]);
+            spec.working_dir = dir.map(str::to_owned);
+            start_directory(&spec, base)
         };
-        assert_eq!(at(Some("sub"), Some("/home/a")), Start::Named("/home/a/sub".into()));
-        assert_eq!(at(Some("/srv"), Some("/home/a")), Start::Named("/srv".into()));
-        assert_eq!(at(None, Some("/home/a")), Start::Submitted("/home/a".into()));
-        assert_eq!(at(Some(""), None), Start::Own);
-        assert_eq!(at(Some("sub"), None), Start::Named("sub".into()));
+        assert_eq!(at(Some("sub"), Some("/home/a")), StartDirectory::Named("/home/a/sub".into()));
+        assert_eq!(at(Some("/srv"), Some("/home/a")), StartDirectory::Named("/srv".into()));
+        assert_eq!(at(None, Some("/home/a")), StartDirectory::Submitted("/home/a".into()));
+        assert_eq!(at(Some(""), None), StartDirectory::Own);
+        assert_eq!(at(Some("sub"), None), StartDirectory::Named("sub".into()));
     }
 }

@@ -1,4 +1,4 @@
-//! What a replica takes from ConfigMaps and Secrets: as values of variables and as files.
+//! Turns the contents of ConfigMaps and Secrets into variable values and files.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,6 @@ use super::field::field_value;
 pub struct ProjectedFile {
     /// Its permission bits.
     pub mode: u32,
-    /// What is in it.
     pub content: Vec<u8>,
 }
 
@@ -28,7 +27,7 @@ impl std::fmt::Debug for ProjectedFile {
     }
 }
 
-/// The entries of an object; none for one that is optional and was not there.
+/// Returns the entries of an object, or `None` for an optional object that is missing.
 pub(super) fn entries<'s>(
     spec: &'s LaunchSpec,
     source: &SourceRef,
@@ -45,22 +44,23 @@ fn bytes(datum: &Datum) -> Option<Vec<u8>> {
     }
 }
 
-/// An entry as the value of a variable; `None` when it is no text.
+/// Returns an entry as text, or `None` if it is not UTF-8.
 pub(super) fn text(datum: &Datum) -> Option<String> {
     bytes(datum).and_then(|bytes| String::from_utf8(bytes).ok())
 }
 
-/// The logins at registries that the pod brings along, each a text as `docker login` writes it.
+/// Returns the registry credentials of the pod's pull secrets, each in the format that `docker
+/// login` writes.
 #[must_use]
 pub fn logins(spec: &LaunchSpec) -> Vec<String> {
     let secrets = spec.role.pod.pull_secrets.iter();
     let entries = secrets.filter_map(|name| {
         entries(spec, &SourceRef { kind: SourceKind::Secret, name: name.clone() })
     });
-    let of_key = |entries: &BTreeMap<String, Datum>| {
+    let login_text = |entries: &BTreeMap<String, Datum>| {
         LOGIN_KEYS.into_iter().find_map(|key| text(entries.get(key)?))
     };
-    entries.filter_map(of_key).collect()
+    entries.filter_map(login_text).collect()
 }
 
 /// The files of a volume by their paths below its root; `None` for a volume of another kind.
@@ -72,7 +72,9 @@ pub fn projected_files(
     spec: &LaunchSpec,
     node: &NodeFacts,
 ) -> Result<Option<BTreeMap<String, ProjectedFile>>, Error> {
-    let VolumeSource::Projected { sources, mode: usual } = &volume.source else { return Ok(None) };
+    let VolumeSource::Projected { sources, mode: default_mode } = &volume.source else {
+        return Ok(None);
+    };
     let mut files = BTreeMap::new();
     for projection in sources {
         match projection {
@@ -88,17 +90,17 @@ pub fn projected_files(
                     Ok(())
                 };
                 for item in items {
-                    add(&item.key, &item.path, item.mode.unwrap_or(*usual))?;
+                    add(&item.key, &item.path, item.mode.unwrap_or(*default_mode))?;
                 }
                 if items.is_empty() {
-                    entries.keys().try_for_each(|key| add(key, key, *usual))?;
+                    entries.keys().try_for_each(|key| add(key, key, *default_mode))?;
                 }
             }
             Projection::Fields(fields) => {
                 for field in fields {
                     let content = match &field.source {
                         EnvSource::Value(text) => text.clone(),
-                        EnvSource::Field(path) => all_of(path, spec)
+                        EnvSource::Field(path) => format_metadata_map(path, spec)
                             .or_else(|| field_value(path, spec, node))
                             .ok_or_else(|| Error::UnknownField {
                                 container: volume.name.clone(),
@@ -106,10 +108,10 @@ pub fn projected_files(
                                 field: path.clone(),
                             })?,
                         EnvSource::Capacity { resource, per } => capacity(node, resource, *per),
-                        // Admission makes none.
+                        // Admission never produces this source for a file.
                         EnvSource::Key { .. } => continue,
                     };
-                    let mode = field.mode.unwrap_or(*usual);
+                    let mode = field.mode.unwrap_or(*default_mode);
                     let file = ProjectedFile { mode, content: content.into_bytes() };
                     files.insert(field.path.clone(), file);
                 }
@@ -119,8 +121,8 @@ pub fn projected_files(
     Ok(Some(files))
 }
 
-/// All labels or annotations, a line for each, as Kubernetes writes them (`pkg/fieldpath`).
-fn all_of(path: &str, spec: &LaunchSpec) -> Option<String> {
+/// Formats all labels or annotations, one per line, as Kubernetes does (`pkg/fieldpath`).
+fn format_metadata_map(path: &str, spec: &LaunchSpec) -> Option<String> {
     let pod = &spec.role.pod;
     let map = match path {
         "metadata.labels" => &pod.labels,
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
     use crate::launch::environment::tests::spec;
 
-    fn of(kind: SourceKind, items: Vec<KeyPath>) -> Projection {
+    fn projection(kind: SourceKind, items: Vec<KeyPath>) -> Projection {
         Projection::Object { source: SourceRef { kind, name: "x".into() }, items, optional: true }
     }
 
@@ -163,8 +165,8 @@ mod tests {
         };
         let fields = vec![field("labels", "metadata.labels"), field("name", "metadata.name")];
         let sources = vec![
-            of(SourceKind::ConfigMap, Vec::new()),
-            of(SourceKind::Secret, vec![item, gone]),
+            projection(SourceKind::ConfigMap, Vec::new()),
+            projection(SourceKind::Secret, vec![item, gone]),
             Projection::Fields(fields),
         ];
         let volume =

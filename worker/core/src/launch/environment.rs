@@ -4,10 +4,10 @@
 //!
 //! 1. the marker of the replica ([`super::MARKER_VARIABLE`]);
 //! 2. `PATH` with the image's environment in front, and the portable variables of the agent; in a container of
-//!    its own image only those that say how to reach the network ([`super::network_variables`]);
+//!    its own image only the network variables ([`super::network_variables`]);
 //! 3. the host variables of the agent, when the image is mapped to no environment;
 //! 4. the variables of the image's environment;
-//! 5. what the manifest sets: the entries of `envFrom`, then `env` in its order, where `$(NAME)` stands for a
+//! 5. what the manifest sets: the entries of `envFrom`, then `env` in its order, where `$(NAME)` expands to a
 //!    variable that is defined before it, in any layer;
 //! 6. what the job kind injects, except where it yields to the manifest (`user_wins`);
 //! 7. `MUSTER_*`, which tell a program where it runs;
@@ -32,20 +32,19 @@ use super::expand::expand;
 use super::field::field_value;
 use super::threads::threads;
 
-/// What the node adds to every container's environment.
+/// The facts about a node that its containers' environments depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeFacts {
-    /// The node's name.
     pub name: String,
     /// The address by which other nodes reach it.
     pub address: String,
-    /// What it has when it is empty.
+    /// The node's total resources.
     #[serde(default)]
     pub capacity: Resources,
     /// Whether it has GPUs.
     pub has_gpus: bool,
-    /// What CUDA calls those that it does not know by their numbers on this node: slices of divided cards, and cards beside
-    /// which others are out of reach.
+    /// The CUDA names of GPUs whose name is not their index on this node: MIG slices, and cards
+    /// that are renumbered because others are hidden.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub slices: BTreeMap<u32, String>,
     /// The agent's `PATH`.
@@ -59,59 +58,57 @@ pub struct NodeFacts {
     pub agent: Vec<(String, String)>,
 }
 
-/// What an image stands for on this node.
+/// The environment that an image maps to on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Toolbox {
-    /// Folders that come first in `PATH`. None: the machine's own environment.
+    /// Directories that come first in `PATH`. Empty for the host's own environment.
     pub path_prefix: Vec<String>,
-    /// Variables that it needs.
+    /// Variables that the environment needs.
     pub variables: Vec<(String, String)>,
-    /// Whether a container engine runs the image itself, which has programs and a `PATH` of its own.
+    /// Whether a container engine runs the image, which has its own programs and `PATH`.
     #[serde(default)]
     pub in_container: bool,
-    /// Whether the image is the container's root file system, likewise, on the machine's own devices.
+    /// Whether the shim mounts the image as the root file system, with the host's devices.
     #[serde(default)]
     pub is_root: bool,
 }
 
 /// Where a program can report its progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reports {
+pub struct ProgressEndpoint {
     /// See [`Variable::ReportUrl`].
     pub url: String,
     /// See [`Variable::ReportFolder`].
     pub folder: String,
 }
 
-/// Everything that a container's environment is made from.
+/// The inputs from which a container's environment is composed.
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
-    /// The replica.
     pub spec: &'a LaunchSpec,
     /// The container, one of the replica's.
     pub container: &'a ContainerSpec,
-    /// The node.
     pub node: &'a NodeFacts,
-    /// What the container's image stands for.
+    /// The environment that the container's image maps to.
     pub toolbox: &'a Toolbox,
-    /// What is known since the generation is open; `None` before.
+    /// The addresses and ports of the generation, or `None` before it is open.
     pub opened: Option<&'a GenerationContext>,
-    /// The process's place in its replica.
+    /// The rank of the process within its replica.
     pub local_rank: u32,
     /// The indices of the GPUs that the container may use.
     pub gpus: &'a [u32],
     /// The replica's marker.
     pub marker: &'a str,
-    /// What stands in front of the paths of the role's files ([`Variable::FilesRoot`]).
+    /// The prefix of the paths of the role's files ([`Variable::FilesRoot`]).
     pub files_root: &'a str,
     /// Where the program can report its progress, if it can.
-    pub reports: Option<&'a Reports>,
+    pub reports: Option<&'a ProgressEndpoint>,
 }
 
 /// The value of a variable in a composed environment.
 #[must_use]
 pub fn value_of<'e>(environment: &'e [(String, String)], name: &str) -> Option<&'e str> {
-    let found = environment.iter().find(|(have, _)| have == name);
+    let found = environment.iter().find(|(key, _)| key == name);
     found.map(|(_, value)| value.as_str())
 }
 
@@ -134,12 +131,12 @@ pub fn compose(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Error> {
         }
     }
     layers.set_all(&inputs.toolbox.variables);
-    let manifest = manifest(inputs, &mut layers)?;
-    injected(inputs, &manifest, &mut layers)?;
-    own(inputs, &mut layers);
-    gpus(inputs, &mut layers);
-    let bad = |value: &str| value.contains('\0');
-    match layers.pairs.iter().find(|(_, value)| bad(value)) {
+    let manifest = set_manifest_variables(inputs, &mut layers)?;
+    set_injected_variables(inputs, &manifest, &mut layers)?;
+    set_muster_variables(inputs, &mut layers);
+    set_gpu_variables(inputs, &mut layers);
+    let has_nul = |value: &str| value.contains('\0');
+    match layers.pairs.iter().find(|(_, value)| has_nul(value)) {
         Some((name, _)) => Err(Error::Nul {
             container: inputs.container.name.clone(),
             what: format!("env {name}"),
@@ -148,15 +145,15 @@ pub fn compose(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Error> {
     }
 }
 
-/// How much the node has of a resource, in parts of `per`.
+/// Returns the node's capacity of a resource in units of `per`, rounded up.
 pub(super) fn capacity(node: &NodeFacts, resource: &ResourceName, per: u64) -> String {
     node.capacity.get(resource).div_ceil(per.max(1)).to_string()
 }
 
-/// Applies the manifest's variables and answers their names.
-fn manifest(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Vec<String>, Error> {
+/// Applies the manifest's variables and returns their names.
+fn set_manifest_variables(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Vec<String>, Error> {
     let (container, mut names) = (&inputs.container.name, Vec::new());
-    let of_key = |name: &str, (object, key): (&SourceRef, &str), datum: &Datum| {
+    let key_text = |name: &str, (object, key): (&SourceRef, &str), datum: &Datum| {
         text(datum).ok_or_else(|| Error::NoText {
             container: container.clone(),
             variable: name.to_owned(),
@@ -167,7 +164,7 @@ fn manifest(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Vec<String>, Err
     for from in &inputs.container.env_from {
         for (key, datum) in entries(inputs.spec, &from.source).into_iter().flatten() {
             let name = format!("{}{key}", from.prefix);
-            layers.set(&name, &of_key(&name, (&from.source, key), datum)?);
+            layers.set(&name, &key_text(&name, (&from.source, key), datum)?);
             names.push(name);
         }
     }
@@ -187,10 +184,10 @@ fn manifest(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Vec<String>, Err
             }
             EnvSource::Capacity { resource, per } => capacity(inputs.node, resource, *per),
             EnvSource::Key { source, key, .. } => {
-                // What must be there is: the gang has waited for it.
+                // Only optional keys can be missing, because the gang waits for required ones.
                 let datum = entries(inputs.spec, source).and_then(|entries| entries.get(key));
                 let Some(datum) = datum else { continue };
-                of_key(name, (source, key), datum)?
+                key_text(name, (source, key), datum)?
             }
         };
         layers.set(name, &value);
@@ -199,12 +196,16 @@ fn manifest(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Vec<String>, Err
     Ok(names)
 }
 
-fn injected(inputs: &Inputs<'_>, manifest: &[String], layers: &mut Layers) -> Result<(), Error> {
+fn set_injected_variables(
+    inputs: &Inputs<'_>,
+    manifest: &[String],
+    layers: &mut Layers,
+) -> Result<(), Error> {
     use Variable::{FreePort, LeaderAddress, LeaderHost, ReportFolder, ReportUrl, StorePort};
     let role = &inputs.spec.role;
     let is_main = role.pod.main_container().name == inputs.container.name;
-    let of_main = if is_main { role.main_env.as_slice() } else { &[] };
-    for template in role.env.iter().chain(of_main) {
+    let main_env = if is_main { role.main_env.as_slice() } else { &[] };
+    for template in role.env.iter().chain(main_env) {
         if template.user_wins && manifest.contains(&template.name) {
             continue;
         }
@@ -235,8 +236,8 @@ fn injected(inputs: &Inputs<'_>, manifest: &[String], layers: &mut Layers) -> Re
     Ok(())
 }
 
-/// A template of the job's kind as this replica reads it. What is known only once the generation is open is empty
-/// before.
+/// Fills in a template of the job kind for this replica. Values that need an open generation are
+/// empty before it opens.
 #[must_use]
 pub fn fill(template: &Template, inputs: &Inputs<'_>) -> String {
     let roster = Roster {
@@ -244,10 +245,10 @@ pub fn fill(template: &Template, inputs: &Inputs<'_>) -> String {
         own_role: inputs.spec.role_index,
         own_index: inputs.spec.index_in_role,
     };
-    template.fill(&roster, |variable| hole(variable, inputs))
+    template.fill(&roster, |variable| variable_value(variable, inputs))
 }
 
-fn hole(variable: Variable, inputs: &Inputs<'_>) -> String {
+fn variable_value(variable: Variable, inputs: &Inputs<'_>) -> String {
     let spec = inputs.spec;
     let address = || inputs.opened.map(|opened| opened.leader_address.clone()).unwrap_or_default();
     let port = |port: Option<u16>| port.map(|port| port.to_string()).unwrap_or_default();
@@ -271,13 +272,17 @@ fn hole(variable: Variable, inputs: &Inputs<'_>) -> String {
         }
         Variable::NodeAddress => inputs.node.address.clone(),
         Variable::FilesRoot => inputs.files_root.to_owned(),
-        Variable::ReportUrl => inputs.reports.map(|to| to.url.clone()).unwrap_or_default(),
-        Variable::ReportFolder => inputs.reports.map(|to| to.folder.clone()).unwrap_or_default(),
+        Variable::ReportUrl => {
+            inputs.reports.map(|reports| reports.url.clone()).unwrap_or_default()
+        }
+        Variable::ReportFolder => {
+            inputs.reports.map(|reports| reports.folder.clone()).unwrap_or_default()
+        }
     }
 }
 
-/// `MUSTER_*`.
-fn own(inputs: &Inputs<'_>, layers: &mut Layers) {
+/// Sets the `MUSTER_*` variables.
+fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     let spec = inputs.spec;
     layers.set("MUSTER_JOB", spec.job.name.as_str());
     layers.set("MUSTER_JOB_KIND", &spec.job.kind.to_string());
@@ -296,19 +301,19 @@ fn own(inputs: &Inputs<'_>, layers: &mut Layers) {
     for (name, value) in &inputs.node.agent {
         layers.set(name, value);
     }
-    // Said again, so that no manifest can take the mark off.
+    // Set again, so that a manifest cannot override the marker.
     layers.set(MARKER_VARIABLE, inputs.marker);
 }
 
-fn gpus(inputs: &Inputs<'_>, layers: &mut Layers) {
-    let asked = inputs.container.requests.get(&ResourceName::nvidia_gpu()) > 0
+fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
+    let requests_gpus = inputs.container.requests.get(&ResourceName::nvidia_gpu()) > 0
         || inputs.container.limits.get(&ResourceName::nvidia_gpu()) > 0;
-    if !asked && !inputs.node.has_gpus {
+    if !requests_gpus && !inputs.node.has_gpus {
         return;
     }
     if inputs.toolbox.in_container {
-        // The engine lets in the container's own GPUs only, which CUDA counts from 0. Images of CUDA ask for all of
-        // them by this variable, and some engines would obey.
+        // The engine exposes only the container's own GPUs, which CUDA numbers from 0. CUDA images
+        // request all GPUs with this variable, and some engines would grant that.
         if inputs.gpus.is_empty() {
             layers.set("NVIDIA_VISIBLE_DEVICES", "void");
         }
@@ -317,23 +322,23 @@ fn gpus(inputs: &Inputs<'_>, layers: &mut Layers) {
     let name = |gpu: &u32| inputs.node.slices.get(gpu).cloned().unwrap_or_else(|| gpu.to_string());
     let indices: Vec<String> = inputs.gpus.iter().map(name).collect();
     layers.set("CUDA_VISIBLE_DEVICES", &indices.join(","));
-    // The indices are NVML's, which counts by bus id; CUDA by itself counts the fastest first.
+    // The indices are NVML's, which orders by bus id. CUDA's default order is fastest first.
     layers.set("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
 }
 
-/// Variables in the order of their first setting.
+/// Variables in the order in which they were first set.
 #[derive(Debug, Default)]
 struct Layers {
     pairs: Vec<(String, String)>,
-    places: BTreeMap<String, usize>,
+    positions: BTreeMap<String, usize>,
 }
 
 impl Layers {
     fn set(&mut self, name: &str, value: &str) {
-        match self.places.get(name) {
-            Some(place) => self.pairs[*place].1 = value.to_owned(),
+        match self.positions.get(name) {
+            Some(position) => self.pairs[*position].1 = value.to_owned(),
             None => {
-                self.places.insert(name.to_owned(), self.pairs.len());
+                self.positions.insert(name.to_owned(), self.pairs.len());
                 self.pairs.push((name.to_owned(), value.to_owned()));
             }
         }
@@ -346,8 +351,8 @@ impl Layers {
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        let place = self.places.get(name)?;
-        Some(&self.pairs[*place].1)
+        let position = self.positions.get(name)?;
+        Some(&self.pairs[*position].1)
     }
 }
 

@@ -1,11 +1,11 @@
-//! `$(NAME)` in environment values, commands and arguments.
+//! Expands `$(NAME)` in environment values, commands and arguments.
 //!
-//! The rules are Kubernetes' (`third_party/forked/golang/expansion/expand.go`): `$(NAME)` stands for the
-//! variable's value; `$$` stands for one `$`, so that `$$(NAME)` gives the text `$(NAME)`; a name that is
-//! not known, a `$(` without `)` and a `$` before anything else stay as they are. A value that was
-//! put in is not looked at again.
+//! The rules are those of Kubernetes (`third_party/forked/golang/expansion/expand.go`). `$(NAME)`
+//! expands to the variable's value. `$$` expands to one `$`, so `$$(NAME)` gives the text
+//! `$(NAME)`. An unknown name, a `$(` without `)` and any other `$` stay unchanged. Substituted
+//! values are not expanded again.
 
-/// Replaces the references in `text`. `value_of` answers `None` for a name that is not known.
+/// Expands the references in `text`. `value_of` returns `None` for an unknown name.
 #[must_use]
 pub fn expand<'v>(text: &str, value_of: impl Fn(&str) -> Option<&'v str>) -> String {
     let mut out = String::with_capacity(text.len());
@@ -50,8 +50,8 @@ pub fn expand<'v>(text: &str, value_of: impl Fn(&str) -> Option<&'v str>) -> Str
 mod tests {
     use super::*;
 
-    /// Each line: the text, a `|`, what becomes of it.
-    const CASES: &str = include_str!("testdata/expand.txt");
+    /// Each line has an input, a `|`, and the expected output.
+    const EXPANSION_CASES: &str = include_str!("testdata/expand.txt");
 
     fn known(name: &str) -> Option<&'static str> {
         match name {
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn the_table_of_expansions_holds() {
         let mut seen = 0;
-        for line in CASES.lines().filter(|line| !line.starts_with('#')) {
+        for line in EXPANSION_CASES.lines().filter(|line| !line.starts_with('#')) {
             let (input, expected) = line.split_once('|').expect("every case has a bar");
             assert_eq!(expand(input, known), expected, "input {input:?}");
             seen += 1;

@@ -1,4 +1,4 @@
-//! The values of `fieldRef`: what a container may ask about the replica that it belongs to.
+//! Resolves `fieldRef` paths, with which a container reads facts about its replica.
 
 use muster_model::LaunchSpec;
 

@@ -1,19 +1,20 @@
-//! The names by which the replicas of a gang find each other, as lines of a hosts file.
+//! Generates the hosts file entries by which the replicas of a gang find each other.
 //!
-//! On Kubernetes the cluster's DNS knows them: the v1 training operators make a Service for each pod, called like it;
-//! MPIJob and JobSet give all pods one, called like the job. Every replica has the names of both here.
+//! On Kubernetes, cluster DNS resolves these names. The v1 training operators create a Service
+//! named after each pod, while MPIJob and JobSet create one named after the job. Here every replica
+//! gets both kinds of names.
 
 use muster_model::{GenerationContext, LaunchSpec, Naming, RoleNaming};
 
 use super::mention::texts;
 
-/// What Kubernetes puts behind the name of a Service, shortest first. `<ns>` stands for the namespace.
-const DOMAINS: [&str; 4] = ["", ".<ns>", ".<ns>.svc", ".<ns>.svc.cluster.local"];
+/// The suffixes of a Service's DNS names, shortest first. `<ns>` is replaced by the namespace.
+const DOMAIN_SUFFIXES: [&str; 4] = ["", ".<ns>", ".<ns>.svc", ".<ns>.svc.cluster.local"];
 
-/// The lines for an open generation. Where the generation does not say where all replicas are, rank 0 and the replica
-/// itself, which is at `own`, can be found.
+/// Returns the entries for an open generation. If the generation does not list its peers, only rank
+/// 0 and the replica itself, at `own_address`, are included.
 #[must_use]
-pub fn hosts(spec: &LaunchSpec, own: &str, opened: &GenerationContext) -> String {
+pub fn hosts(spec: &LaunchSpec, own_address: &str, opened: &GenerationContext) -> String {
     let name =
         |role: &RoleNaming, index| role.naming.replica_name(&spec.job.name, &role.role, index);
     let mut text = String::new();
@@ -21,7 +22,7 @@ pub fn hosts(spec: &LaunchSpec, own: &str, opened: &GenerationContext) -> String
         if let Some(first) = spec.naming.first().filter(|_| spec.id.rank.0 != 0) {
             write(&mut text, spec, &opened.leader_address, &name(first, 0));
         }
-        write(&mut text, spec, own, &spec.name);
+        write(&mut text, spec, own_address, &spec.name);
     }
     for (role, peers) in spec.naming.iter().zip(&opened.peers) {
         for (index, peer) in (0..).zip(peers) {
@@ -31,12 +32,12 @@ pub fn hosts(spec: &LaunchSpec, own: &str, opened: &GenerationContext) -> String
     text
 }
 
-/// Two lines, since some C libraries read no more than 511 bytes of one.
+/// Writes the names on two lines, because some C libraries read at most 511 bytes per line.
 fn write(text: &mut String, spec: &LaunchSpec, address: &str, name: &str) {
-    let of_job = format!("{name}.{}", spec.job.name);
-    for service in [name, &of_job] {
+    let qualified = format!("{name}.{}", spec.job.name);
+    for service in [name, &qualified] {
         text.push_str(address);
-        for domain in DOMAINS {
+        for domain in DOMAIN_SUFFIXES {
             text.push(' ');
             text.push_str(service);
             text.push_str(&domain.replace("<ns>", spec.job.namespace.as_str()));
@@ -45,10 +46,10 @@ fn write(text: &mut String, spec: &LaunchSpec, address: &str, name: &str) {
     }
 }
 
-/// A replica of the gang that the manifest names in a command, an argument or a variable: then the names matter, and not
-/// only to who might use them.
+/// Returns a replica name that the manifest mentions in a command, an argument or a variable. Such
+/// a job depends on the names resolving.
 #[must_use]
-pub fn mentioned(spec: &LaunchSpec) -> Option<String> {
+pub fn mentioned_replica(spec: &LaunchSpec) -> Option<String> {
     let texts = texts(&spec.role.pod);
     spec.naming.iter().find_map(|role| {
         let first = role.naming.replica_name(&spec.job.name, &role.role, 0);
@@ -56,12 +57,12 @@ pub fn mentioned(spec: &LaunchSpec) -> Option<String> {
     })
 }
 
-/// The name in a text, with whatever index it has there.
+/// Finds a replica name with any index in `text`. `first` is the name with index 0.
 fn find(text: &str, first: &str, naming: Naming) -> Option<String> {
     let stem = match naming {
         Naming::RoleAndIndex | Naming::ReplicatedJob | Naming::Index => first.strip_suffix('0')?,
         Naming::Role => return text.contains(first).then(|| first.to_owned()),
-        // Its own name, which is that of the job, stands everywhere.
+        // The replica is named after the job, and the job's name appears everywhere.
         Naming::Job => return None,
     };
     text.match_indices(stem).find_map(|(at, _)| {
@@ -131,14 +132,14 @@ mod tests {
         let with = |text: &str| {
             let mut spec = named();
             spec.role.pod.containers[0].args = vec![text.into()];
-            mentioned(&spec)
+            mentioned_replica(&spec)
         };
         assert_eq!(with("ping mnist-worker-12.mnist:80").as_deref(), Some("mnist-worker-12"));
         assert_eq!(with("--data mnist-worker-data, mnist"), None);
         let mut spec = LaunchSpec { naming: vec![role("Launcher", Naming::Role)], ..spec() };
-        assert_eq!(mentioned(&spec), None);
+        assert_eq!(mentioned_replica(&spec), None);
         let source = EnvSource::Value("http://mnist-launcher:1".into());
         spec.role.pod.containers[0].env = vec![EnvVar { name: "URL".into(), source }];
-        assert_eq!(mentioned(&spec).as_deref(), Some("mnist-launcher"));
+        assert_eq!(mentioned_replica(&spec).as_deref(), Some("mnist-launcher"));
     }
 }

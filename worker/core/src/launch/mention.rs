@@ -1,4 +1,4 @@
-//! What a manifest says in so many words.
+//! Searches the commands and variables of a manifest for literal text.
 
 use muster_model::{EnvSource, PodSpec};
 
@@ -14,7 +14,7 @@ pub(super) fn texts(pod: &PodSpec) -> Vec<&str> {
     words.chain(values).map(String::as_str).collect()
 }
 
-/// Whether a text stands in a command, an argument or a variable.
+/// Whether a command, an argument or a variable contains `wanted`.
 #[must_use]
 pub fn mentions(pod: &PodSpec, wanted: &str) -> bool {
     texts(pod).into_iter().any(|text| text.contains(wanted))

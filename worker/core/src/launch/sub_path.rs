@@ -8,22 +8,22 @@ use super::environment::value_of;
 use super::error::Error;
 use super::expand::expand;
 
-/// The mounts of a container with the paths that they have in this replica.
+/// Returns the mounts of a container with each `subPathExpr` expanded.
 ///
 /// # Errors
-/// When a path names a variable that is not known.
+/// Fails if a path refers to an unknown variable.
 pub fn mounts(
     container: &ContainerSpec,
     environment: &[(String, String)],
 ) -> Result<Vec<VolumeMount>, Error> {
-    let settle = |mount: &VolumeMount| match mount.expands {
+    let resolve = |mount: &VolumeMount| match mount.expands {
         false => Ok(mount.clone()),
         true => {
             let sub_path = sub_path(container, mount, environment)?;
             Ok(VolumeMount { sub_path, expands: false, ..mount.clone() })
         }
     };
-    container.mounts.iter().map(settle).collect()
+    container.mounts.iter().map(resolve).collect()
 }
 
 fn sub_path(
@@ -31,7 +31,8 @@ fn sub_path(
     mount: &VolumeMount,
     environment: &[(String, String)],
 ) -> Result<String, Error> {
-    // Elsewhere an unknown name stays as it is. Here all replicas would write into one directory of that name.
+    // Elsewhere an unknown reference stays unchanged. Here that would make all replicas write to
+    // the same directory.
     let unknown = RefCell::new(None);
     let path = expand(&mount.sub_path, |name| {
         let value = value_of(environment, name);
@@ -63,14 +64,14 @@ mod tests {
             ..VolumeMount::default()
         };
         let environment = [("POD".to_owned(), "worker-1".to_owned())];
-        let of = |mount| {
+        let resolve = |mount| {
             let container = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
             let mounts = mounts(&container, &environment);
-            mounts.map(|all| all[0].sub_path.clone()).map_err(|error| error.to_string())
+            mounts.map(|mounts| mounts[0].sub_path.clone()).map_err(|error| error.to_string())
         };
-        assert_eq!(of(mount("runs/$(POD)", true)).as_deref(), Ok("runs/worker-1"));
-        assert_eq!(of(mount("$$(POD)", true)).as_deref(), Ok("$(POD)"));
-        assert_eq!(of(mount("$(POD)", false)).as_deref(), Ok("$(POD)"));
-        assert!(of(mount("$(POD)/$(GONE)", true)).unwrap_err().contains("variable GONE"));
+        assert_eq!(resolve(mount("runs/$(POD)", true)).as_deref(), Ok("runs/worker-1"));
+        assert_eq!(resolve(mount("$$(POD)", true)).as_deref(), Ok("$(POD)"));
+        assert_eq!(resolve(mount("$(POD)", false)).as_deref(), Ok("$(POD)"));
+        assert!(resolve(mount("$(POD)/$(GONE)", true)).unwrap_err().contains("variable GONE"));
     }
 }

@@ -80,12 +80,15 @@ const READY: Observation = Observation::Ready { store_port: Some(1), free_port: 
 
 fn running() -> Replicas {
     let mut replicas = Replicas::new();
-    assert_eq!(replicas.ordered(true, [prepare(1)]), [Action::Prepare(spec(ID, fence(1)))]);
-    assert_eq!(replicas.observed(ID, fence(1), READY), [Action::Report(ID, fence(1), READY)]);
+    assert_eq!(replicas.apply_orders(true, [prepare(1)]), [Action::Prepare(spec(ID, fence(1)))]);
+    assert_eq!(
+        replicas.apply_observation(ID, fence(1), READY),
+        [Action::Report(ID, fence(1), READY)]
+    );
     let run = || (ID, fence(1), Order::Run(context(1)));
-    assert_eq!(replicas.ordered(true, [run()]), [Action::Start(ID, fence(1), context(1))]);
-    assert_eq!(replicas.ordered(true, [run()]), [], "the same order twice is one action");
-    let seen = replicas.observed(ID, fence(1), Observation::Running);
+    assert_eq!(replicas.apply_orders(true, [run()]), [Action::Start(ID, fence(1), context(1))]);
+    assert_eq!(replicas.apply_orders(true, [run()]), [], "the same order twice is one action");
+    let seen = replicas.apply_observation(ID, fence(1), Observation::Running);
     assert_eq!(seen, [Action::Report(ID, fence(1), Observation::Running)]);
     replicas
 }
@@ -95,12 +98,12 @@ fn a_replica_is_prepared_started_reported_and_removed() {
     let mut replicas = running();
     let end = exit(ExitStatus::Code(0), false);
     assert_eq!(
-        replicas.observed(ID, fence(1), end.clone()),
+        replicas.apply_observation(ID, fence(1), end.clone()),
         [Action::Report(ID, fence(1), end.clone())]
     );
     assert_eq!(replicas.reports(), [Action::Report(ID, fence(1), end)]);
     assert_eq!(
-        replicas.ordered(false, [(ID, fence(1), Order::Clear)]),
+        replicas.apply_orders(false, [(ID, fence(1), Order::Clear)]),
         [Action::Remove(ID, fence(1))]
     );
     assert_eq!(replicas, Replicas::new());
@@ -110,22 +113,22 @@ fn a_replica_is_prepared_started_reported_and_removed() {
 fn an_end_is_reported_again_until_it_is_cleared() {
     let mut replicas = running();
     let end = exit(ExitStatus::Signal(9), false);
-    replicas.observed(ID, fence(1), end.clone());
-    let again = [Action::Report(ID, fence(1), end)];
-    assert_eq!(replicas.ordered(true, [(ID, fence(1), Order::Run(context(1)))]), again);
-    assert_eq!(replicas.ordered(true, [(ID, fence(1), Order::Stop(Millis(1)))]), again);
+    replicas.apply_observation(ID, fence(1), end.clone());
+    let repeated = [Action::Report(ID, fence(1), end)];
+    assert_eq!(replicas.apply_orders(true, [(ID, fence(1), Order::Run(context(1)))]), repeated);
+    assert_eq!(replicas.apply_orders(true, [(ID, fence(1), Order::Stop(Millis(1)))]), repeated);
 }
 
 #[test]
 fn what_a_full_list_does_not_name_is_stopped_and_removed() {
     let mut replicas = running();
-    assert_eq!(replicas.ordered(false, []), []);
+    assert_eq!(replicas.apply_orders(false, []), []);
     let stop = [Action::Stop(ID, fence(1), Millis(30_000))];
-    assert_eq!(replicas.ordered(true, []), stop);
-    assert_eq!(replicas.ordered(true, []), [], "it is being stopped already");
+    assert_eq!(replicas.apply_orders(true, []), stop);
+    assert_eq!(replicas.apply_orders(true, []), [], "it is being stopped already");
     let end = exit(ExitStatus::Signal(15), true);
     assert_eq!(
-        replicas.observed(ID, fence(1), end.clone()),
+        replicas.apply_observation(ID, fence(1), end.clone()),
         [Action::Report(ID, fence(1), end), Action::Remove(ID, fence(1))]
     );
 }
@@ -134,11 +137,11 @@ fn what_a_full_list_does_not_name_is_stopped_and_removed() {
 fn a_running_order_for_an_unknown_replica_reports_it_lost() {
     let mut replicas = Replicas::new();
     assert_eq!(
-        replicas.ordered(true, [(ID, fence(3), Order::Run(context(3)))]),
+        replicas.apply_orders(true, [(ID, fence(3), Order::Run(context(3)))]),
         [Action::Report(ID, fence(3), exit(ExitStatus::Lost, false))]
     );
     assert_eq!(
-        replicas.ordered(true, [(ID, fence(3), Order::Stop(Millis(5)))]),
+        replicas.apply_orders(true, [(ID, fence(3), Order::Stop(Millis(5)))]),
         [Action::Report(ID, fence(3), exit(ExitStatus::Lost, true))]
     );
 }
@@ -149,33 +152,36 @@ fn an_order_that_cannot_be_read_fails_the_start_and_leaves_what_runs_alone() {
     let status =
         ExitStatus::StartFailed { why: "a newer version".into(), permanent: true, cause: None };
     let mut replicas = Replicas::new();
-    let told = [Action::Report(ID, fence(1), exit(status, false))];
-    assert_eq!(replicas.ordered(true, [unreadable()]), told);
-    assert_eq!(running().ordered(true, [unreadable()]), []);
+    let reported = [Action::Report(ID, fence(1), exit(status, false))];
+    assert_eq!(replicas.apply_orders(true, [unreadable()]), reported);
+    assert_eq!(running().apply_orders(true, [unreadable()]), []);
 }
 
 #[test]
 fn a_newer_fence_waits_until_the_older_one_is_gone() {
     let mut replicas = running();
-    assert_eq!(replicas.ordered(false, [prepare(2)]), [Action::Stop(ID, fence(1), Millis(30_000))]);
+    assert_eq!(
+        replicas.apply_orders(false, [prepare(2)]),
+        [Action::Stop(ID, fence(1), Millis(30_000))]
+    );
     let end = exit(ExitStatus::Signal(15), true);
     assert_eq!(
-        replicas.observed(ID, fence(1), end.clone()),
+        replicas.apply_observation(ID, fence(1), end.clone()),
         [
             Action::Report(ID, fence(1), end),
             Action::Remove(ID, fence(1)),
             Action::Prepare(spec(ID, fence(2))),
         ]
     );
-    assert_eq!(replicas.ordered(false, [prepare(1)]), [], "an overtaken order does nothing");
+    assert_eq!(replicas.apply_orders(false, [prepare(1)]), [], "an overtaken order does nothing");
 }
 
 #[test]
 fn an_ended_older_generation_makes_room_at_once() {
     let mut replicas = running();
-    replicas.observed(ID, fence(1), exit(ExitStatus::Signal(9), false));
+    replicas.apply_observation(ID, fence(1), exit(ExitStatus::Signal(9), false));
     assert_eq!(
-        replicas.ordered(false, [prepare(2)]),
+        replicas.apply_orders(false, [prepare(2)]),
         [Action::Remove(ID, fence(1)), Action::Prepare(spec(ID, fence(2)))]
     );
 }
@@ -183,9 +189,9 @@ fn an_ended_older_generation_makes_room_at_once() {
 #[test]
 fn a_held_replica_that_is_stopped_never_starts() {
     let mut replicas = running();
-    replicas.ordered(false, [prepare(2)]);
+    replicas.apply_orders(false, [prepare(2)]);
     assert_eq!(
-        replicas.ordered(false, [(ID, fence(2), Order::Stop(Millis(1)))]),
+        replicas.apply_orders(false, [(ID, fence(2), Order::Stop(Millis(1)))]),
         [Action::Report(ID, fence(2), exit(ExitStatus::NeverStarted, true))]
     );
 }
@@ -196,7 +202,7 @@ fn adopted_replicas_are_reported_as_the_runtime_found_them() {
     replicas.adopt(*spec(ID, fence(1)), Some(Observation::Running), Vec::new());
     assert!(replicas.any_live());
     assert_eq!(replicas.reports(), [Action::Report(ID, fence(1), Observation::Running)]);
-    assert_eq!(replicas.ordered(true, [(ID, fence(1), Order::Run(context(1)))]), []);
+    assert_eq!(replicas.apply_orders(true, [(ID, fence(1), Order::Run(context(1)))]), []);
 }
 
 #[test]
@@ -204,21 +210,24 @@ fn what_changes_while_a_replica_runs_is_told_again_where_it_counts() {
     let mut replicas = running();
     let progress = |at| Update::Progress(Progress { at: Timestamp(at), json: "{}".into() });
     for update in [Update::Serving(true), progress(1), progress(2)] {
-        let told = replicas.updated(ID, fence(1), update.clone());
-        assert_eq!(told, Some(Action::Update(ID, fence(1), update)));
+        let reported = replicas.apply_update(ID, fence(1), update.clone());
+        assert_eq!(reported, Some(Action::Update(ID, fence(1), update)));
     }
-    let told = |update| Action::Update(ID, fence(1), update);
+    let reported = |update| Action::Update(ID, fence(1), update);
     let running = Action::Report(ID, fence(1), Observation::Running);
-    assert_eq!(replicas.reports(), [running, told(Update::Serving(true)), told(progress(2))]);
+    assert_eq!(
+        replicas.reports(),
+        [running, reported(Update::Serving(true)), reported(progress(2))]
+    );
     let end = exit(ExitStatus::Code(0), false);
-    replicas.observed(ID, fence(1), end.clone());
+    replicas.apply_observation(ID, fence(1), end.clone());
     assert_eq!(replicas.reports().last(), Some(&Action::Report(ID, fence(1), end)));
-    assert_eq!(replicas.updated(ID, fence(1), progress(3)), None);
+    assert_eq!(replicas.apply_update(ID, fence(1), progress(3)), None);
 }
 
 proptest! {
-    /// Whatever comes in whatever order, no replica is ever prepared while an older one of the same id
-    /// may still live, nothing is removed before its end was seen, and each end is reported.
+    /// For any sequence of inputs, no replica is prepared while an older one with the same id may
+    /// be alive, none is removed before its exit was observed, and every exit is reported.
     #[test]
     fn older_generations_are_gone_before_newer_ones_are_prepared(
         steps in proptest::collection::vec((0u8..7, 1u32..4), 1..60)
@@ -229,17 +238,17 @@ proptest! {
         for (step, generation) in steps {
             let fence = fence(generation);
             let actions = match step {
-                0 => replicas.ordered(false, [prepare(generation)]),
-                1 => replicas.ordered(true, [prepare(generation)]),
-                2 => replicas.ordered(false, [(ID, fence, Order::Run(context(generation)))]),
-                3 => replicas.ordered(false, [(ID, fence, Order::Stop(Millis(5)))]),
-                4 => replicas.ordered(false, [(ID, fence, Order::Clear)]),
-                5 if live.contains(&fence) => replicas.observed(ID, fence, READY),
+                0 => replicas.apply_orders(false, [prepare(generation)]),
+                1 => replicas.apply_orders(true, [prepare(generation)]),
+                2 => replicas.apply_orders(false, [(ID, fence, Order::Run(context(generation)))]),
+                3 => replicas.apply_orders(false, [(ID, fence, Order::Stop(Millis(5)))]),
+                4 => replicas.apply_orders(false, [(ID, fence, Order::Clear)]),
+                5 if live.contains(&fence) => replicas.apply_observation(ID, fence, READY),
                 6 if live.contains(&fence) => {
                     live.retain(|known| *known != fence);
                     ended.push(fence);
                     let end = exit(ExitStatus::Code(1), false);
-                    let actions = replicas.observed(ID, fence, end.clone());
+                    let actions = replicas.apply_observation(ID, fence, end.clone());
                     prop_assert!(actions.contains(&Action::Report(ID, fence, end)));
                     actions
                 }

@@ -1,42 +1,45 @@
-//! What a shim and its replica's copier tell each other, and what the training processes wait for because of it.
+//! The messages between a shim and its replica's copier, and the waits that they cause for training
+//! processes.
 
 use muster_model::copies::{Committed, CopiesOrder, CopiesReport};
 use muster_model::{Ack, CheckpointId, Restore};
 use serde::{Deserialize, Serialize};
 
-use super::{LONGEST_PATH, Reply, State, Trainers, short};
+use super::{MAX_PATH_BYTES, Reply, State, Trainers, sanitize_text};
 
-/// To a copier, whenever it changes.
+/// The order for a copier, sent whenever it changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopierOrder {
-    /// By which other nodes reach this one.
+    /// The address by which other nodes reach this one.
     pub address: String,
-    /// From the coordinator.
+    /// The coordinator's order for copies and uploads.
     pub copies: CopiesOrder,
     /// The committed checkpoints, the oldest first.
     pub kept: Vec<CheckpointId>,
-    /// What the processes want to resume from.
+    /// The checkpoint that the processes need to resume from.
     pub fetch: Option<Committed>,
 }
 
-/// From a copier, whenever it changes.
+/// The status of a copier, sent whenever it changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CopierReport {
-    /// For the coordinator.
+    /// The part that is forwarded to the coordinator.
     pub copies: CopiesReport,
-    /// The checkpoint that is whole on this node, or nowhere.
+    /// The result of the last fetch: the checkpoint is complete on this node, or no source has a
+    /// complete copy.
     pub fetched: Option<Ack>,
-    /// The upload after which it has tidied the storage.
+    /// The last upload after which the copier has cleaned up the storage.
     pub tidied: Option<CheckpointId>,
 }
 
 impl Trainers {
-    /// What the copier is to do, on the node with this address.
+    /// Returns the order for the copier on the node with this address.
     #[must_use]
     pub fn copier_order(&self, address: &str) -> Option<CopierOrder> {
         let order = self.order.as_ref()?;
-        let restores = self.processes.values().any(|one| matches!(one.state, State::Restoring(_)));
-        let lacking = order.latest.as_ref().filter(|one| restores && self.lacks(one.id));
+        let restores =
+            self.processes.values().any(|process| matches!(process.state, State::Restoring(_)));
+        let lacking = order.latest.as_ref().filter(|latest| restores && self.lacks(latest.id));
         Some(CopierOrder {
             address: address.to_owned(),
             copies: order.copies.clone(),
@@ -45,21 +48,21 @@ impl Trainers {
         })
     }
 
-    /// Takes the copier's report.
-    pub fn copier_reported(&mut self, mut report: CopierReport) {
+    /// Applies the copier's report.
+    pub fn apply_copier_report(&mut self, mut report: CopierReport) {
         let CopiesReport { first, copied, uploaded } = &mut report.copies;
-        first.take_if(|first| first.address.len() + first.key.len() > LONGEST_PATH);
+        first.take_if(|first| first.address.len() + first.key.len() > MAX_PATH_BYTES);
         for ack in [copied, uploaded, &mut report.fetched].into_iter().flatten() {
             if let Err(why) = &mut ack.shards {
-                *why = short(why);
+                *why = sanitize_text(why);
             }
         }
         self.report.copies.clone_from(&report.copies);
         self.copier = Some(report);
     }
 
-    /// The copier has closed its connection.
-    pub fn copier_left(&mut self) {
+    /// Records that the copier has closed its connection.
+    pub fn disconnect_copier(&mut self) {
         self.copier = None;
     }
 
@@ -67,8 +70,8 @@ impl Trainers {
     #[must_use]
     pub fn is_uploading(&self) -> bool {
         self.order.as_ref().is_some_and(|order| {
-            let is_untidy = |copier: &CopierReport| copier.tidied < order.copies.uploaded;
-            order.copies.upload.is_some() || self.copier.as_ref().is_some_and(is_untidy)
+            let needs_cleanup = |copier: &CopierReport| copier.tidied < order.copies.uploaded;
+            order.copies.upload.is_some() || self.copier.as_ref().is_some_and(needs_cleanup)
         })
     }
 
@@ -82,8 +85,8 @@ impl Trainers {
             && self.fetched(id).is_none_or(|ack| ack.shards.is_err())
     }
 
-    /// The reply to a process that wants to resume from such a checkpoint. A source that does not answer is no reason to
-    /// take an older one.
+    /// Returns the reply for a process whose checkpoint is still being fetched. An unresponsive
+    /// source is not a reason to fall back to an older checkpoint.
     pub(super) fn await_fetch(&mut self, id: CheckpointId, is_overdue: bool) -> Option<Reply> {
         let Some(Ack { shards: Err(why), .. }) = self.fetched(id).cloned() else {
             let advice = "the log says why, or else raise the timeout of muster.init()";

@@ -1,4 +1,4 @@
-//! What a training process and its shim say to each other; docs/training-protocol.md describes it.
+//! The messages between a training process and its shim. See `docs/training-protocol.md`.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,6 @@ pub struct Hello {
     pub rank: ProcessRank,
     /// How many processes train in its replica.
     pub local_size: u32,
-    /// What it asks for.
     #[serde(default)]
     pub settings: TrainingSettings,
 }
@@ -25,82 +24,74 @@ pub struct Hello {
 pub enum Call {
     /// It has finished a step.
     Step {
-        /// Which.
         step: TrainingStep,
-        /// Such as the loss.
+        /// Values to report, such as the loss.
         #[serde(default)]
         values: BTreeMap<String, String>,
     },
     /// It is about to write its shard of a step.
     Begin(TrainingStep),
-    /// It has written its shard durably, or verified those that it was asked to.
+    /// It has durably written its shard, or verified the requested shards.
     Done(Shards),
-    /// It could not, for this reason.
+    /// Writing or verifying has failed, for this reason.
     Failed(String),
     /// It is about to end with this error. Only this call gets no reply.
     Fault(String),
-    /// It has caught that error, and could go on in another generation.
+    /// It has caught an error, and could continue in another generation.
     Broken {},
     /// It has left its generation.
     Paused {},
 }
 
-/// The answer to a call.
+/// The reply to a call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub enum Reply {
     /// Verify your shards.
     Verify {
-        /// Of which checkpoint.
         checkpoint: CheckpointId,
-        /// How many it has in all.
+        /// The total number of shards of the checkpoint.
         shards: u32,
     },
     /// Begin to train.
     Resume {
-        /// From where, if not from the beginning.
+        /// The checkpoint to resume from, or `None` to start from the beginning.
         checkpoint: Option<CheckpointId>,
         /// The committed checkpoints.
         kept: Vec<CheckpointId>,
     },
-    /// Go on.
+    /// Continue after a step.
     Continue {
-        /// After saving this step.
+        /// Whether to save this step first.
         save: bool,
-        /// No further: the job is suspended or evicted.
+        /// Whether to stop, because the job is suspended or evicted.
         stop: bool,
     },
     /// Write your shard.
     Write {
-        /// Of which checkpoint. None: this step or a later one was written before.
+        /// `None` if this step or a later one was already written.
         checkpoint: Option<CheckpointId>,
     },
-    /// The checkpoint counts.
+    /// The checkpoint is committed.
     Committed {
         /// The committed checkpoints.
         kept: Vec<CheckpointId>,
         /// As in [`Reply::Continue`].
         stop: bool,
     },
-    /// It never will.
-    Aborted {
-        /// Why.
-        why: String,
-    },
-    /// Nothing is heard of the coordinator. It may count later.
+    /// The checkpoint will never be committed.
+    Aborted { why: String },
+    /// The coordinator is unreachable. The checkpoint may still be committed later.
     Undecided,
     /// Leave the generation.
     Pause,
-    /// Set these variables, connect anew and say hello.
-    Adopt {
-        /// By name.
-        environment: BTreeMap<String, String>,
-    },
-    /// The job cannot have checkpoints, or the process cannot go on in another generation.
+    /// Set these variables, reconnect and send a new [`Hello`].
+    Adopt { environment: BTreeMap<String, String> },
+    /// The job cannot have checkpoints, or the process cannot continue in another generation.
     Unavailable,
-    /// The call is wrong, or the process must not go on.
+    /// The call is invalid, or the process must not continue.
     Error {
-        /// Why, and what to do.
+        /// The reason, and what to do about it.
         why: String,
     },
 }

@@ -1,22 +1,23 @@
-//! When a waiting process may go on, and what it is told.
+//! Decides when a waiting process may continue, and with which reply.
 
 use muster_model::{
     Ack, CheckpointId, Millis, ProcessRank, Rank, Restore, TrainingStep, seeded_bug,
 };
 
-use super::{Process, REPORT_EVERY, Reply, Round, State, Trainers, later};
+use super::{Process, REPORT_INTERVAL, Reply, Round, State, Trainers, add};
 
-/// A coordinator that has not taken an acknowledgement in this time is away. Longer than an election.
-const HEARD_WITHIN: Millis = Millis(15_000);
-/// How long a process waits at the step that was offered. Longer than the coordinator waits for offers.
-const AGREED_WITHIN: Millis = Millis(60_000);
+/// A coordinator that has not processed an acknowledgement within this time counts as unreachable.
+/// Longer than an election.
+const ACK_TIMEOUT: Millis = Millis(15_000);
+/// How long a process waits at the offered step. Longer than the coordinator waits for offers.
+const AGREEMENT_TIMEOUT: Millis = Millis(60_000);
 
 impl Trainers {
     /// The replies that are due. To be called after every call and order, and at the deadline.
     pub fn replies(&mut self, now: Millis) -> Vec<(ProcessRank, Reply)> {
-        self.notice_pause(now);
+        self.start_pause_timer(now);
         self.abort_if_process_exited(now);
-        let ranks: Vec<ProcessRank> = self.attached().collect();
+        let ranks: Vec<ProcessRank> = self.connected_ranks().collect();
         let replies =
             ranks.into_iter().filter_map(|rank| Some((rank, self.reply(rank, now)?))).collect();
         if !self.hangs(now) {
@@ -33,8 +34,8 @@ impl Trainers {
         let is_overdue = self.waits_until(process)? <= now;
         let reply = match process.state.clone() {
             State::Restoring(verified) => self.restore(verified, is_overdue),
-            State::Stepped(step) => self.pass(rank, step, is_overdue, now),
-            State::Written(checkpoint) => self.outcome(checkpoint, is_overdue, now),
+            State::Stepped(step) => self.reply_to_step(rank, step, is_overdue, now),
+            State::Written(checkpoint) => self.reply_to_write(checkpoint, is_overdue, now),
             _ => None,
         }?;
         let state = match reply {
@@ -47,18 +48,18 @@ impl Trainers {
         Some(reply)
     }
 
-    /// When a process that waits for a reply gets one at the latest.
+    /// Returns the latest time at which a waiting process gets a reply.
     pub(super) fn waits_until(&self, process: &Process) -> Option<Millis> {
         let timeout = self.report.settings.timeout;
         match process.state {
-            State::Restoring(_) => Some(later(later(process.since, timeout), AGREED_WITHIN)),
-            State::Stepped(_) => Some(later(process.since, AGREED_WITHIN)),
+            State::Restoring(_) => Some(add(add(process.since, timeout), AGREEMENT_TIMEOUT)),
+            State::Stepped(_) => Some(add(process.since, AGREEMENT_TIMEOUT)),
             State::Written(checkpoint) => {
                 let is_open = self.order.as_ref()?.open == Some(checkpoint);
                 Some(match self.saving.as_ref()?.acked {
-                    None => later(process.since, timeout),
-                    Some(at) if is_open => later(later(at, timeout), HEARD_WITHIN),
-                    Some(at) => later(at, HEARD_WITHIN),
+                    None => add(process.since, timeout),
+                    Some(at) if is_open => add(add(at, timeout), ACK_TIMEOUT),
+                    Some(at) => add(at, ACK_TIMEOUT),
                 })
             }
             _ => None,
@@ -102,7 +103,7 @@ impl Trainers {
         }
     }
 
-    fn pass(
+    fn reply_to_step(
         &mut self,
         rank: ProcessRank,
         step: TrainingStep,
@@ -114,7 +115,7 @@ impl Trainers {
         let mut save = false;
         if let Some((request, offer)) = request.zip(self.report.offer) {
             let reaches = |mark| process.step < Some(mark) && step >= mark;
-            let missed = self.report.missed.map(|one| one.step);
+            let missed = self.report.missed.map(|missed| missed.step);
             match request.step {
                 None if reaches(offer.step) && !is_overdue && !seeded_bug("pass_offered_step") => {
                     return None;
@@ -130,14 +131,14 @@ impl Trainers {
             }
         }
         process.step = Some(step);
-        let is_due = self.replica == Rank(0) && later(self.renewed, REPORT_EVERY) <= now;
+        let is_due = self.replica == Rank(0) && add(self.updated_at, REPORT_INTERVAL) <= now;
         if is_due || self.report.step.is_none() {
-            self.renew(now);
+            self.update_report(now);
         }
         Some(Reply::Continue { save, stop: self.is_stopping && request.is_none() })
     }
 
-    fn outcome(
+    fn reply_to_write(
         &mut self,
         checkpoint: CheckpointId,
         is_overdue: bool,

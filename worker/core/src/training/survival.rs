@@ -2,11 +2,11 @@
 
 use muster_model::{Fence, GenerationContext, Millis, ProcessRank, Recovery, Survival};
 
-use super::{Reply, State, Trainers, later};
+use super::{Reply, State, Trainers, add};
 
 impl Trainers {
-    /// A process has caught an exception, and could go on in another generation.
-    pub(super) fn broken(&mut self, rank: ProcessRank, now: Millis) -> Option<Reply> {
+    /// Handles a process that has caught an exception and could continue in another generation.
+    pub(super) fn handle_broken(&mut self, rank: ProcessRank, now: Millis) -> Option<Reply> {
         if self.report.survival == Survival::No {
             return Some(Reply::Unavailable);
         }
@@ -15,15 +15,15 @@ impl Trainers {
         None
     }
 
-    /// Starts the time that processes have to pause, once that is ordered.
-    pub(super) fn notice_pause(&mut self, now: Millis) {
+    /// Starts the pause deadline once a pause is ordered.
+    pub(super) fn start_pause_timer(&mut self, now: Millis) {
         if self.recovery() == Some(&Recovery::Pause(self.generation)) {
             let within = self.report.settings.pause_within.unwrap_or_default();
-            self.pause_by.get_or_insert(later(now, within));
+            self.pause_by.get_or_insert(add(now, within));
         }
     }
 
-    /// The reply that takes the place of the one that a process waits for.
+    /// Returns the reply that preempts the one that a process is waiting for, if any.
     pub(super) fn interrupt(&mut self, rank: ProcessRank, now: Millis) -> Option<Reply> {
         let process = self.processes.get_mut(&rank)?;
         let (state, reply) = match process.state {
@@ -47,7 +47,7 @@ impl Trainers {
         matches!(self.report.survival, Survival::Paused { .. })
     }
 
-    /// While the replica is pausing: when it has to be stopped instead.
+    /// While the replica is pausing, returns the time at which it must be stopped instead.
     #[must_use]
     pub fn pause_deadline(&self) -> Option<Millis> {
         self.pause_by.filter(|_| !self.is_paused() && !self.is_stopping)
@@ -56,17 +56,18 @@ impl Trainers {
     /// Whether all processes have paused, and that is yet to be reported.
     #[must_use]
     pub fn have_paused(&self) -> bool {
-        let paused = self.processes.values().filter(|one| one.state == State::Paused);
+        let paused = self.processes.values().filter(|process| process.state == State::Paused);
         self.pause_deadline().is_some() && paused.count() == self.local_size.max(1) as usize
     }
 
-    /// Reports that.
+    /// Marks the replica as paused in the report.
     pub fn report_paused(&mut self, store_port: Option<u16>, now: Millis) {
-        self.renew(now);
+        self.update_report(now);
         self.report.survival = Survival::Paused { store_port };
     }
 
-    /// Enters the next generation, once that is ordered. All processes have to be told, and to say hello again.
+    /// Enters the next generation once that is ordered. The caller must notify all processes, which
+    /// then send a new hello.
     pub fn adopt(&mut self) -> Option<GenerationContext> {
         let Recovery::Adopt { attempt, context } = self.recovery()? else { return None };
         if !self.is_paused() || self.is_stopping || context.generation <= self.generation {

@@ -5,7 +5,7 @@ use muster_model::{SaveId, SaveRequest, TrainingSettings};
 use super::*;
 
 const NOW: Millis = Millis(0);
-const SHARD: Shards = Shards { count: 1, bytes: 10, digest: 7 };
+const ONE_SHARD: Shards = Shards { count: 1, bytes: 10, digest: 7 };
 
 fn join(trainers: &mut Trainers, rank: u32) {
     let hello = Hello {
@@ -18,9 +18,9 @@ fn join(trainers: &mut Trainers, rank: u32) {
     assert!(matches!(replies(trainers, NOW)[..], [Reply::Resume { .. }]));
 }
 
-fn two() -> Trainers {
+fn two_processes() -> Trainers {
     let mut trainers = Trainers::new(Rank(0), Generation(1));
-    trainers.ordered(TrainingOrder::default());
+    trainers.apply_order(TrainingOrder::default());
     (0..2).for_each(|rank| join(&mut trainers, rank));
     trainers
 }
@@ -31,7 +31,7 @@ fn replies(trainers: &mut Trainers, now: Millis) -> Vec<Reply> {
 
 fn save(trainers: &mut Trainers, rank: u32) {
     trainers.call(ProcessRank(rank), Call::Begin(TrainingStep(5)), NOW);
-    trainers.call(ProcessRank(rank), Call::Done(SHARD), NOW);
+    trainers.call(ProcessRank(rank), Call::Done(ONE_SHARD), NOW);
 }
 
 fn acknowledged(trainers: &Trainers) -> Option<Result<Shards, String>> {
@@ -40,11 +40,11 @@ fn acknowledged(trainers: &Trainers) -> Option<Result<Shards, String>> {
 
 #[test]
 fn a_replica_acknowledges_for_all_its_processes_and_goes_on_without_a_coordinator() {
-    let mut trainers = two();
+    let mut trainers = two_processes();
     save(&mut trainers, 0);
     assert_eq!(acknowledged(&trainers), None);
     save(&mut trainers, 1);
-    assert_eq!(acknowledged(&trainers), Some(Ok(SHARD.plus(SHARD))));
+    assert_eq!(acknowledged(&trainers), Some(Ok(ONE_SHARD.plus(ONE_SHARD))));
     assert_eq!(replies(&mut trainers, NOW), []);
     assert_eq!(trainers.deadline(NOW), Some(Millis(15_000)));
     assert_eq!(replies(&mut trainers, Millis(15_000)), [Reply::Undecided, Reply::Undecided]);
@@ -52,7 +52,7 @@ fn a_replica_acknowledges_for_all_its_processes_and_goes_on_without_a_coordinato
 
 #[test]
 fn a_process_that_never_saves_fails_the_checkpoint() {
-    let mut trainers = two();
+    let mut trainers = two_processes();
     save(&mut trainers, 0);
     trainers.replies(trainers.deadline(NOW).unwrap());
     assert!(acknowledged(&trainers).unwrap().unwrap_err().contains("only 1 of its 2"));
@@ -61,15 +61,15 @@ fn a_process_that_never_saves_fails_the_checkpoint() {
 #[test]
 fn a_process_that_exits_without_saving_fails_the_checkpoint_at_once() {
     for exits_first in [true, false] {
-        let mut trainers = two();
+        let mut trainers = two_processes();
         if exits_first {
-            trainers.left(ProcessRank(1), NOW);
+            trainers.disconnect(ProcessRank(1), NOW);
         }
         save(&mut trainers, 0);
         if !exits_first {
             trainers.replies(NOW);
             assert_eq!(acknowledged(&trainers), None);
-            trainers.left(ProcessRank(1), NOW);
+            trainers.disconnect(ProcessRank(1), NOW);
         }
         trainers.replies(NOW);
         assert!(acknowledged(&trainers).unwrap().unwrap_err().contains("rank 1 has ended"));
@@ -78,20 +78,20 @@ fn a_process_that_exits_without_saving_fails_the_checkpoint_at_once() {
 
 #[test]
 fn a_process_that_exits_after_saving_does_not_fail_the_checkpoint() {
-    let mut trainers = two();
+    let mut trainers = two_processes();
     save(&mut trainers, 0);
-    trainers.left(ProcessRank(0), NOW);
+    trainers.disconnect(ProcessRank(0), NOW);
     trainers.replies(NOW);
     save(&mut trainers, 1);
-    assert_eq!(acknowledged(&trainers), Some(Ok(SHARD.plus(SHARD))));
+    assert_eq!(acknowledged(&trainers), Some(Ok(ONE_SHARD.plus(ONE_SHARD))));
 }
 
 #[test]
 fn a_process_that_has_exited_fails_a_checkpoint_that_another_replica_begins() {
-    let mut trainers = two();
-    trainers.left(ProcessRank(1), NOW);
+    let mut trainers = two_processes();
+    trainers.disconnect(ProcessRank(1), NOW);
     let checkpoint = CheckpointId { generation: Generation(1), step: TrainingStep(5) };
-    trainers.ordered(TrainingOrder { open: Some(checkpoint), ..TrainingOrder::default() });
+    trainers.apply_order(TrainingOrder { open: Some(checkpoint), ..TrainingOrder::default() });
     trainers.replies(NOW);
     let ack = trainers.report.saved.unwrap();
     assert_eq!((ack.checkpoint, ack.shards.is_err()), (checkpoint, true));
@@ -99,9 +99,9 @@ fn a_process_that_has_exited_fails_a_checkpoint_that_another_replica_begins() {
 
 #[test]
 fn a_process_that_its_launcher_starts_again_never_writes_into_the_same_checkpoint() {
-    let mut trainers = two();
+    let mut trainers = two_processes();
     save(&mut trainers, 0);
-    trainers.left(ProcessRank(1), NOW);
+    trainers.disconnect(ProcessRank(1), NOW);
     join(&mut trainers, 1);
     assert!(acknowledged(&trainers).unwrap().is_err());
     let reply = trainers.call(ProcessRank(1), Call::Begin(TrainingStep(5)), NOW);
@@ -110,7 +110,7 @@ fn a_process_that_its_launcher_starts_again_never_writes_into_the_same_checkpoin
 
 #[test]
 fn only_processes_at_the_offered_step_wait_for_the_agreement() {
-    let mut trainers = two();
+    let mut trainers = two_processes();
     let step = |trainers: &mut Trainers, rank, step| {
         trainers.call(
             ProcessRank(rank),
@@ -119,21 +119,21 @@ fn only_processes_at_the_offered_step_wait_for_the_agreement() {
         );
         replies(trainers, NOW)
     };
-    let asked = |step| TrainingOrder {
+    let save_request = |step| TrainingOrder {
         request: Some(SaveRequest { id: SaveId(1), step }),
         ..TrainingOrder::default()
     };
     step(&mut trainers, 0, 10);
-    trainers.ordered(asked(None));
+    trainers.apply_order(save_request(None));
     assert_eq!(step(&mut trainers, 1, 10), [Reply::Continue { save: false, stop: false }]);
     assert_eq!(step(&mut trainers, 0, 20), []);
-    trainers.ordered(asked(Some(TrainingStep(11))));
+    trainers.apply_order(save_request(Some(TrainingStep(11))));
     assert_eq!(replies(&mut trainers, NOW), [Reply::Continue { save: true, stop: false }]);
 }
 
 #[test]
 fn steps_that_a_launchers_restart_loses_are_no_time_of_training() {
-    let mut trainers = two();
+    let mut trainers = two_processes();
     let paused_at = |trainers: &mut Trainers, step, now| {
         trainers.call(
             ProcessRank(0),
@@ -145,7 +145,7 @@ fn steps_that_a_launchers_restart_loses_are_no_time_of_training() {
     };
     assert_eq!(paused_at(&mut trainers, 1, 1000), 0);
     assert_eq!(paused_at(&mut trainers, 2, 20_000), 0);
-    trainers.left(ProcessRank(0), Millis(21_000));
+    trainers.disconnect(ProcessRank(0), Millis(21_000));
     join(&mut trainers, 0);
     assert_eq!(paused_at(&mut trainers, 1, 41_000), 40_000);
     assert_eq!(paused_at(&mut trainers, 2, 60_000), 40_000);
