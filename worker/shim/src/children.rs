@@ -1,7 +1,7 @@
-//! The processes that the shim started, and everything that they left behind.
+//! The processes that the shim started, and their descendants.
 //!
-//! The shim is a subreaper: a process whose parent ends becomes the shim's child, however it was forked. So when the
-//! shim has no children, no process of the replica exists any more.
+//! The shim is a subreaper: an orphaned process becomes the shim's child, however it was forked. So
+//! when the shim has no children, the replica has no processes left.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,15 +16,15 @@ use crate::machine::cgroup::Groups;
 use crate::machine::processes;
 use crate::terminations::Terminations;
 
-/// What a process is for.
+/// The purpose of a child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     /// An init container.
     Init,
     /// One of the main container's processes.
     Main,
-    /// Another container.
-    Side,
+    /// A sidecar container.
+    Sidecar,
     /// Removes a container whose monitor was killed.
     Removal,
     /// The command of a probe.
@@ -33,61 +33,61 @@ pub(super) enum Role {
     Exec,
 }
 
-/// A process that has ended.
+/// A child process that has exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ended {
+pub(super) struct ExitedChild {
     /// Its pid, which is also the id of its process group.
     pub(super) pid: Pid,
     pub(super) role: Role,
-    /// Its container.
+    /// The index of its container.
     pub(super) container: usize,
     pub(super) status: ExitStatus,
 }
 
-/// What has ended since the last time.
+/// The result of one call of [`Children::reap`].
 #[derive(Debug, Default)]
 pub(super) struct Reaped {
-    /// Of the processes that the shim started.
-    pub(super) ended: Vec<Ended>,
-    /// Whether any process has ended, of whatever origin.
+    /// The exited processes that the shim itself started.
+    pub(super) ended: Vec<ExitedChild>,
+    /// Whether any process has exited, including orphans.
     pub(super) any_ended: bool,
-    /// Whether none is left, of those that the shim started and of their descendants.
+    /// Whether the shim has no descendants left.
     pub(super) nothing_left: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Children {
-    /// Each process by its pid, with its container.
+    /// The role and container index of each started process, by pid.
     started: BTreeMap<i32, (Role, usize)>,
     terminations: Terminations,
-    /// What stops the programs of a container, if that is not SIGTERM.
+    /// The stop signal of each container whose image overrides SIGTERM.
     pub(super) stop_signals: BTreeMap<usize, Signal>,
-    /// The first process of the replica's PID namespace, if it has one. Orphans are its children, and nobody tells when they
-    /// end.
-    first: Option<Pid>,
-    /// When to look after them again.
-    next_look: Option<Instant>,
+    /// The init process of the replica's PID namespace, if there is one. It adopts orphans, so the
+    /// shim is not notified when they exit.
+    namespace_init: Option<Pid>,
+    /// When to check on those orphans again.
+    next_check: Option<Instant>,
 }
 
-/// How often orphans of a PID namespace are looked after while the replica ends.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often orphans in a PID namespace are checked while the replica terminates.
+const ORPHAN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Children {
     pub(super) fn add(&mut self, pid: Pid, role: Role, container: usize) {
         self.started.insert(pid.as_raw_pid(), (role, container));
     }
 
-    /// Leaves orphans to the first process of a PID namespace.
-    pub(super) fn leave_orphans_to(&mut self, first: Pid) {
-        self.first = Some(first);
+    /// Records the init process of the replica's PID namespace, which adopts orphans.
+    pub(super) fn leave_orphans_to(&mut self, namespace_init: Pid) {
+        self.namespace_init = Some(namespace_init);
     }
 
     /// Whether a started process of this role still runs.
     pub(super) fn any(&self, role: Role) -> bool {
-        self.started.values().any(|(one, _)| *one == role)
+        self.started.values().any(|(started, _)| *started == role)
     }
 
-    /// Collects all processes that have ended.
+    /// Reaps all processes that have exited.
     pub(super) fn reap(&mut self) -> Reaped {
         let mut reaped = Reaped::default();
         loop {
@@ -96,12 +96,13 @@ impl Children {
                     reaped.any_ended = true;
                     self.terminations.forget(pid.as_raw_pid());
                     let known = self.started.remove(&pid.as_raw_pid());
-                    if let (Some((role, container)), Some(status)) = (known, ending(status)) {
-                        reaped.ended.push(Ended { pid, role, container, status });
+                    if let (Some((role, container)), Some(status)) = (known, exit_status_of(status))
+                    {
+                        reaped.ended.push(ExitedChild { pid, role, container, status });
                     }
                 }
                 Ok(None) => {
-                    let due = self.next_look.take_if(|at| Instant::now() >= *at);
+                    let due = self.next_check.take_if(|at| Instant::now() >= *at);
                     reaped.any_ended |= due.is_some();
                     return reaped;
                 }
@@ -115,8 +116,8 @@ impl Children {
         }
     }
 
-    /// Sends SIGTERM, or what the image of their container wants instead, to the process groups of the started processes with a
-    /// wanted role.
+    /// Sends the container's stop signal (SIGTERM by default) to the process groups of started
+    /// processes whose role matches `wanted`.
     pub(super) fn terminate(&mut self, wanted: impl Fn(Role) -> bool) {
         let (started, signals) = (&self.started, &self.stop_signals);
         self.terminations.send(|process| {
@@ -125,31 +126,31 @@ impl Children {
         });
     }
 
-    /// Sends SIGTERM to what the started processes have left behind. Programs that users run in the replica do not hold its
-    /// end up.
-    pub(super) fn terminate_rest(&mut self) {
+    /// Sends SIGTERM to the orphans of started processes. Exec sessions are killed, so that they do
+    /// not delay termination.
+    pub(super) fn terminate_orphans(&mut self) {
         for (pid, (role, _)) in &self.started {
             if let (Role::Exec, Some(group)) = (role, Pid::from_raw(*pid)) {
                 let _ = kill_process_group(group, Signal::KILL);
             }
         }
         let (shim, started) = (getpid().as_raw_pid(), &self.started);
-        let parents = [Some(shim), self.first.map(Pid::as_raw_pid)];
+        let parents = [Some(shim), self.namespace_init.map(Pid::as_raw_pid)];
         self.terminations.send(|process| {
-            let is_left = parents.contains(&Some(process.parent));
-            (is_left && !started.contains_key(&process.group)).then_some(Signal::TERM)
+            let is_orphan = parents.contains(&Some(process.parent));
+            (is_orphan && !started.contains_key(&process.group)).then_some(Signal::TERM)
         });
-        if let Some(first) = self.first {
-            self.next_look = Some(Instant::now() + LOOK);
-            if processes::descendants(shim).iter().all(|left| left.pid == first) {
-                let _ = kill_process(first, Signal::KILL);
+        if let Some(namespace_init) = self.namespace_init {
+            self.next_check = Some(Instant::now() + ORPHAN_POLL_INTERVAL);
+            if processes::descendants(shim).iter().all(|process| process.pid == namespace_init) {
+                let _ = kill_process(namespace_init, Signal::KILL);
             }
         }
     }
 
-    /// When [`poll`](Self::poll) has something to do.
+    /// Returns when [`poll`](Self::poll) must be called next.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.terminations.deadline().into_iter().chain(self.next_look).min()
+        self.terminations.deadline().into_iter().chain(self.next_check).min()
     }
 
     pub(super) fn poll(&mut self) {
@@ -158,7 +159,7 @@ impl Children {
 
     /// Sends a signal to the process groups of a container. `signal` chooses it by pid.
     pub(super) fn signal(&self, container: usize, signal: impl Fn(i32) -> Option<Signal>) {
-        for (pid, _) in self.started.iter().filter(|(_, (_, of))| *of == container) {
+        for (pid, _) in self.started.iter().filter(|(_, (_, index))| *index == container) {
             if let (Some(group), Some(signal)) = (Pid::from_raw(*pid), signal(*pid)) {
                 let _ = kill_process_group(group, signal);
             }
@@ -177,7 +178,7 @@ impl Children {
     }
 }
 
-fn ending(status: WaitStatus) -> Option<ExitStatus> {
+fn exit_status_of(status: WaitStatus) -> Option<ExitStatus> {
     let byte = |number: i32| u8::try_from(number).unwrap_or(u8::MAX);
     if let Some(code) = status.exit_status() {
         return Some(ExitStatus::Code(byte(code)));

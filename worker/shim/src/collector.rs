@@ -1,5 +1,5 @@
-//! The metrics of the main container: read from its output as it comes, from its files and its endpoint every second, and once
-//! more when the replica has ended.
+//! Collects the metrics of the main container. Its output is parsed as it arrives. Its files or its
+//! endpoint are polled every second, and files are read once more when the replica has exited.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,61 +13,60 @@ use muster_model::{
 
 use crate::metrics::{InvalidFilter, Metrics};
 
-/// How often files and endpoints are looked at.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// So much of a file is read at once.
-const PIECE: u64 = 4 << 20;
-/// What is longer is no line with metrics.
-const LONGEST_LINE: usize = 64 << 10;
-/// So much the files may have together that a program gives as values.
-const VALUES: u64 = 256 << 10;
-/// A folder with so many entries is not listed.
-const MOST_NAMES: usize = 1_000;
-/// Event files lie no deeper than this below their folder.
-const DEEPEST: usize = 8;
+/// How often files and endpoints are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const READ_CHUNK_BYTES: u64 = 4 << 20;
+/// Longer lines are not expected to contain metrics, and are not buffered.
+const MAX_LINE_BYTES: usize = 64 << 10;
+/// The maximum total size of the files that a pipeline step returns as output values.
+const MAX_OUTPUT_VALUE_BYTES: u64 = 256 << 10;
+/// A directory with this many entries or more is not listed.
+const MAX_DIRECTORY_ENTRIES: usize = 1_000;
+/// How many directory levels are searched for event files.
+const MAX_SEARCH_DEPTH: usize = 8;
 
-/// The time of the machine's clock.
+/// Returns the current wall-clock time.
 pub(crate) fn wall_clock() -> Timestamp {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     Timestamp(Millis::from(now.unwrap_or_default()).0)
 }
 
-/// Reads metrics, and holds them back until the next report may be sent.
+/// Reads metrics and limits the rate at which they are reported.
 #[derive(Debug)]
 pub(crate) struct Collector {
     pub(crate) metrics: Metrics,
     source: MetricsSource,
-    every: Duration,
-    files: BTreeMap<PathBuf, Tail>,
-    /// When files or the endpoint are looked at next.
-    look: Instant,
+    report_interval: Duration,
+    files: BTreeMap<PathBuf, FileCursor>,
+    /// When the files or the endpoint are polled next.
+    next_poll: Instant,
     /// When the next report may be sent.
-    report: Instant,
+    next_report: Instant,
 }
 
-/// How far a file has been read.
+/// The read position in a file.
 #[derive(Debug, Default)]
-struct Tail {
+struct FileCursor {
     offset: u64,
     lines: Lines,
 }
 
 impl Collector {
     /// # Errors
-    /// What cannot be read of the specification.
+    /// Fails if a filter in the specification is not a valid regular expression.
     pub(crate) fn new(spec: &MetricsSpec) -> Result<Self, InvalidFilter> {
         let now = Instant::now();
         Ok(Self {
             metrics: Metrics::new(spec)?,
             source: spec.source.clone(),
-            every: Duration::from_millis(spec.every.0),
+            report_interval: Duration::from_millis(spec.every.0),
             files: BTreeMap::new(),
-            look: now,
-            report: now,
+            next_poll: now,
+            next_report: now,
         })
     }
 
-    /// Whether the container's output is of interest.
+    /// Whether the collector needs the container's output.
     pub(crate) fn reads_output(&self) -> bool {
         matches!(self.source, MetricsSource::Output { .. } | MetricsSource::Files { .. })
     }
@@ -77,12 +76,12 @@ impl Collector {
         matches!(self.source, MetricsSource::Files { .. })
     }
 
-    /// Whether they stand in files of the container.
+    /// Whether the metrics are read from files in the container.
     pub(crate) fn reads_files(&self) -> bool {
         matches!(self.source, MetricsSource::File { .. } | MetricsSource::TensorFlowEvents { .. })
     }
 
-    /// The port and the path of the endpoint that has them.
+    /// Returns the port and path of the Prometheus endpoint, if that is the source.
     pub(crate) fn endpoint(&self) -> Option<(u16, &str)> {
         match &self.source {
             MetricsSource::Prometheus { port, path } => Some((*port, path)),
@@ -90,30 +89,30 @@ impl Collector {
         }
     }
 
-    /// When there is something to do. `runs`: whether the container does.
-    pub(crate) fn deadline(&self, runs: bool) -> Option<Instant> {
-        let looks = runs && (self.reads_files() || self.endpoint().is_some());
-        let report = self.metrics.has_changed().then_some(self.report);
-        looks.then_some(self.look).into_iter().chain(report).min()
+    /// Returns when the next poll or report is due.
+    pub(crate) fn deadline(&self, is_running: bool) -> Option<Instant> {
+        let polls = is_running && (self.reads_files() || self.endpoint().is_some());
+        let next_report = self.metrics.has_changed().then_some(self.next_report);
+        polls.then_some(self.next_poll).into_iter().chain(next_report).min()
     }
 
-    /// Whether it is time to look at files or the endpoint; then the next time is set.
+    /// Returns whether a poll is due, and if so schedules the next one.
     pub(crate) fn is_due(&mut self, now: Instant) -> bool {
-        let is_due = now >= self.look;
+        let is_due = now >= self.next_poll;
         if is_due {
-            self.look = now + INTERVAL;
+            self.next_poll = now + POLL_INTERVAL;
         }
         is_due
     }
 
-    /// Reads what has come to the files. Runs where the container sees them.
+    /// Reads new data from the files. Must run in the container's mount namespace.
     pub(crate) fn read_files(&mut self) {
         match self.source.clone() {
             MetricsSource::File { path, format } => {
-                let tail = self.files.entry(path.clone().into()).or_default();
-                while let Some(piece) = read_on(Path::new(&path), tail.offset) {
-                    tail.offset += piece.len() as u64;
-                    tail.lines.push(&piece, |line| match format {
+                let cursor = self.files.entry(path.clone().into()).or_default();
+                while let Some(chunk) = read_chunk(Path::new(&path), cursor.offset) {
+                    cursor.offset += chunk.len() as u64;
+                    cursor.lines.push(&chunk, |line| match format {
                         MetricsFormat::Text { .. } => self.metrics.line(wall_clock(), line),
                         MetricsFormat::Json => self.metrics.json_line(wall_clock(), line),
                     });
@@ -121,15 +120,15 @@ impl Collector {
             }
             MetricsSource::TensorFlowEvents { folder } => {
                 let mut files = Vec::new();
-                find(Path::new(&folder), DEEPEST, &mut files);
+                find_files(Path::new(&folder), MAX_SEARCH_DEPTH, &mut files);
                 for path in files {
                     let folder = path.parent().unwrap_or(&path).to_string_lossy().into_owned();
-                    let tail = self.files.entry(path.clone()).or_default();
-                    while let Some(piece) = read_on(&path, tail.offset) {
-                        match self.metrics.events(&folder, &piece) {
-                            // The rest of the record is not there yet, or it is no event file.
+                    let cursor = self.files.entry(path.clone()).or_default();
+                    while let Some(chunk) = read_chunk(&path, cursor.offset) {
+                        match self.metrics.events(&folder, &chunk) {
+                            // The record is incomplete, or this is not an event file.
                             0 => break,
-                            read => tail.offset += read as u64,
+                            read => cursor.offset += read as u64,
                         }
                     }
                 }
@@ -150,28 +149,28 @@ impl Collector {
         if !succeeded {
             return StepOutputs { error: Some(self.metrics.last_lines()), ..outputs };
         }
-        let mut room = VALUES;
+        let mut remaining = MAX_OUTPUT_VALUE_BYTES;
         for (name, path) in paths {
             let file = find(path);
             if let Ok(entries) = fs::read_dir(&file) {
-                let names = entries.flatten().map(|one| one.file_name().display().to_string());
-                let names: Vec<String> = names.take(MOST_NAMES).collect();
-                // A part of the names would say that the others are missing.
-                if names.len() < MOST_NAMES {
+                let names = entries.flatten().map(|entry| entry.file_name().display().to_string());
+                let names: Vec<String> = names.take(MAX_DIRECTORY_ENTRIES).collect();
+                // A truncated list would wrongly imply that the other files are missing.
+                if names.len() < MAX_DIRECTORY_ENTRIES {
                     outputs.values.insert(name.clone(), names.join("/"));
                 }
             }
             let Some(length) = fs::metadata(&file).ok().filter(fs::Metadata::is_file) else {
                 continue;
             };
-            let Some(rest) = room.checked_sub(length.len()) else {
-                let why = format!(
-                    "{path} has {} bytes, and {VALUES} are the most that a program can give as values; let it write an artifact",
+            let Some(rest) = remaining.checked_sub(length.len()) else {
+                let reason = format!(
+                    "{path} has {} bytes, and {MAX_OUTPUT_VALUE_BYTES} bytes is the limit for all output values of a step; write an artifact instead",
                     length.len()
                 );
-                return StepOutputs { error: Some(why), ..outputs };
+                return StepOutputs { error: Some(reason), ..outputs };
             };
-            room = rest;
+            remaining = rest;
             if let Ok(bytes) = fs::read(&file) {
                 outputs.values.insert(name.clone(), String::from_utf8_lossy(&bytes).into_owned());
             }
@@ -179,11 +178,11 @@ impl Collector {
         outputs
     }
 
-    /// The last line of a file may have no end.
+    /// Parses the last line of each file, which may lack a newline.
     pub(crate) fn finish_files(&mut self) {
         if let MetricsSource::File { format, .. } = &self.source {
-            for tail in self.files.values_mut() {
-                let rest = tail.lines.finish();
+            for cursor in self.files.values_mut() {
+                let rest = cursor.lines.finish();
                 match format {
                     MetricsFormat::Text { .. } => self.metrics.line(wall_clock(), &rest),
                     MetricsFormat::Json => self.metrics.json_line(wall_clock(), &rest),
@@ -192,64 +191,64 @@ impl Collector {
         }
     }
 
-    /// The report to send now. When the replica has ended, its last report does not wait.
+    /// Returns the report to send now, if any. The final report (`ended`) is not rate-limited.
     pub(crate) fn take(&mut self, now: Instant, ended: bool) -> Option<Vec<Metric>> {
-        if !ended && now < self.report {
+        if !ended && now < self.next_report {
             return None;
         }
         let changed = self.metrics.take_changed()?;
-        self.report = now + self.every;
+        self.next_report = now + self.report_interval;
         Some(changed)
     }
 }
 
-/// What stands in a file from an offset on; `None`: nothing.
-fn read_on(path: &Path, offset: u64) -> Option<Vec<u8>> {
-    // A pipe would hold up the shim.
+/// Reads the next chunk of a file from `offset`. Returns `None` if there is no new data.
+fn read_chunk(path: &Path, offset: u64) -> Option<Vec<u8>> {
+    // Opening a pipe would block the shim.
     let is_file = fs::metadata(path).ok()?.is_file();
     let mut file = is_file.then(|| File::open(path).ok())??;
     file.seek(SeekFrom::Start(offset)).ok()?;
-    let mut piece = Vec::new();
-    file.take(PIECE).read_to_end(&mut piece).ok()?;
-    (!piece.is_empty()).then_some(piece)
+    let mut chunk = Vec::new();
+    file.take(READ_CHUNK_BYTES).read_to_end(&mut chunk).ok()?;
+    (!chunk.is_empty()).then_some(chunk)
 }
 
-fn find(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) {
+fn find_files(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) {
     let Some(deeper) = depth.checked_sub(1) else { return };
     let mut entries: Vec<_> = fs::read_dir(folder).into_iter().flatten().flatten().collect();
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => find(&entry.path(), deeper, files),
+            Ok(kind) if kind.is_dir() => find_files(&entry.path(), deeper, files),
             Ok(kind) if kind.is_file() => files.push(entry.path()),
             _ => {}
         }
     }
 }
 
-/// Splits text into lines, of which a progress bar writes many that end with a carriage return.
+/// Splits text into lines. A carriage return also ends a line, because progress bars use it.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     rest: Vec<u8>,
 }
 
 impl Lines {
-    pub(crate) fn push(&mut self, mut piece: &[u8], mut line: impl FnMut(&[u8])) {
-        while let Some(end) = piece.iter().position(|byte| matches!(byte, b'\n' | b'\r')) {
+    pub(crate) fn push(&mut self, mut chunk: &[u8], mut line: impl FnMut(&[u8])) {
+        while let Some(end) = chunk.iter().position(|byte| matches!(byte, b'\n' | b'\r')) {
             if self.rest.is_empty() {
-                line(&piece[..end]);
+                line(&chunk[..end]);
             } else {
-                self.rest.extend_from_slice(&piece[..end]);
+                self.rest.extend_from_slice(&chunk[..end]);
                 line(&std::mem::take(&mut self.rest));
             }
-            piece = &piece[end + 1..];
+            chunk = &chunk[end + 1..];
         }
-        if self.rest.len() + piece.len() <= LONGEST_LINE {
-            self.rest.extend_from_slice(piece);
+        if self.rest.len() + chunk.len() <= MAX_LINE_BYTES {
+            self.rest.extend_from_slice(chunk);
         }
     }
 
-    /// The last line, if it has no end.
+    /// Returns the unterminated last line.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.rest)
     }
@@ -309,8 +308,8 @@ mod tests {
     fn lines_are_whole_however_they_arrive() {
         let mut lines = Lines::default();
         let mut seen = Vec::new();
-        for piece in ["on", "e\ntwo\r", "3%\r4%", "\n"] {
-            lines.push(piece.as_bytes(), |line| {
+        for chunk in ["on", "e\ntwo\r", "3%\r4%", "\n"] {
+            lines.push(chunk.as_bytes(), |line| {
                 seen.push(String::from_utf8(line.to_vec()).unwrap());
             });
         }

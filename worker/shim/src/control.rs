@@ -1,4 +1,5 @@
-//! The control socket. The shim's own user and root may connect; they send orders and get reports of the replica.
+//! The control socket, which carries orders to the shim and reports from it. Only the shim's own
+//! user and root may connect.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -7,12 +8,12 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use muster_model::{Metric, Progress, StepOutputs, TrainingReport};
 
 use crate::log_error;
-use crate::protocol::{self, LONGEST, Order, Report, Stage};
+use crate::protocol::{self, MAX_LINE_BYTES, Order, Report, Stage};
 
-/// The most connections: an agent's, and that of the agent that replaces it.
+/// Leaves room for the current agent and for the agent that replaces it.
 const MAX_CONNECTIONS: usize = 4;
 
-/// The most notices that are kept while no agent is connected.
+/// How many notices are buffered while no agent is connected.
 const MAX_NOTICES: usize = 16;
 
 #[derive(Debug)]
@@ -51,13 +52,13 @@ impl Control {
         })
     }
 
-    /// What the main loop waits for.
+    /// Returns the descriptors for the main loop to poll.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let connections = self.connections.iter().map(|one| one.stream.as_fd());
+        let connections = self.connections.iter().map(|connection| connection.stream.as_fd());
         std::iter::once(self.listener.as_fd()).chain(connections)
     }
 
-    /// Reports how far the replica is.
+    /// Reports the replica's lifecycle stage.
     pub(super) fn stage(&mut self, stage: Stage) {
         self.stage = stage.clone();
         self.send(&Report::Stage(stage));
@@ -75,19 +76,19 @@ impl Control {
         self.send(&Report::Progress(progress));
     }
 
-    /// Reports what the program measures.
+    /// Reports the program's metrics.
     pub(super) fn metrics(&mut self, metrics: Vec<Metric>) {
         self.metrics.clone_from(&metrics);
         self.send(&Report::Metrics(metrics));
     }
 
-    /// Reports what the program returns as a step of a pipeline.
+    /// Reports the outputs of a pipeline step.
     pub(super) fn outputs(&mut self, outputs: StepOutputs) {
         self.outputs = Some(outputs.clone());
         self.send(&Report::Outputs(outputs));
     }
 
-    /// Reports how the training stands, if that has changed.
+    /// Reports the training status, if it has changed.
     pub(super) fn training(&mut self, report: &TrainingReport) {
         if self.training.as_deref() != Some(report) {
             self.training = Some(Box::new(report.clone()));
@@ -95,7 +96,7 @@ impl Control {
         }
     }
 
-    /// Reports something for the job's events.
+    /// Reports a message for the job's events.
     pub(super) fn notice(&mut self, text: String) {
         let report = Report::Notice { text };
         if self.send(&report) {
@@ -108,10 +109,10 @@ impl Control {
         }
     }
 
-    /// Sends a report on all connections; answers whether there was any.
+    /// Sends a report on all connections. Returns whether any connection received it.
     fn send(&mut self, report: &Report) -> bool {
         let line = protocol::line(report);
-        self.connections.retain_mut(|one| one.stream.write_all(&line).is_ok());
+        self.connections.retain_mut(|connection| connection.stream.write_all(&line).is_ok());
         !self.connections.is_empty()
     }
 
@@ -124,7 +125,7 @@ impl Control {
             }
         }
         let mut orders = Vec::new();
-        self.connections.retain_mut(|one| one.read(&mut orders));
+        self.connections.retain_mut(|connection| connection.read(&mut orders));
         orders
     }
 
@@ -148,7 +149,7 @@ impl Control {
 }
 
 impl Connection {
-    /// Reads the orders that have arrived; answers whether the connection is still open.
+    /// Reads the orders that have arrived. Returns whether the connection is still open.
     fn read(&mut self, orders: &mut Vec<Order>) -> bool {
         let mut chunk = [0; 4096];
         loop {
@@ -159,7 +160,7 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => return false,
             }
-            if self.received.len() > LONGEST {
+            if self.received.len() > MAX_LINE_BYTES {
                 return false;
             }
         }
@@ -179,7 +180,7 @@ impl Connection {
 
 /// Whether the other end is the shim's own user, or root.
 pub(super) fn is_allowed(stream: &UnixStream) -> bool {
-    let own = rustix::process::geteuid();
+    let own_uid = rustix::process::geteuid();
     rustix::net::sockopt::socket_peercred(stream)
-        .is_ok_and(|peer| peer.uid == own || peer.uid.is_root())
+        .is_ok_and(|peer| peer.uid == own_uid || peer.uid.is_root())
 }

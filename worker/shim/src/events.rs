@@ -8,30 +8,24 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use muster_model::ProbeKind;
 use rustix::event::{EventfdFlags, eventfd};
 
-use crate::network::Pushed;
+use crate::network::PushedMetric;
 use crate::probe;
 
-/// More events than come between two reads; a sender waits when the queue is full.
-const CAPACITY: usize = 64;
+/// Larger than the number of events expected between two reads. Senders block when the queue is
+/// full.
+const CHANNEL_CAPACITY: usize = 64;
 
-/// Something that another thread found out.
+/// An event from another thread.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A probe has finished.
-    Probed {
-        /// The container.
-        container: usize,
-        /// The probe.
-        kind: ProbeKind,
-        /// Why it failed, if it did.
-        result: Result<(), probe::Error>,
-    },
+    Probed { container: usize, kind: ProbeKind, result: Result<(), probe::Error> },
     /// The program has reported its progress, as JSON.
     Progress(String),
-    /// Its endpoint for metrics has answered.
+    /// The response of the program's Prometheus endpoint.
     Scraped(String),
     /// The program has sent metrics.
-    Pushed(Vec<Pushed>),
+    Pushed(Vec<PushedMetric>),
 }
 
 /// The receiving end.
@@ -52,7 +46,7 @@ pub(super) struct EventSender {
 impl Events {
     pub(super) fn new() -> io::Result<Self> {
         let ready = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
-        let (sender, queue) = sync_channel(CAPACITY);
+        let (sender, queue) = sync_channel(CHANNEL_CAPACITY);
         Ok(Self { queue, sender: EventSender { queue: sender, ready: Arc::new(ready) } })
     }
 
@@ -60,14 +54,15 @@ impl Events {
         self.sender.clone()
     }
 
-    /// Becomes readable when there is an event.
+    /// Returns a descriptor that is readable while events are queued.
     pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
         self.sender.ready.as_fd()
     }
 
     /// Takes all events.
     pub(super) fn take(&self) -> Vec<Event> {
-        // Reset first: an event that comes now sets it again. The read fails when no event has come.
+        // Reset the eventfd first, so that a concurrent event sets it again. The read fails if
+        // there are no events.
         let _ = rustix::io::read(&self.sender.ready, &mut [0; 8]);
         self.queue.try_iter().collect()
     }
@@ -75,7 +70,7 @@ impl Events {
 
 impl EventSender {
     pub(super) fn send(&self, event: Event) {
-        // Nobody receives any more once the replica has ended.
+        // The receiver is gone once the replica has exited.
         if self.queue.send(event).is_ok() {
             let _ = rustix::io::write(&self.ready, &1_u64.to_ne_bytes());
         }

@@ -1,16 +1,15 @@
-//! The exception that a Python program has ended with, from the end of its standard error.
+//! Extracts the exception that terminated a Python program from the end of its standard error.
 
 use std::collections::VecDeque;
 
-/// How much of a stream is kept.
-const KEPT: usize = 32 << 10;
-/// How many characters of an exception are told.
-const LONGEST: usize = 300;
-/// A program that has printed more lines since has survived the exception.
-const LINES_AFTER: usize = 20;
-const TRACEBACK: &str = "Traceback (most recent call last):";
-/// What torchrun and accelerate raise when a process of theirs has failed.
-const OF_LAUNCHERS: [&str; 2] = ["ChildFailedError", "subprocess.CalledProcessError"];
+/// How much of the end of the stream is kept.
+const TAIL_BYTES: usize = 32 << 10;
+const MAX_EXCEPTION_CHARS: usize = 300;
+/// A program that prints more lines than this after a traceback has handled the exception.
+const MAX_TRAILING_LINES: usize = 20;
+const TRACEBACK_HEADER: &str = "Traceback (most recent call last):";
+/// The exceptions that torchrun and accelerate raise when one of their child processes has failed.
+const LAUNCHER_EXCEPTIONS: [&str; 2] = ["ChildFailedError", "subprocess.CalledProcessError"];
 
 /// The end of a stream.
 #[derive(Debug, Default)]
@@ -19,44 +18,45 @@ pub(crate) struct Tail(VecDeque<u8>);
 impl Tail {
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.0.extend(bytes);
-        self.0.drain(..self.0.len().saturating_sub(KEPT));
+        self.0.drain(..self.0.len().saturating_sub(TAIL_BYTES));
     }
 
-    /// The line that names the last exception.
+    /// Returns the line with the class and message of the last exception.
     pub(crate) fn exception(&mut self) -> Option<String> {
         let text = String::from_utf8_lossy(self.0.make_contiguous());
-        let (mut found, mut since, mut in_frames) = (None, 0, false);
+        let (mut found, mut trailing_lines, mut in_frames) = (None, 0, false);
         for line in text.lines().map(without_rank) {
-            // A syntax error has a place and no heading.
-            if line.ends_with(TRACEBACK) || line.starts_with("  File \"") {
+            // A syntax error has a location but no traceback header.
+            if line.ends_with(TRACEBACK_HEADER) || line.starts_with("  File \"") {
                 in_frames = true;
             } else if in_frames && !line.starts_with(' ') {
                 in_frames = false;
-                let Some(name) = class(line) else { continue };
-                let follows = OF_LAUNCHERS.iter().any(|one| name.ends_with(one));
-                found = found.filter(|_| follows).or(Some(line));
-                since = 0;
-                // torchrun goes on with a report of any length.
-                if name.ends_with(OF_LAUNCHERS[0]) {
+                let Some(name) = exception_class(line) else { continue };
+                let is_from_launcher =
+                    LAUNCHER_EXCEPTIONS.iter().any(|launcher| name.ends_with(launcher));
+                found = found.filter(|_| is_from_launcher).or(Some(line));
+                trailing_lines = 0;
+                // torchrun follows this with a report of arbitrary length.
+                if name.ends_with(LAUNCHER_EXCEPTIONS[0]) {
                     break;
                 }
             } else {
-                since += 1;
+                trailing_lines += 1;
             }
         }
-        let line = found.filter(|_| since <= LINES_AFTER)?;
-        Some(line.trim_end_matches([':', ' ']).chars().take(LONGEST).collect())
+        let line = found.filter(|_| trailing_lines <= MAX_TRAILING_LINES)?;
+        Some(line.trim_end_matches([':', ' ']).chars().take(MAX_EXCEPTION_CHARS).collect())
     }
 }
 
-/// torch puts `[rank3]: ` before the lines of a traceback.
+/// Strips the `[rank3]: ` prefix that torch adds to the lines of a traceback.
 fn without_rank(line: &str) -> &str {
     let rest = line.strip_prefix("[rank").and_then(|rest| rest.split_once("]: "));
     rest.map_or(line, |(_, rest)| rest)
 }
 
-/// The class in `module.Class: text`.
-fn class(line: &str) -> Option<&str> {
+/// Returns the class name of a line of the form `module.Class: text`.
+fn exception_class(line: &str) -> Option<&str> {
     let name = line.split(':').next()?;
     let is_name = name.starts_with(|c: char| c.is_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_alphanumeric() || "_.".contains(c));
@@ -68,12 +68,14 @@ mod tests {
     use super::*;
 
     fn raised(exception: &str) -> String {
-        format!("{TRACEBACK}\n  File \"a.py\", line 1, in <module>\n    main()\n{exception}\n")
+        format!(
+            "{TRACEBACK_HEADER}\n  File \"a.py\", line 1, in <module>\n    main()\n{exception}\n"
+        )
     }
 
-    fn found(text: &str, piece: usize) -> Option<String> {
+    fn found(text: &str, chunk: usize) -> Option<String> {
         let mut tail = Tail::default();
-        text.as_bytes().chunks(piece).for_each(|piece| tail.push(piece));
+        text.as_bytes().chunks(chunk).for_each(|chunk| tail.push(chunk));
         tail.exception()
     }
 
@@ -100,7 +102,8 @@ mod tests {
 
     #[test]
     fn it_is_found_behind_any_output_in_any_pieces() {
-        let words = [TRACEBACK, "\n", "  File \"", "[rank", "]: ", "ä", ":", "Error", "\r", " "];
+        let words =
+            [TRACEBACK_HEADER, "\n", "  File \"", "[rank", "]: ", "ä", ":", "Error", "\r", " "];
         for seed in 0..50_usize {
             let numbers = std::iter::successors(Some(seed), |last| Some((last * 75 + 74) % 65_537));
             let noise: String = numbers.take(seed * 200).map(|n| words[n % words.len()]).collect();

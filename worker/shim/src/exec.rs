@@ -34,9 +34,9 @@ use crate::log_error;
 use crate::machine::socket;
 use crate::record::EXEC_SOCKET;
 
-/// The most output that the client has not confirmed, and the most input that the program has not read, in bytes.
-const WINDOW: usize = 256 << 10;
-/// The most programs in one replica at a time.
+/// The flow-control window in bytes, for both unconfirmed output and unread input.
+const WINDOW_BYTES: usize = 256 << 10;
+/// The maximum number of concurrent programs in one replica.
 const MAX_PROGRAMS: usize = 64;
 /// How long clients may take to read the rest when the replica has ended.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,15 +44,16 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// All programs of a replica, and the connections to their clients.
 #[derive(Debug)]
 pub(super) struct Execs {
-    /// None if the socket could not be made. Then no program can be run in the replica.
+    /// `None` if the socket could not be created, in which case no program can be run in the
+    /// replica.
     listener: Option<UnixListener>,
     connections: BTreeMap<u64, Connection>,
-    next: u64,
+    next_id: u64,
     programs: BTreeMap<String, Program>,
 }
 
 impl Execs {
-    /// Makes the socket in the replica's directory.
+    /// Creates the socket in the replica's directory.
     pub(super) fn listen(directory: &Path) -> Self {
         let _ = fs::remove_file(directory.join(EXEC_SOCKET));
         let listener = socket::listen(directory, EXEC_SOCKET).and_then(|listener| {
@@ -65,20 +66,21 @@ impl Execs {
         Self {
             listener: listener.ok(),
             connections: BTreeMap::new(),
-            next: 0,
+            next_id: 0,
             programs: BTreeMap::new(),
         }
     }
 
-    /// What the main loop waits for.
+    /// Returns the descriptors for the main loop to poll.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = PollFd<'_>> {
         let listener = self.listener.iter();
-        let listener = listener.map(|one| PollFd::from_borrowed_fd(one.as_fd(), PollFlags::IN));
+        let listener =
+            listener.map(|listener| PollFd::from_borrowed_fd(listener.as_fd(), PollFlags::IN));
         let connections = self.connections.values().map(Connection::descriptor);
         listener.chain(connections).chain(self.programs.values().flat_map(Program::descriptors))
     }
 
-    /// When the next program without a client gets SIGHUP.
+    /// Returns when the next program without a client gets SIGHUP.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.programs.values().filter_map(Program::deadline).min()
     }
@@ -99,26 +101,26 @@ impl Execs {
         self.drop_broken();
     }
 
-    /// The programs that have to be started.
+    /// Returns the programs that have to be started.
     pub(super) fn waiting(&self) -> Vec<wire::ExecOpen> {
         let waiting = self.programs.values().filter(|program| program.is_waiting());
         waiting.map(|program| program.open.clone()).collect()
     }
 
-    /// A program was started, or failed to start.
+    /// Records that a program has started or has failed to start.
     pub(super) fn started(&mut self, id: &str, started: Result<(Pid, Streams), StartError>) {
         let Some(program) = self.programs.get_mut(id) else { return };
         match started {
             Ok((pid, streams)) => program.started(pid, streams),
             Err(error) => {
                 program.ended(How::NotStarted(error.to_string()));
-                // Its client hears of it now: the main loop may have nothing else to do for long.
+                // Notify the client now, because the main loop may not wake up again soon.
                 self.poll();
             }
         }
     }
 
-    /// The process of a program has ended.
+    /// Records that the process of a program has exited.
     pub(super) fn ended(&mut self, pid: Pid, status: &ExitStatus) {
         if let Some(program) = self.programs.values_mut().find(|program| program.pid == Some(pid)) {
             program.ended(match status {
@@ -129,7 +131,7 @@ impl Execs {
         }
     }
 
-    /// The replica has ended: tells all clients.
+    /// Notifies all clients that the replica has exited.
     pub(super) fn finish(&mut self) {
         self.listener = None;
         for program in self.programs.values_mut() {
@@ -139,14 +141,18 @@ impl Execs {
         loop {
             self.poll();
             let busy = self.connections.values().any(Connection::is_busy)
-                || self.programs.values().any(|one| one.connection.is_some() && !one.is_finished());
-            let left = until.saturating_duration_since(Instant::now());
-            if !busy || left.is_zero() {
+                || self
+                    .programs
+                    .values()
+                    .any(|program| program.connection.is_some() && !program.is_finished());
+            let remaining = until.saturating_duration_since(Instant::now());
+            if !busy || remaining.is_zero() {
                 return;
             }
             let mut watched: Vec<PollFd<'_>> = self.descriptors().collect();
-            let left = Timespec::try_from(left).unwrap_or(Timespec { tv_sec: 1, tv_nsec: 0 });
-            let _ = poll(&mut watched, Some(&left));
+            let remaining =
+                Timespec::try_from(remaining).unwrap_or(Timespec { tv_sec: 1, tv_nsec: 0 });
+            let _ = poll(&mut watched, Some(&remaining));
         }
     }
 
@@ -156,8 +162,8 @@ impl Execs {
                 && is_allowed(&stream)
                 && let Ok(connection) = Connection::new(stream)
             {
-                self.connections.insert(self.next, connection);
-                self.next += 1;
+                self.connections.insert(self.next_id, connection);
+                self.next_id += 1;
             }
         }
     }
@@ -193,7 +199,8 @@ impl Execs {
 
     fn open(&mut self, id: u64, open: wire::ExecOpen) {
         if self.programs.len() >= MAX_PROGRAMS {
-            // Clients may still ask how a program ended, but new programs come first.
+            // Finished programs are kept so that clients can fetch their status, but new programs
+            // take priority.
             self.programs.retain(|_, program| !program.is_abandoned());
         }
         let is_full = self.programs.len() >= MAX_PROGRAMS;
@@ -234,7 +241,7 @@ impl Execs {
             if connection.is_open() {
                 return true;
             }
-            for program in programs.values_mut().filter(|one| one.connection == Some(*id)) {
+            for program in programs.values_mut().filter(|program| program.connection == Some(*id)) {
                 program.detached(now);
             }
             false

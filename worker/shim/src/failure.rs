@@ -1,14 +1,14 @@
-//! Why a replica cannot be started.
+//! The error type for a replica that cannot be started.
 
 use muster_agent_core::launch;
 use muster_model::{ExitStatus, StartFailure};
 
 /// Why a replica cannot be started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
+#[error("{reason}")]
 pub struct Failure {
-    /// A sentence for the job's owner.
-    pub why: String,
+    /// A message for the job's owner.
+    pub reason: String,
     /// Whether another attempt would fail, too.
     pub permanent: bool,
     /// The cause as data, if it is one that the coordinator acts on.
@@ -16,20 +16,24 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Another attempt would fail, too: the manifest or the node must be changed first.
-    pub fn permanent(why: impl Into<String>) -> Self {
-        Self { why: why.into(), permanent: true, cause: None }
+    /// Creates a failure that a retry cannot fix: the manifest or the node must change first.
+    pub fn permanent(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), permanent: true, cause: None }
     }
 
-    /// Another attempt may succeed, perhaps on another node.
-    pub fn passing(why: impl Into<String>) -> Self {
-        Self { why: why.into(), permanent: false, cause: None }
+    /// Creates a failure after which a retry may succeed, perhaps on another node.
+    pub fn transient(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), permanent: false, cause: None }
     }
 }
 
 impl From<Failure> for ExitStatus {
     fn from(failure: Failure) -> Self {
-        Self::StartFailed { why: failure.why, permanent: failure.permanent, cause: failure.cause }
+        Self::StartFailed {
+            why: failure.reason,
+            permanent: failure.permanent,
+            cause: failure.cause,
+        }
     }
 }
 

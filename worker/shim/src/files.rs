@@ -1,11 +1,12 @@
-//! The files that the kind of a job gives to its replicas, such as the host file of MPI.
+//! The files that a job kind provides to its replicas, such as the MPI host file.
 //!
-//! They lie in a folder of the replica's directory, in the layout that they have in a container. Containers see its
-//! directories at their own paths, such as `/etc/mpi`. Where they cannot be mounted, variables name the files with the
-//! folder as prefix. The files list the replicas of a generation, so they are written when it opens.
+//! They are stored below the replica's directory, in the layout that they have in a container.
+//! Their directories are mounted at the intended paths, such as `/etc/mpi`. If that is not
+//! possible, environment variables refer to the files by their host paths. The files list the
+//! replicas of a generation, so they are written when it opens.
 //!
-//! An agent that is not root needs a user namespace to mount them, see [`crate::hosts`]. It makes one only if the manifest
-//! names such a directory.
+//! A non-root agent needs a user namespace to mount them, see [`crate::hosts`]. It creates one only
+//! if the manifest mentions such a directory.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -18,63 +19,65 @@ use muster_model::{FileTemplate, GenerationContext, VolumeMount};
 use crate::failure::Failure;
 use crate::mounts::Need;
 use crate::program::{Container, ProcessContext, inputs};
-use crate::record::{FILES, Launch};
+use crate::record::{FILES_DIR, Launch};
 
-/// Directories with files.
+/// The directories that contain the files.
 #[derive(Debug)]
 pub(super) struct Folders {
-    /// Each directory, and its path in containers.
-    pub(super) all: Vec<(PathBuf, PathBuf)>,
+    /// The host path and the container path of each directory.
+    pub(super) mounts: Vec<(PathBuf, PathBuf)>,
     pub(super) need: Need,
 }
 
-/// Makes the directories of the files. `None` for a replica without files, and for one that mounts a volume over them.
+/// Creates the directories of the files. Returns `None` if the replica has no files, or mounts a
+/// volume over them.
 pub(super) fn prepare(launch: &Launch, directory: &Path) -> Result<Option<Folders>, Failure> {
     let spec = &launch.spec;
-    let mut places: Vec<&Path> =
+    let mut targets: Vec<&Path> =
         spec.role.files.iter().filter_map(|file| Path::new(&file.path).parent()).collect();
-    places.dedup();
+    targets.dedup();
     let pod = &spec.role.pod;
-    let mut mounts = pod.init_containers.iter().chain(&pod.containers).flat_map(|one| &one.mounts);
-    let is_taken = |mount: &VolumeMount| {
+    let mut mounts =
+        pod.init_containers.iter().chain(&pod.containers).flat_map(|container| &container.mounts);
+    let overlaps = |mount: &VolumeMount| {
         let path = Path::new(&mount.path);
-        places.iter().any(|place| path.starts_with(place) || place.starts_with(path))
+        targets.iter().any(|target| path.starts_with(target) || target.starts_with(path))
     };
-    if places.is_empty() || mounts.any(is_taken) {
+    if targets.is_empty() || mounts.any(overlaps) {
         return Ok(None);
     }
-    let is_named = |place: &&Path| launch::mentions(pod, &place.to_string_lossy());
-    let need = if places.iter().any(is_named) { Need::Required } else { Need::Preferred };
-    let make = |place: &Path| -> io::Result<(PathBuf, PathBuf)> {
-        let folder = directory.join(FILES).join(inside(&place.to_string_lossy())?);
+    let is_named = |target: &&Path| launch::mentions(pod, &target.to_string_lossy());
+    let need = if targets.iter().any(is_named) { Need::Required } else { Need::Preferred };
+    let create = |target: &Path| -> io::Result<(PathBuf, PathBuf)> {
+        let folder = directory.join(FILES_DIR).join(relative_to_root(&target.to_string_lossy())?);
         fs::create_dir_all(&folder)?;
-        Ok((folder, place.to_owned()))
+        Ok((folder, target.to_owned()))
     };
-    let made: io::Result<Vec<_>> = places.into_iter().map(make).collect();
-    let all = made.map_err(|error| {
-        Failure::passing(format!("cannot make the directory of the job's files: {error}"))
+    let created: io::Result<Vec<_>> = targets.into_iter().map(create).collect();
+    let bindings = created.map_err(|error| {
+        Failure::transient(format!("cannot create the directory of the job's files: {error}"))
     })?;
-    Ok(Some(Folders { all, need }))
+    Ok(Some(Folders { mounts: bindings, need }))
 }
 
-/// A notice for the job's owner when containers do not see files that the manifest names.
-pub(super) fn missing_notice(folders: &Folders, launch: &Launch, why: &str) -> Option<String> {
-    let (_, place) = folders.all.first().filter(|_| folders.need == Need::Required)?;
+/// Returns a notice for the job's owner if the manifest mentions files that could not be mounted.
+pub(super) fn missing_notice(folders: &Folders, launch: &Launch, reason: &str) -> Option<String> {
+    let (_, target) = folders.mounts.first().filter(|_| folders.need == Need::Required)?;
     Some(format!(
-        "the manifest names {}, which cannot be mounted on node {}: {why}; use the variables that name the files \
+        "the manifest names {}, which cannot be mounted on node {}: {reason}; use the variables that name the files \
          (such as OMPI_MCA_orte_default_hostfile), run the agent as root, or allow user namespaces on the node",
-        place.display(),
+        target.display(),
         launch.node.name
     ))
 }
 
-/// The prefix of the files' paths; empty if there are none, or if containers see them at their own paths. `work` is the
-/// working directory beside their folder.
+/// Returns the prefix of the files' paths, which is empty if there are no files or they are
+/// mounted. `work` is the working directory, a sibling of the files' directory.
 pub(super) fn root(launch: &Launch, work: &Path, are_mounted: bool) -> String {
     match launch.spec.role.files.as_slice() {
         [] => String::new(),
         _ if are_mounted => String::new(),
-        _ => work.with_file_name(FILES).to_string_lossy().into_owned(),
+        _ => work.with_file_name(FILES_DIR).to_string_lossy().into_owned(),
     }
 }
 
@@ -90,15 +93,15 @@ pub(super) fn write(
     let process = ProcessContext { opened: Some(opened), local_rank: 0 };
     for file in &launch.spec.role.files {
         let text = launch::fill(&file.content, &inputs(launch, main, process, &root));
-        put(&work.with_file_name(FILES), file, &text).map_err(|error| {
-            Failure::passing(format!("cannot write the job's file {}: {error}", file.path))
+        write_file(&work.with_file_name(FILES_DIR), file, &text).map_err(|error| {
+            Failure::transient(format!("cannot write the job's file {}: {error}", file.path))
         })?;
     }
     Ok(())
 }
 
-fn put(root: &Path, file: &FileTemplate, text: &str) -> io::Result<()> {
-    let path = root.join(inside(&file.path)?);
+fn write_file(root: &Path, file: &FileTemplate, text: &str) -> io::Result<()> {
+    let path = root.join(relative_to_root(&file.path)?);
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
@@ -111,8 +114,8 @@ fn put(root: &Path, file: &FileTemplate, text: &str) -> io::Result<()> {
     fs::set_permissions(&path, Permissions::from_mode(file.mode & 0o777))
 }
 
-/// An absolute path, relative to the root.
-fn inside(path: &str) -> io::Result<PathBuf> {
+/// Converts an absolute path to a path relative to the root. Rejects `..`.
+fn relative_to_root(path: &str) -> io::Result<PathBuf> {
     let mut parts = Path::new(path).components();
     let is_absolute = parts.next() == Some(Component::RootDir);
     let rest = parts.as_path();
@@ -138,7 +141,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let script = file("/etc/mpi/run.sh", 0o555);
         for text in ["first", "second"] {
-            put(folder.path(), &script, text).expect("it is written");
+            write_file(folder.path(), &script, text).expect("it is written");
         }
         let path = folder.path().join("etc/mpi/run.sh");
         assert_eq!(fs::read_to_string(&path).expect("it is there"), "second");
@@ -150,7 +153,7 @@ mod tests {
     fn files_stay_below_the_folder() {
         let folder = tempfile::tempdir().expect("a folder");
         for path in ["relative", "/", "/a/../../b", "/..", ""] {
-            assert!(put(folder.path(), &file(path, 0o444), "").is_err(), "{path}");
+            assert!(write_file(folder.path(), &file(path, 0o444), "").is_err(), "{path}");
         }
     }
 }

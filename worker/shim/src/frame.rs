@@ -1,13 +1,12 @@
-//! Protobuf messages on a Unix socket, each after its length in four bytes, most significant first.
+//! Length-prefixed protobuf messages on a Unix socket. The prefix is a 32-bit big-endian integer.
 
 use std::io;
 
 use prost::Message;
 
-/// The longest message by default, in bytes.
-const LONGEST: usize = 1 << 20;
+const DEFAULT_MAX_MESSAGE_BYTES: usize = 1 << 20;
 
-/// A message with its length.
+/// Encodes a message with its length prefix.
 #[must_use]
 pub fn encode(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
@@ -22,20 +21,20 @@ pub fn encode(message: &impl Message) -> Vec<u8> {
 #[derive(Debug)]
 pub struct Frames {
     received: Vec<u8>,
-    longest: usize,
+    max_length: usize,
 }
 
 impl Default for Frames {
     fn default() -> Self {
-        Self::up_to(LONGEST)
+        Self::up_to(DEFAULT_MAX_MESSAGE_BYTES)
     }
 }
 
 impl Frames {
-    /// For messages of at most so many bytes.
+    /// Creates a decoder for messages of at most `max_length` bytes.
     #[must_use]
-    pub fn up_to(longest: usize) -> Self {
-        Self { received: Vec::new(), longest }
+    pub fn up_to(max_length: usize) -> Self {
+        Self { received: Vec::new(), max_length }
     }
 
     /// Adds received bytes.
@@ -43,14 +42,14 @@ impl Frames {
         self.received.extend_from_slice(bytes);
     }
 
-    /// The next complete message.
+    /// Returns the next complete message.
     ///
     /// # Errors
-    /// When the bytes are not a message.
+    /// Fails if the message is too long or cannot be decoded.
     pub fn take<T: Message + Default>(&mut self) -> io::Result<Option<T>> {
         let Some((head, rest)) = self.received.split_first_chunk::<4>() else { return Ok(None) };
         let length = usize::try_from(u32::from_be_bytes(*head)).unwrap_or(usize::MAX);
-        if length > self.longest {
+        if length > self.max_length {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a message is too long"));
         }
         let Some(bytes) = rest.get(..length) else { return Ok(None) };
@@ -69,16 +68,17 @@ mod tests {
 
     #[test]
     fn messages_are_complete_however_the_bytes_arrive() {
-        let one =
+        let message =
             wire::ExecOutput { body: Some(wire::exec_output::Body::Stdout(vec![7; 300].into())) };
-        let bytes = [encode(&one), encode(&wire::ExecOutput::default()), encode(&one)].concat();
+        let bytes =
+            [encode(&message), encode(&wire::ExecOutput::default()), encode(&message)].concat();
         let mut frames = Frames::default();
         let mut found = Vec::new();
         for byte in bytes {
             frames.extend(&[byte]);
             found.extend(frames.take::<wire::ExecOutput>().unwrap());
         }
-        assert_eq!(found, [one.clone(), wire::ExecOutput::default(), one]);
+        assert_eq!(found, [message.clone(), wire::ExecOutput::default(), message]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What an image says about the program of a container: its command, its directory and its user.
+//! Derives the command, working directory and user of a container from its image.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,18 +17,18 @@ pub(super) enum UserError {
     UnknownGroup(String),
 }
 
-/// Who runs a program.
+/// The user that a program runs as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
-    /// All its groups.
+    /// The primary and supplementary groups.
     pub(super) groups: Vec<u32>,
     pub(super) home: String,
 }
 
-/// The command line: as on Kubernetes, a `command` replaces the image's entry point and arguments, `args` only the latter.
-/// `None`: nobody names a program.
+/// Returns the command line, or `None` if it is empty. As on Kubernetes, `command` replaces the
+/// image's entry point and arguments, and `args` replaces only the arguments.
 pub(super) fn command_line(
     image: &ImagePlan,
     command: Vec<String>,
@@ -42,23 +42,23 @@ pub(super) fn command_line(
     words.first().is_some_and(|program| !program.is_empty()).then_some(words)
 }
 
-/// Where the program starts if the manifest does not say: in the image's directory, or in the one that the job was submitted
-/// from if only that has a file that the command names.
+/// Returns the default working directory: the image's, or the submit directory if only that
+/// contains a file that the command refers to.
 pub(super) fn directory(image: &ImagePlan, argv: &[String]) -> PathBuf {
-    let own = Path::new("/").join(&image.working_dir);
+    let image_dir = Path::new("/").join(&image.working_dir);
     let has = |folder: &Path| names_file_in(folder, argv);
-    let submitted = image.submit_dir.as_ref().filter(|folder| has(folder) && !has(&own));
-    submitted.cloned().unwrap_or(own)
+    let submitted = image.submit_dir.as_ref().filter(|folder| has(folder) && !has(&image_dir));
+    submitted.cloned().unwrap_or(image_dir)
 }
 
-/// Whether a command names a file in a directory by its relative path.
+/// Whether any of `words` is the relative path of a file in `folder`.
 pub fn names_file_in(folder: &Path, words: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
     let mut relative = words.into_iter().filter(|word| !word.as_ref().starts_with(['/', '-']));
     relative.any(|word| folder.join(word.as_ref()).is_file())
 }
 
-/// Sets what programs expect to be set and the image does not set.
-pub(super) fn complete(environment: &mut Vec<(String, String)>, user: &User) {
+/// Sets `PATH` and `HOME` if they are unset.
+pub(super) fn set_default_variables(environment: &mut Vec<(String, String)>, user: &User) {
     let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     for (name, value) in [("PATH", path), ("HOME", &user.home)] {
         if value_of(environment, name).is_none() {
@@ -67,21 +67,24 @@ pub(super) fn complete(environment: &mut Vec<(String, String)>, user: &User) {
     }
 }
 
-/// The user that the manifest or else the image names, by the files of the file system that this thread sees.
+/// Resolves the user of the manifest, or else of the image, in the `/etc/passwd` and `/etc/group`
+/// of this thread's mount namespace.
 pub(super) fn user(image: &str, security: &SecurityContext) -> Result<User, UserError> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let mut user = find(&wanted(image, security), &read("/etc/passwd"), &read("/etc/group"))?;
+    let mut user =
+        look_up_user(&user_spec(image, security), &read("/etc/passwd"), &read("/etc/group"))?;
     user.groups.extend(&security.groups);
     Ok(user)
 }
 
-/// A notice about a container whose `securityContext` has no effect, because it runs as a process of this machine.
-pub(super) fn not_applied(launch: &Launch) -> Option<String> {
+/// Returns a notice if a container's `securityContext` has no effect because it runs as a host
+/// process.
+pub(super) fn security_context_notice(launch: &Launch) -> Option<String> {
     let pod = &launch.spec.role.pod;
-    let mut all = pod.init_containers.iter().chain(&pod.containers).zip(&launch.containers);
-    let (container, _) = all
-        .find(|(one, plan)| {
-            !one.security.is_empty() && plan.image.is_none() && plan.engine.is_none()
+    let mut containers = pod.init_containers.iter().chain(&pod.containers).zip(&launch.containers);
+    let (container, _) = containers
+        .find(|(container, plan)| {
+            !container.security.is_empty() && plan.image.is_none() && plan.engine.is_none()
         })
         .filter(|_| launch.spec.index_in_role == 0)?;
     Some(format!(
@@ -91,9 +94,10 @@ pub(super) fn not_applied(launch: &Launch) -> Option<String> {
     ))
 }
 
-/// `user`, or `user:group`.
-fn wanted(image: &str, security: &SecurityContext) -> String {
-    let (name, group) = image.split_once(':').map_or((image, None), |(name, of)| (name, Some(of)));
+/// Combines the image's user with the overrides of `security`, as `user` or `user:group`.
+fn user_spec(image: &str, security: &SecurityContext) -> String {
+    let (name, group) =
+        image.split_once(':').map_or((image, None), |(name, group)| (name, Some(group)));
     let (name, group) = match security.user {
         Some(user) => (user.to_string(), None),
         None => (name.to_owned(), group.map(str::to_owned)),
@@ -102,8 +106,8 @@ fn wanted(image: &str, security: &SecurityContext) -> String {
     [Some(name), group].into_iter().flatten().collect::<Vec<_>>().join(":")
 }
 
-fn find(text: &str, passwd: &str, group: &str) -> Result<User, UserError> {
-    let (name, own_group) = match text.split_once(':') {
+fn look_up_user(text: &str, passwd: &str, group: &str) -> Result<User, UserError> {
+    let (name, explicit_group) = match text.split_once(':') {
         Some((name, group)) => (name, Some(group)),
         None => (text, None),
     };
@@ -118,7 +122,7 @@ fn find(text: &str, passwd: &str, group: &str) -> Result<User, UserError> {
     let uid = field(2).and_then(number).or(number(name));
     let uid = uid.ok_or_else(|| UserError::UnknownUser(name.to_owned()))?;
     let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let gid = match own_group {
+    let gid = match explicit_group {
         None => field(3).and_then(number).unwrap_or(0),
         Some(wanted) => {
             let named = groups().find(|fields| fields[0] == wanted);
@@ -126,16 +130,16 @@ fn find(text: &str, passwd: &str, group: &str) -> Result<User, UserError> {
             named.or(number(wanted)).ok_or_else(|| UserError::UnknownGroup(wanted.to_owned()))?
         }
     };
-    let mut all = vec![gid];
-    // Whoever names a group wants that one only.
-    if let (None, Some(name)) = (own_group, field(0)) {
+    let mut gids = vec![gid];
+    // An explicit group suppresses the supplementary groups.
+    if let (None, Some(name)) = (explicit_group, field(0)) {
         let is_member = |fields: &Vec<&str>| {
-            fields.get(3).is_some_and(|members| members.split(',').any(|one| one == name))
+            fields.get(3).is_some_and(|members| members.split(',').any(|member| member == name))
         };
-        all.extend(groups().filter(is_member).filter_map(|fields| number(fields[2])));
+        gids.extend(groups().filter(is_member).filter_map(|fields| number(fields[2])));
     }
-    all.dedup();
-    Ok(User { uid, gid, groups: all, home: field(5).unwrap_or("/").to_owned() })
+    gids.dedup();
+    Ok(User { uid, gid, groups: gids, home: field(5).unwrap_or("/").to_owned() })
 }
 
 #[cfg(test)]
@@ -146,7 +150,7 @@ mod tests {
     fn users_are_found_by_name_and_number() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\nann:x:1000:100::/home/ann:\nbroken\n";
         let group = "root:x:0:\nusers:x:100:\nvideo:x:44:bob,ann\n";
-        let found = |text| find(text, passwd, group);
+        let found = |text| look_up_user(text, passwd, group);
         let user = |uid, gid, groups: &[u32], home: &str| {
             Ok(User { uid, gid, groups: groups.to_vec(), home: home.into() })
         };
@@ -170,7 +174,7 @@ mod tests {
             ("", None, Some(6), ":6"),
             ("ann", Some(5), Some(6), "5:6"),
         ] {
-            assert_eq!(wanted(image, &security(user, group)), expected);
+            assert_eq!(user_spec(image, &security(user, group)), expected);
         }
     }
 

@@ -1,7 +1,8 @@
-//! The lease of the replica: until when it may run.
+//! The replica's lease, which limits how long it may run.
 //!
-//! The agent extends it for as long as the replica cannot have been started elsewhere. The shim enforces it, so it holds
-//! even if the agent dies or hangs. Without a lease the replica runs for ever.
+//! The agent extends the lease as long as the replica cannot have been started elsewhere. The shim
+//! enforces it, so it holds even if the agent dies or hangs. Without a lease the replica runs
+//! indefinitely.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,24 +14,23 @@ use rustix::time::{
 };
 
 use crate::machine::clock::since_boot;
-use crate::protocol::Until;
+use crate::protocol::LeaseDeadline;
 
-/// What is due.
+/// The action that the lease requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Due {
-    /// Nothing.
+pub(super) enum LeaseAction {
     Nothing,
-    /// SIGTERM for the processes, and SIGKILL after this time.
+    /// Send SIGTERM now, and SIGKILL after this grace period.
     Terminate(Millis),
-    /// SIGKILL for what is left.
+    /// Send SIGKILL to the remaining processes.
     Kill,
 }
 
 #[derive(Debug)]
 pub(super) struct Lease {
     timer: OwnedFd,
-    until: Option<Until>,
-    /// Whether SIGTERM was sent, which a longer lease does not take back.
+    until: Option<LeaseDeadline>,
+    /// Whether SIGTERM was sent. Extending the lease does not undo that.
     terminated: bool,
 }
 
@@ -41,35 +41,35 @@ impl Lease {
         Ok(Self { timer, until: None, terminated: false })
     }
 
-    /// Becomes readable when something is due.
+    /// Returns a descriptor that becomes readable when an action is due.
     pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
         self.timer.as_fd()
     }
 
     /// Sets the lease that the agent has sent.
-    pub(super) fn set(&mut self, until: Option<Until>) -> io::Result<()> {
+    pub(super) fn set(&mut self, until: Option<LeaseDeadline>) -> io::Result<()> {
         self.until = until;
         self.arm()
     }
 
-    /// What is due. Everything is answered once.
-    pub(super) fn due(&mut self) -> io::Result<Due> {
-        let Some(until) = self.until else { return Ok(Due::Nothing) };
+    /// Returns the action that is due. Each action is returned once.
+    pub(super) fn due(&mut self) -> io::Result<LeaseAction> {
+        let Some(until) = self.until else { return Ok(LeaseAction::Nothing) };
         let now = since_boot();
         let due = if now >= until.kill {
             self.until = None;
-            Due::Kill
+            LeaseAction::Kill
         } else if now >= until.stop && !self.terminated {
             self.terminated = true;
-            Due::Terminate(Millis(until.kill.0 - now.0))
+            LeaseAction::Terminate(Millis(until.kill.0 - now.0))
         } else {
-            return Ok(Due::Nothing);
+            return Ok(LeaseAction::Nothing);
         };
         self.arm()?;
         Ok(due)
     }
 
-    /// Sets the timer to the next step, which also makes it unreadable until then.
+    /// Sets the timer for the next action, which also clears its readiness.
     fn arm(&self) -> io::Result<()> {
         let next = self.until.map(|until| if self.terminated { until.kill } else { until.stop });
         // Zero disarms the timer.
@@ -78,8 +78,8 @@ impl Lease {
             tv_sec: i64::try_from(at.0 / 1000).unwrap_or(i64::MAX),
             tv_nsec: i64::try_from(at.0 % 1000 * 1_000_000).unwrap_or(0),
         };
-        let once = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let timer = Itimerspec { it_interval: once, it_value: at };
+        let no_repeat = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let timer = Itimerspec { it_interval: no_repeat, it_value: at };
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer)?;
         Ok(())
     }
@@ -99,29 +99,31 @@ mod tests {
     #[test]
     fn processes_get_sigterm_and_then_sigkill() {
         let mut lease = Lease::new().unwrap();
-        assert_eq!(lease.due().unwrap(), Due::Nothing);
+        assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
         let now = since_boot().0;
         let stop = Millis(now + 30);
-        lease.set(Some(Until { stop, kill: Millis(now + 600_000) })).unwrap();
+        lease.set(Some(LeaseDeadline { stop, kill: Millis(now + 600_000) })).unwrap();
         assert!(wait_for(&lease));
-        assert!(matches!(lease.due().unwrap(), Due::Terminate(left) if left.0 <= 600_000 - 30));
-        assert_eq!(lease.due().unwrap(), Due::Nothing);
-        lease.set(Some(Until { stop, kill: Millis(since_boot().0 + 30) })).unwrap();
+        assert!(
+            matches!(lease.due().unwrap(), LeaseAction::Terminate(left) if left.0 <= 600_000 - 30)
+        );
+        assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
+        lease.set(Some(LeaseDeadline { stop, kill: Millis(since_boot().0 + 30) })).unwrap();
         assert!(wait_for(&lease));
-        assert_eq!(lease.due().unwrap(), Due::Kill);
-        assert_eq!(lease.due().unwrap(), Due::Nothing);
+        assert_eq!(lease.due().unwrap(), LeaseAction::Kill);
+        assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
     }
 
     #[test]
     fn a_lease_is_extended_and_removed() {
         let mut lease = Lease::new().unwrap();
         let now = since_boot().0;
-        lease.set(Some(Until { stop: Millis(now), kill: Millis(now + 600_000) })).unwrap();
-        let far = Until { stop: Millis(now + 600_000), kill: Millis(now + 700_000) };
+        lease.set(Some(LeaseDeadline { stop: Millis(now), kill: Millis(now + 600_000) })).unwrap();
+        let far = LeaseDeadline { stop: Millis(now + 600_000), kill: Millis(now + 700_000) };
         lease.set(Some(far)).unwrap();
-        assert_eq!(lease.due().unwrap(), Due::Nothing);
-        lease.set(Some(Until { stop: Millis(0), kill: Millis(0) })).unwrap();
+        assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
+        lease.set(Some(LeaseDeadline { stop: Millis(0), kill: Millis(0) })).unwrap();
         lease.set(None).unwrap();
-        assert_eq!(lease.due().unwrap(), Due::Nothing);
+        assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
     }
 }

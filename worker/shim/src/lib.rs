@@ -1,7 +1,7 @@
-//! L2: the shim: one small process for each replica and generation, which outlives the agent.
+//! L2: the shim, a small process for each replica and generation that outlives the agent.
 //!
-//! It is the parent of everything that the replica runs, holds its rendezvous store, collects its output, and
-//! writes down how it ended. See `docs/adr/0006-shim-per-replica-and-generation.md`.
+//! It is the parent of everything that the replica runs, hosts its rendezvous store, collects its
+//! output, and records its exit status. See `docs/adr/0006-shim-per-replica-and-generation.md`.
 
 mod children;
 mod collector;
@@ -43,7 +43,7 @@ pub mod warm;
 
 pub use failure::Failure;
 pub use image::names_file_in;
-pub use network::{Network, NetworkError, Pushed};
-pub use probe::{NO_ANSWER, PROBE_AGENT, last_line};
-pub use remote_shell::{AGENT_SOCKET, BINARY};
+pub use network::{Network, NetworkError, PushedMetric};
+pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
+pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};
 pub use shim::{log_error, run};

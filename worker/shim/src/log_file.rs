@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 
 use muster_model::Generation;
 
-/// How much is buffered before it is written, in bytes.
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct LogFile {
@@ -20,8 +19,8 @@ pub(super) struct LogFile {
     limit: u64,
     file: Option<File>,
     size: u64,
-    /// The number of the newest full file.
-    full: u64,
+    /// The number of the newest rotated file.
+    rotations: u64,
     buffer: Vec<u8>,
     /// Whether the last write failed.
     is_failing: bool,
@@ -36,7 +35,7 @@ impl LogFile {
             limit,
             file: Some(file),
             size,
-            full: newest_full(path),
+            rotations: newest_rotation(path),
             buffer: Vec::new(),
             is_failing: false,
         })
@@ -49,10 +48,11 @@ impl LogFile {
 
     /// Whether the buffer should be written before more is added.
     pub(super) fn is_full(&self) -> bool {
-        self.buffer.len() >= BUFFER
+        self.buffer.len() >= BUFFER_BYTES
     }
 
-    /// Writes the buffer. If that fails, the lines are dropped, and the first time in a row answers a notice.
+    /// Writes the buffer. On failure the lines are dropped, and the first of consecutive failures
+    /// returns a notice.
     pub(super) fn flush(&mut self) -> Option<String> {
         if self.buffer.is_empty() {
             return None;
@@ -61,7 +61,7 @@ impl LogFile {
         let length = self.buffer.len() as u64;
         self.buffer.clear();
         // One burst of output may have made it large.
-        self.buffer.shrink_to(4 * BUFFER);
+        self.buffer.shrink_to(4 * BUFFER_BYTES);
         match result {
             Ok(()) => {
                 self.size += length;
@@ -93,11 +93,11 @@ impl LogFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        fs::rename(&self.path, numbered(&self.path, self.full + 1))?;
-        self.full += 1;
+        fs::rename(&self.path, rotated_path(&self.path, self.rotations + 1))?;
+        self.rotations += 1;
         (self.file, self.size) = (None, 0);
-        if self.full > 1 {
-            let _ = fs::remove_file(numbered(&self.path, self.full - 1));
+        if self.rotations > 1 {
+            let _ = fs::remove_file(rotated_path(&self.path, self.rotations - 1));
         }
         Ok(())
     }
@@ -107,17 +107,17 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
-/// The name of the `n`th full file of a log.
+/// Returns the path of the `n`th rotated file of a log.
 #[must_use]
-pub fn numbered(log: &Path, n: u64) -> PathBuf {
+pub fn rotated_path(log: &Path, n: u64) -> PathBuf {
     let mut name = log.as_os_str().to_owned();
     name.push(format!(".{n}"));
     name.into()
 }
 
-/// The number of the newest full file of a log; 0 when there is none.
+/// Returns the number of the newest rotated file of a log, or 0 if there is none.
 #[must_use]
-pub fn newest_full(log: &Path) -> u64 {
+pub fn newest_rotation(log: &Path) -> u64 {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name().and_then(|name| name.to_str()))
     else {
         return 0;
@@ -131,13 +131,14 @@ pub fn newest_full(log: &Path) -> u64 {
     entries.filter_map(number).max().unwrap_or(0)
 }
 
-/// The file that names the last generation of a log that has outlived its first.
+/// Returns the path of the file that records the last generation of a log that spans several.
 #[must_use]
 pub fn until_file(log: &Path) -> PathBuf {
     log.with_extension("until")
 }
 
-/// Notes that a log goes on in a later generation. On a full disk it is found by its first one only.
+/// Records that a log continues in a later generation. If the disk is full, the log can only be
+/// found by its first generation.
 pub(super) fn extend(log: &Path, generation: Generation) {
     let _ = fs::write(until_file(log), generation.to_string());
 }
@@ -156,10 +157,10 @@ mod tests {
             assert_eq!(log.flush(), None);
         }
         assert_eq!(fs::read_to_string(&path).unwrap(), "line 4 ..\n");
-        let full = fs::read_to_string(numbered(&path, 4)).unwrap();
-        assert_eq!(full, "line 3 ..\n");
-        assert!(!numbered(&path, 3).exists());
-        assert_eq!(newest_full(&path), 4);
+        let rotated = fs::read_to_string(rotated_path(&path, 4)).unwrap();
+        assert_eq!(rotated, "line 3 ..\n");
+        assert!(!rotated_path(&path, 3).exists());
+        assert_eq!(newest_rotation(&path), 4);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
     }
 

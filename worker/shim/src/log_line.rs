@@ -28,12 +28,10 @@ pub enum Stream {
     Stderr,
 }
 
-/// A piece of output.
+/// A parsed log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// When it was read.
     pub stamp: Stamp,
-    /// The stream.
     pub stream: Stream,
     /// Whether the line ends after the text.
     pub whole: bool,
@@ -46,7 +44,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether a container wrote it; empty: the main one, `None`: any.
+    /// Whether the line comes from `container`. An empty name matches the main container, and
+    /// `None` matches any.
     #[must_use]
     pub fn is_of(&self, container: Option<&str>) -> bool {
         container.is_none_or(|name| self.container.as_deref().unwrap_or_default() == name)
@@ -70,7 +69,7 @@ impl Tags {
         Self(text)
     }
 
-    /// Whether they are of the main container.
+    /// Whether the source is the main container.
     pub(crate) fn is_main(&self) -> bool {
         !self.0.starts_with(":c=")
     }
@@ -138,11 +137,9 @@ fn split_head(line: &[u8]) -> Option<(&str, &[u8])> {
 /// Whether the line ends after the text, without parsing all of it.
 #[must_use]
 pub fn is_whole(line: &[u8]) -> bool {
-    let second = line.splitn(4, |byte| *byte == b' ').nth(2);
-    second.is_some_and(|tags| tags.first() == Some(&b'F'))
+    let tags = line.splitn(4, |byte| *byte == b' ').nth(2);
+    tags.is_some_and(|tags| tags.first() == Some(&b'F'))
 }
-
-// === impl Stamp ===
 
 impl Stamp {
     pub(crate) fn now() -> Self {

@@ -1,4 +1,4 @@
-//! What runs on this machine, and how groups of its processes are limited and ended.
+//! Host facilities: processes, control groups, the boot clock, randomness and Unix sockets.
 
 pub mod cgroup;
 pub mod clock;

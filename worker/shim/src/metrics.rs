@@ -1,4 +1,4 @@
-//! The metrics of a program: found in what it writes, whichever form that has.
+//! Parses a program's metrics from text, JSON, Prometheus responses and TensorFlow event files.
 
 mod events;
 mod last_lines;
@@ -12,23 +12,21 @@ use last_lines::LastLines;
 use text::Filters;
 pub(crate) use text::InvalidFilter;
 
-/// All that was measured so far.
+/// The metrics collected so far.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     /// The wanted names, in the order of the specification.
     names: Vec<String>,
-    known: BTreeMap<String, Metric>,
+    by_name: BTreeMap<String, Metric>,
     filters: Filters,
-    /// In place of metrics, if they are not in the output.
+    /// The end of the output of a pipeline step, which is kept instead of being parsed for metrics.
     last_lines: Option<LastLines>,
     changed: bool,
 }
 
 impl Metrics {
-    /// Nothing yet.
-    ///
     /// # Errors
-    /// Which regular expression cannot be read, and why.
+    /// Fails if a filter is not a valid regular expression.
     pub(crate) fn new(spec: &MetricsSpec) -> Result<Self, InvalidFilter> {
         let filters = match &spec.source {
             MetricsSource::Output { filters }
@@ -40,29 +38,30 @@ impl Metrics {
             matches!(spec.source, MetricsSource::Files { .. }).then(LastLines::default);
         Ok(Self {
             names: spec.names.clone(),
-            known: BTreeMap::new(),
+            by_name: BTreeMap::new(),
             filters,
             last_lines,
             changed: false,
         })
     }
 
-    /// Takes one value, if the metric is wanted.
+    /// Records a value, if the specification lists the metric.
     pub(crate) fn push(&mut self, name: &str, at: Timestamp, value: &str) {
         if !self.names.iter().any(|wanted| wanted == name) {
             return;
         }
         self.changed = true;
-        match self.known.get_mut(name) {
+        match self.by_name.get_mut(name) {
             Some(metric) => metric.push(at, value.to_owned()),
             None => {
                 let metric = Metric::new(name.to_owned(), at, value.to_owned());
-                self.known.insert(name.to_owned(), metric);
+                self.by_name.insert(name.to_owned(), metric);
             }
         }
     }
 
-    /// Takes a line of text that was read at a time. One that begins with a time of its own has that.
+    /// Parses a line of text that was read at `at`. A timestamp at the start of the line takes
+    /// precedence.
     pub(crate) fn line(&mut self, at: Timestamp, line: &[u8]) {
         if let Some(last_lines) = &mut self.last_lines {
             return last_lines.push(line);
@@ -77,7 +76,7 @@ impl Metrics {
         }
     }
 
-    /// Takes a line with a JSON object.
+    /// Parses a line with a JSON object.
     pub(crate) fn json_line(&mut self, at: Timestamp, line: &[u8]) {
         let Ok(serde_json::Value::Object(object)) = serde_json::from_slice(line) else { return };
         let at = object.get("timestamp").and_then(text::time_in_json).unwrap_or(at);
@@ -92,12 +91,12 @@ impl Metrics {
         }
     }
 
-    /// Takes what a program answers in Prometheus' text format.
-    pub(crate) fn prometheus(&mut self, at: Timestamp, answer: &str) {
-        for line in answer.lines().filter(|line| !line.starts_with('#')) {
+    /// Parses a response in the Prometheus text format.
+    pub(crate) fn prometheus(&mut self, at: Timestamp, response: &str) {
+        for line in response.lines().filter(|line| !line.starts_with('#')) {
             let end = line.find(['{', ' ', '\t']).unwrap_or(line.len());
             let (name, rest) = line.split_at(end);
-            // Behind the labels, whose values may contain braces in quotes.
+            // Skip the labels, whose quoted values may contain braces.
             let rest = rest.rfind('}').map_or(rest, |end| &rest[end + 1..]);
             if let Some(value) = rest.split_whitespace().next() {
                 self.push(name, at, value);
@@ -105,8 +104,8 @@ impl Metrics {
         }
     }
 
-    /// Takes the records of an event file of TensorFlow that are whole, and says how many bytes they have. `folder` is where the
-    /// file lies, without a slash at its end.
+    /// Parses the complete records of a TensorFlow event file and returns the number of bytes
+    /// consumed. `folder` is the file's directory, without a trailing slash.
     pub(crate) fn events(&mut self, folder: &str, bytes: &[u8]) -> usize {
         let (scalars, read) = events::read(bytes);
         for scalar in scalars {
@@ -117,24 +116,24 @@ impl Metrics {
         read
     }
 
-    /// The last lines of the output, where it has no metrics.
+    /// Returns the last lines of the output of a pipeline step.
     pub(crate) fn last_lines(&self) -> String {
         self.last_lines.as_ref().map(LastLines::text).unwrap_or_default()
     }
 
-    /// Whether something has come since it was taken last.
+    /// Whether values have arrived since the last [`Self::take_changed`].
     pub(crate) fn has_changed(&self) -> bool {
         self.changed
     }
 
-    /// Everything, if something has come since the last time.
+    /// Returns all metrics if any has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Option<Vec<Metric>> {
         std::mem::take(&mut self.changed).then(|| self.all())
     }
 
-    /// Everything, in the order of the specification.
+    /// Returns all metrics in the order of the specification.
     pub(crate) fn all(&self) -> Vec<Metric> {
-        self.names.iter().filter_map(|name| self.known.get(name)).cloned().collect()
+        self.names.iter().filter_map(|name| self.by_name.get(name)).cloned().collect()
     }
 }
 

@@ -1,8 +1,9 @@
-//! What a shim tells the monitors of its containers, in files below the replica's directory.
+//! The tasks that a shim passes to container monitors, as files below the replica's directory.
 //!
-//! A container is no child of the shim: its engine starts it. So the shim starts a monitor in its place, which has the
-//! container made, passes its output on, and ends when the container has ended and is removed. Monitors talk to engines,
-//! whose client this crate does not link: they are part of muster-shim-services.
+//! A container is started by its engine, so it is not a child of the shim. The shim starts a
+//! monitor as a proxy, which creates the container, forwards its output, and exits once the
+//! container has exited and is removed. Monitors need an engine client, which this crate does not
+//! link, so they are implemented in muster-shim-services.
 
 use std::path::PathBuf;
 
@@ -16,13 +17,12 @@ use crate::machine::cgroup::Limits;
 pub struct ContainerTask {
     /// The engine's socket.
     pub engine: PathBuf,
-    /// The container.
     pub container: NewContainer,
-    /// Only end and remove it: its monitor was killed.
+    /// Only stop and remove the container, because its previous monitor was killed.
     pub only_remove: bool,
 }
 
-/// A program to run in a container that runs.
+/// A program to run in a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecTask {
     /// The engine's socket.
@@ -31,45 +31,42 @@ pub struct ExecTask {
     pub container: String,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Whether it reads what the monitor is given.
+    /// Whether the monitor's standard input is forwarded to the program.
     pub stdin: bool,
     /// Whether standard input is a terminal.
     pub tty: bool,
 }
 
-/// What a container is made of.
+/// The specification of a container to create.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewContainer {
-    /// Its name, which no other has.
+    /// A unique name.
     pub name: String,
     /// The name of the replica's directory.
     pub replica: String,
-    /// For people who look at the engine.
+    /// Informational labels for users who inspect the engine.
     pub labels: Vec<(String, String)>,
     /// The image's id.
     pub image: String,
-    /// In place of the image's entry point, if it is not empty.
+    /// Replaces the image's entry point, unless empty.
     pub command: Vec<String>,
-    /// In place of the image's arguments, likewise.
+    /// Replaces the image's arguments, unless empty.
     pub args: Vec<String>,
-    /// Beside what the image sets.
+    /// Variables in addition to the image's.
     pub environment: Vec<(String, String)>,
     /// Its working directory, if that is not the image's.
     pub directory: Option<String>,
-    /// Paths of the machine that it sees.
     pub binds: Vec<Bind>,
-    /// Paths at which it has a tmpfs of its own, with its size in bytes.
+    /// The path and size limit in bytes of each private tmpfs.
     pub memory: Vec<(String, Option<u64>)>,
-    /// What it may use.
     pub limits: Limits,
     /// The indices of its GPUs.
     pub gpus: Vec<u32>,
-    /// Who runs it.
     #[serde(default)]
     pub security: SecurityContext,
 }
 
-/// A path of the machine that a container sees.
+/// A bind mount of a host path into a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
     /// Its path on the machine.
@@ -80,11 +77,12 @@ pub struct Bind {
     pub read_only: bool,
 }
 
-/// What the names of files with an [`ExecTask`] begin with. Other files hold a [`ContainerTask`].
-pub const EXEC: &str = "exec-";
+/// The name prefix of files that hold an [`ExecTask`]. Other files hold a [`ContainerTask`].
+pub const EXEC_TASK_PREFIX: &str = "exec-";
 
-/// The file in which a monitor writes how its container ended; it lies beside that of its task.
+/// Returns the name of the file, next to the task file, to which a monitor writes its container's
+/// exit status.
 #[must_use]
-pub fn outcome(task: &str) -> String {
+pub fn exit_file(task: &str) -> String {
     format!("{task}.exit")
 }

@@ -1,13 +1,14 @@
 //! Mounts the volumes of a replica in the mount namespaces of its containers.
 //!
-//! Each container with volumes gets a mount namespace of its own. The others share one in which only the hosts file and the
-//! job's files differ, or stay in the machine's. A short-lived thread makes each namespace and returns its descriptor. The
-//! kernel removes the namespace with all its mounts when the last process and descriptor are gone, so nothing is left
-//! behind however the replica ends. The machine's mounts are never changed: they propagate into the namespaces, and not
-//! back.
+//! Each container with volumes gets its own mount namespace. The others share one in which only the
+//! common mounts differ, or stay in the host's. A short-lived thread creates each namespace and
+//! returns its descriptor. The kernel removes a namespace and its mounts with the last process and
+//! descriptor, so nothing leaks however the replica ends. The host's mounts never change: they
+//! propagate into the namespaces, but not back.
 //!
-//! This needs root, or a kernel that lets other users make user namespaces. Without either, a volume works if the machine
-//! has the same at its path (a `hostPath` at its own path, memory at `/dev/shm`), and any other fails with a message.
+//! This needs root, or unprivileged user namespaces. Without either, a volume works only if the
+//! host has an equivalent at its path (a `hostPath` at its own path, memory at `/dev/shm`), and any
+//! other fails with a message.
 
 mod claims;
 mod gpus;
@@ -33,10 +34,10 @@ use crate::failure::Failure;
 use crate::files::Folders;
 use crate::hosts;
 use crate::monitor::Bind;
-use crate::record::{ContainerPlan, FILES, ImagePlan, Launch, MOUNTS, VOLUMES};
-use crate::spawn::ProcessIds;
+use crate::record::{ContainerPlan, FILES_DIR, ImagePlan, Launch, MOUNTS_DIR, VOLUMES_DIR};
+use crate::spawn::PidNamespace;
 pub(super) use scratch::Scratch;
-use table::Table;
+use table::MountTable;
 use volumes::Volumes;
 
 /// The mount namespaces of a replica's containers.
@@ -49,27 +50,28 @@ pub(super) struct Namespaces {
     pub(super) notices: Vec<String>,
     /// Whether the containers see the hosts file.
     pub(super) has_hosts: bool,
-    /// Why they do not.
-    pub(super) no_hosts: Option<String>,
-    /// Why they do not see the files of the job's kind at their own paths.
-    pub(super) no_files: Option<String>,
-    /// Whether they do.
-    files: bool,
-    /// The process ids of containers with images as their roots, if they are not the machine's.
-    pub(super) processes: Option<ProcessIds>,
+    /// Why the hosts file could not be mounted.
+    pub(super) hosts_error: Option<String>,
+    /// Why the job kind's files could not be mounted.
+    pub(super) files_error: Option<String>,
+    /// Whether the job kind's files are mounted.
+    has_files: bool,
+    /// The PID namespace of the containers that have an image as their root, if it is not the
+    /// host's.
+    pub(super) pid_namespace: Option<PidNamespace>,
 }
 
-/// What is mounted in all containers, besides their volumes.
+/// The mounts that all containers get in addition to their volumes.
 #[derive(Debug, Default)]
-pub(super) struct Common {
+pub(super) struct CommonMounts {
     pub(super) scratch: Option<Scratch>,
     pub(super) hosts: Option<HostsFile>,
     pub(super) files: Option<Folders>,
-    /// What containers with images as their roots see besides.
+    /// Additional mounts for containers that have an image as their root.
     pub(super) for_images: Vec<Bind>,
 }
 
-impl Common {
+impl CommonMounts {
     fn need(&self) -> Need {
         let scratch = self.scratch.as_ref().map_or(Need::None, |scratch| {
             if scratch.needs_workspace { Need::Required } else { Need::Preferred }
@@ -79,7 +81,7 @@ impl Common {
     }
 }
 
-/// A file to mount at [`hosts::PATH`].
+/// A file to mount at [`hosts::HOSTS_PATH`].
 #[derive(Debug)]
 pub(super) struct HostsFile {
     pub(super) path: PathBuf,
@@ -87,7 +89,7 @@ pub(super) struct HostsFile {
 }
 
 /// A container that needs a namespace of its own, and its mounts, outermost first.
-struct Wanted<'a> {
+struct NamespaceRequest<'a> {
     index: usize,
     container: &'a ContainerSpec,
     mounts: Vec<&'a VolumeMount>,
@@ -97,183 +99,191 @@ struct Wanted<'a> {
 /// Whether a mount needs a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
-    /// No: the machine has the same there.
+    /// The host already has the same content at that path.
     None,
-    /// The machine has something that works in its place.
+    /// The host has a usable substitute.
     Preferred,
-    /// Yes.
     Required,
 }
 
 impl Namespaces {
-    /// Makes the volumes, and mounts them and what is common to all containers. `directory` is the replica's.
+    /// Creates the volumes and mounts them, together with the common mounts. `directory` is the
+    /// replica's directory.
     ///
-    /// Call it while the process has only one thread: otherwise it cannot enter a user namespace.
-    pub(super) fn make(
+    /// Must be called while the process has only one thread, or it cannot enter a user namespace.
+    pub(super) fn create(
         launch: &Launch,
         directory: &Path,
-        common: &Common,
+        common: &CommonMounts,
     ) -> Result<Self, Failure> {
         let pod = &launch.spec.role.pod;
         // Container engines mount volumes themselves.
         let is_mounted = |index: usize| launch.containers[index].engine.is_none();
-        let any = (0..launch.containers.len()).any(is_mounted);
-        let need = if any { common.need() } else { Need::None };
-        let need = if any && !launch.cards.is_empty() { Need::Required } else { need };
-        let all = || pod.init_containers.iter().chain(&pod.containers);
-        let mut made = Self { containers: all().map(|_| None).collect(), ..Self::default() };
-        let volumes = Volumes::make(launch, &directory.join(VOLUMES), &mut made.notices)?;
-        let mut wanted = Vec::new();
-        for (index, container) in all().enumerate().filter(|(index, _)| is_mounted(*index)) {
+        let mounts_any = (0..launch.containers.len()).any(is_mounted);
+        let need = if mounts_any { common.need() } else { Need::None };
+        let need = if mounts_any && !launch.cards.is_empty() { Need::Required } else { need };
+        let all_containers = || pod.init_containers.iter().chain(&pod.containers);
+        let mut namespaces =
+            Self { containers: all_containers().map(|_| None).collect(), ..Self::default() };
+        let volumes =
+            Volumes::create(launch, &directory.join(VOLUMES_DIR), &mut namespaces.notices)?;
+        let mut requests = Vec::new();
+        for (index, container) in
+            all_containers().enumerate().filter(|(index, _)| is_mounted(*index))
+        {
             let mut mounts: Vec<_> = container.mounts.iter().collect();
             mounts.sort_by_key(|mount| Path::new(&mount.path).components().count());
             let image = launch.containers[index].image.as_ref();
-            if image.is_some() || needs(&mounts, &volumes)? > Need::None {
-                wanted.push(Wanted { index, container, mounts, image });
+            if image.is_some() || strongest_need(&mounts, &volumes)? > Need::None {
+                requests.push(NamespaceRequest { index, container, mounts, image });
             }
         }
-        let possible = match (wanted.is_empty(), need) {
+        let possible = match (requests.is_empty(), need) {
             (true, Need::None) => {
-                made.volumes = volumes;
-                return Ok(made);
+                namespaces.volumes = volumes;
+                return Ok(namespaces);
             }
-            // Not worth a user namespace.
+            // These mounts do not justify the side effects of a user namespace.
             (true, Need::Preferred) => in_thread(enter_mount_namespace),
             _ => allow_namespaces(),
         };
-        let backing = directory.join(MOUNTS);
+        let backing = directory.join(MOUNTS_DIR);
         fs::create_dir_all(&backing).map_err(|error| {
-            Failure::passing(format!("cannot make {}: {error}", backing.display()))
+            Failure::transient(format!("cannot create {}: {error}", backing.display()))
         })?;
         match possible {
             Ok(()) => {
-                made.build(&wanted, &volumes, directory, common)?;
-                // Ranks of a gang tell each other apart by host name and pid, and CUDA finds memory of others by pid.
+                namespaces.build(&requests, &volumes, directory, common)?;
+                // Gangs keep the host's pids: ranks identify each other by host name and pid, and
+                // CUDA finds peer memory by pid.
                 if launch.spec.gang_size == 1 {
-                    let images = wanted.iter().filter(|one| one.image.is_some());
-                    let images: Vec<_> = images.filter_map(|one| made.of(one.index)).collect();
-                    // A kernel that refuses it leaves them the machine's.
-                    let own = (!images.is_empty()).then(|| ProcessIds::make(&images).ok());
-                    made.processes = own.flatten();
+                    let images = requests.iter().filter(|request| request.image.is_some());
+                    let images: Vec<_> =
+                        images.filter_map(|request| namespaces.of(request.index)).collect();
+                    // If the kernel refuses, the containers stay in the host's PID namespace.
+                    let pid_namespace =
+                        (!images.is_empty()).then(|| PidNamespace::create(&images).ok());
+                    namespaces.pid_namespace = pid_namespace.flatten();
                 }
             }
             Err(error) => {
-                made.notices.extend(check_without_namespaces(&wanted, &volumes, &error)?);
-                let why = format!("the agent may not make mount namespaces ({error})");
-                made.no_hosts = common.hosts.as_ref().map(|_| why.clone());
-                made.no_files = common.files.as_ref().map(|_| why);
+                namespaces.notices.extend(check_without_namespaces(&requests, &volumes, &error)?);
+                let reason = format!("the agent may not create mount namespaces ({error})");
+                namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());
+                namespaces.files_error = common.files.as_ref().map(|_| reason);
             }
         }
-        made.volumes = volumes;
-        Ok(made)
+        namespaces.volumes = volumes;
+        Ok(namespaces)
     }
 
-    /// Whether the containers see the files of the job's kind at their own paths.
-    pub(super) fn show_files(&self) -> bool {
-        self.files
+    /// Whether the job kind's files are mounted at their intended paths.
+    pub(super) fn has_job_files(&self) -> bool {
+        self.has_files
     }
 
-    /// The volumes.
     pub(super) fn volumes(&self) -> &Volumes {
         &self.volumes
     }
 
-    /// Makes the namespaces. They are copies of one with the volumes in memory and the common mounts, so that all containers
-    /// share these. A container may mount a volume over `/etc/hosts`.
+    /// Creates the namespaces. Each is a copy of one that has the memory volumes and the common
+    /// mounts, so that all containers share those. A container may mount a volume over
+    /// `/etc/hosts`.
     fn build(
         &mut self,
-        wanted: &[Wanted<'_>],
+        requests: &[NamespaceRequest<'_>],
         volumes: &Volumes,
         directory: &Path,
-        common: &Common,
+        common: &CommonMounts,
     ) -> Result<(), Failure> {
-        let backing = &directory.join(MOUNTS);
+        let backing = &directory.join(MOUNTS_DIR);
         in_thread(|| {
-            enter_mount_namespace().map_err(not_made)?;
+            enter_mount_namespace().map_err(creation_failure)?;
             volumes.mount_memory()?;
             if self.mount_common(common, backing) {
                 let shared = open_mount_namespace()?;
-                for place in &mut self.containers {
-                    *place = Some(shared.try_clone().map_err(not_opened)?);
+                for slot in &mut self.containers {
+                    *slot = Some(shared.try_clone().map_err(open_failure)?);
                 }
             }
-            for one in wanted {
+            for request in requests {
                 let (namespace, notices) = in_thread(|| -> Result<_, Failure> {
-                    enter_mount_namespace().map_err(not_made)?;
+                    enter_mount_namespace().map_err(creation_failure)?;
                     let namespace = open_mount_namespace()?;
-                    let backing = backing.join(one.index.to_string());
-                    let begin = || match one.image {
+                    let backing = backing.join(request.index.to_string());
+                    let begin = || match request.image {
                         Some(image) => image::enter(image, &common.for_images, directory, &backing),
-                        None => Table::new(&backing),
+                        None => MountTable::new(&backing),
                     };
-                    Ok((namespace, mount_all(one, volumes, begin)?))
+                    Ok((namespace, mount_all(request, volumes, begin)?))
                 })?;
-                self.containers[one.index] = Some(namespace);
+                self.containers[request.index] = Some(namespace);
                 self.notices.extend(notices);
             }
             Ok(())
         })
     }
 
-    /// Answers whether anything was mounted.
-    fn mount_common(&mut self, common: &Common, backing: &Path) -> bool {
+    /// Returns whether anything was mounted.
+    fn mount_common(&mut self, common: &CommonMounts, backing: &Path) -> bool {
         let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
             match scratch.mount(&backing.join("own"), &backing.join("scratch")) {
                 Ok(()) => has_scratch = true,
                 Err(failure) => {
                     let text = "the replica shares the node's /tmp with others";
-                    self.notices.push(format!("{text}: {}", failure.why));
+                    self.notices.push(format!("{text}: {}", failure.reason));
                 }
             }
         }
         if let Some(hosts) = &common.hosts {
             let (flags, none) = (MsFlags::MS_BIND, None::<&str>);
-            match mount(Some(&hosts.path), hosts::PATH, none, flags, none) {
+            match mount(Some(&hosts.path), hosts::HOSTS_PATH, none, flags, none) {
                 Ok(()) => self.has_hosts = true,
                 Err(error) => {
-                    self.no_hosts = Some(format!("{} cannot be replaced: {error}", hosts::PATH));
+                    self.hosts_error =
+                        Some(format!("{} cannot be replaced: {error}", hosts::HOSTS_PATH));
                 }
             }
         }
         if let Some(files) = &common.files {
-            match mount_files(files, &backing.join(FILES)) {
-                Ok(()) => self.files = true,
-                Err(failure) => self.no_files = Some(failure.why),
+            match mount_files(files, &backing.join(FILES_DIR)) {
+                Ok(()) => self.has_files = true,
+                Err(failure) => self.files_error = Some(failure.reason),
             }
         }
-        has_scratch || self.has_hosts || self.files
+        has_scratch || self.has_hosts || self.has_files
     }
 
-    /// The namespace of a container; `None` when it is the shim's own.
+    /// Returns the mount namespace of a container, or `None` if it is the shim's.
     pub(super) fn of(&self, index: usize) -> Option<BorrowedFd<'_>> {
         let fd = self.containers.get(index)?.as_ref();
         fd.map(AsFd::as_fd)
     }
 
-    /// The process ids of a container; `None` when they are the machine's.
-    pub(super) fn processes_of(&self, plan: &ContainerPlan) -> Option<&ProcessIds> {
-        self.processes.as_ref().filter(|_| plan.image.is_some())
+    /// Returns the PID namespace of a container, or `None` if it is the host's.
+    pub(super) fn pid_namespace_of(&self, plan: &ContainerPlan) -> Option<&PidNamespace> {
+        self.pid_namespace.as_ref().filter(|_| plan.image.is_some())
     }
 
-    /// Runs something that looks at the file system as a container sees it.
+    /// Runs `work` in the mount namespace of a container.
     pub(super) fn within<T: Send>(
         &self,
         index: usize,
-        look: impl FnOnce() -> T + Send,
+        work: impl FnOnce() -> T + Send,
     ) -> io::Result<T> {
         let Some(namespace) = self.of(index) else {
-            return Ok(look());
+            return Ok(work());
         };
         in_thread(|| {
             unshare(CloneFlags::CLONE_FS)?;
             setns(namespace, CloneFlags::CLONE_NEWNS)?;
-            Ok(look())
+            Ok(work())
         })
     }
 }
 
-/// Runs something on a thread of its own, which may enter another mount namespace.
+/// Runs `work` on a new thread, which may enter another mount namespace.
 fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let joined = scope.spawn(work).join();
@@ -281,44 +291,44 @@ fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-fn needs(mounts: &[&VolumeMount], volumes: &Volumes) -> Result<Need, Failure> {
-    let mut most = Need::None;
+fn strongest_need(mounts: &[&VolumeMount], volumes: &Volumes) -> Result<Need, Failure> {
+    let mut strongest = Need::None;
     for mount in mounts {
-        most = most.max(volumes.need(mount)?);
+        strongest = strongest.max(volumes.need(mount)?);
     }
-    Ok(most)
+    Ok(strongest)
 }
 
-/// Checks that the replica can run without namespaces, and answers notices about the differences.
+/// Checks that the replica can run without namespaces, and returns notices about the differences.
 fn check_without_namespaces(
-    wanted: &[Wanted<'_>],
+    requests: &[NamespaceRequest<'_>],
     volumes: &Volumes,
     error: &nix::Error,
 ) -> Result<Vec<String>, Failure> {
     let mut notices = Vec::new();
-    for one in wanted {
-        if one.image.is_some() {
+    for request in requests {
+        if request.image.is_some() {
             return Err(Failure::permanent(format!(
-                "container {} needs its image, and the agent may not make mount namespaces ({error}); run the agent as root, \
+                "container {} needs its image, and the agent may not create mount namespaces ({error}); run the agent as root, \
                  allow user namespaces on the node (sysctl user.max_user_namespaces, \
                  kernel.apparmor_restrict_unprivileged_userns=0), or name a container engine with --engine",
-                one.container.name
+                request.container.name
             )));
         }
-        for mount in &one.mounts {
+        for mount in &request.mounts {
             match volumes.need(mount)? {
                 Need::None => {}
                 Need::Preferred => notices.push(format!(
-                    "volume {} at {} is the machine's own {} (this agent may not make mount namespaces: {error})",
+                    "volume {} at {} is the machine's own {} (this agent may not create mount namespaces: {error})",
                     mount.volume, mount.path, mount.path
                 )),
                 Need::Required => {
                     return Err(Failure::permanent(format!(
-                        "volume {} cannot be mounted at {} in container {}: the agent may not make mount namespaces \
+                        "volume {} cannot be mounted at {} in container {}: the agent may not create mount namespaces \
                          ({error}); run the agent as root, allow user namespaces on the node (sysctl \
                          user.max_user_namespaces, kernel.apparmor_restrict_unprivileged_userns=0), or use a \
                          hostPath volume at its own path",
-                        mount.volume, mount.path, one.container.name
+                        mount.volume, mount.path, request.container.name
                     )));
                 }
             }
@@ -327,7 +337,7 @@ fn check_without_namespaces(
     Ok(notices)
 }
 
-/// Checks that mount namespaces can be made, and enters a user namespace if that is necessary.
+/// Checks that mount namespaces can be created, and enters a user namespace if necessary.
 fn allow_namespaces() -> nix::Result<()> {
     let attempt = || in_thread(enter_mount_namespace);
     if attempt().is_ok() {
@@ -364,53 +374,53 @@ fn enter_mount_namespace() -> nix::Result<()> {
     mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
 }
 
-fn not_made(error: nix::Error) -> Failure {
-    Failure::passing(format!("cannot make a mount namespace: {error}"))
+fn creation_failure(error: nix::Error) -> Failure {
+    Failure::transient(format!("cannot create a mount namespace: {error}"))
 }
 
-fn not_opened(error: io::Error) -> Failure {
-    Failure::passing(format!("cannot open a mount namespace: {error}"))
+fn open_failure(error: io::Error) -> Failure {
+    Failure::transient(format!("cannot open a mount namespace: {error}"))
 }
 
 /// Opens the mount namespace of this thread.
 fn open_mount_namespace() -> Result<OwnedFd, Failure> {
-    File::open("/proc/thread-self/ns/mnt").map(OwnedFd::from).map_err(not_opened)
+    File::open("/proc/thread-self/ns/mnt").map(OwnedFd::from).map_err(open_failure)
 }
 
-/// Mounts the job's files at their own paths in the namespace of this thread. Its side effects give no notice with every
-/// job: the documentation names them.
+/// Mounts the job's files at their intended paths in this thread's namespace. The side effects are
+/// documented, and are not reported as a notice for every job.
 fn mount_files(files: &Folders, backing: &Path) -> Result<(), Failure> {
-    let mut table = Table::new(backing)?;
-    for (folder, place) in &files.all {
+    let mut table = MountTable::new(backing)?;
+    for (folder, target) in &files.mounts {
         let source = File::open(folder).map(OwnedFd::from).map_err(|error| {
-            Failure::passing(format!("{} cannot be opened: {error}", folder.display()))
+            Failure::transient(format!("{} cannot be opened: {error}", folder.display()))
         })?;
-        table.bind(place, &table::Bind { source: &source, own: false, read_only: true })?;
+        table.bind(target, &table::Bind { source: &source, own: false, read_only: true })?;
     }
     table.finish().map(drop)
 }
 
 /// Mounts the volumes of one container in the namespace of this thread.
 fn mount_all(
-    wanted: &Wanted<'_>,
+    request: &NamespaceRequest<'_>,
     volumes: &Volumes,
-    begin: impl FnOnce() -> Result<Table, Failure>,
+    begin: impl FnOnce() -> Result<MountTable, Failure>,
 ) -> Result<Vec<String>, Failure> {
     // All volumes are opened first: a mount may hide the source of a later one.
     let mut sources = Vec::new();
-    for mount in &wanted.mounts {
+    for mount in &request.mounts {
         sources.push((volumes.open(mount)?, volumes.is_own(mount)));
     }
     let mut table = begin()?;
-    if wanted.image.is_some() && wanted.container.security.read_only_root {
-        table.close_root();
+    if request.image.is_some() && request.container.security.read_only_root {
+        table.make_root_read_only();
     }
-    for (mount, (source, own)) in wanted.mounts.iter().zip(&sources) {
+    for (mount, (source, own)) in request.mounts.iter().zip(&sources) {
         let bind = table::Bind { source, own: *own, read_only: volumes.is_read_only(mount) };
         table.bind(&PathBuf::from(&mount.path), &bind).map_err(|failure| Failure {
-            why: format!(
+            reason: format!(
                 "volume {} cannot be mounted at {} in container {}: {}",
-                mount.volume, mount.path, wanted.container.name, failure.why
+                mount.volume, mount.path, request.container.name, failure.reason
             ),
             ..failure
         })?;

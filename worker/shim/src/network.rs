@@ -1,11 +1,11 @@
-//! What a shim does over the network with the clients and servers of others.
+//! The interface to the network clients and servers that a shim uses.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::launch::Reports;
+use muster_agent_core::launch::ProgressEndpoint;
 use muster_model::{JobKey, LighthouseSettings, Timestamp};
 
 use crate::record::Launch;
@@ -13,13 +13,13 @@ use crate::record::Launch;
 /// The error of a [`Network`]. Its type belongs to the implementation, because this crate does not link the clients.
 pub type NetworkError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Protocols that few replicas need. The program that a shim is brings them along, so that this crate links neither an
-/// async runtime nor the clients.
+/// Protocols that few replicas need. The shim binary supplies the implementation, so that this
+/// crate links neither an async runtime nor the clients.
 pub trait Network: Sync {
-    /// Asks a server by gRPC's health protocol whether a service of it serves.
+    /// Checks a service with the gRPC health protocol.
     ///
     /// # Errors
-    /// Why it does not.
+    /// Fails if the service is unreachable or not serving.
     fn check_grpc(
         &self,
         host: &str,
@@ -31,7 +31,7 @@ pub trait Network: Sync {
     /// Runs a command in a container of the engine that listens at `engine`.
     ///
     /// # Errors
-    /// How it failed.
+    /// Fails if the command cannot be run, fails or times out.
     fn run_in_container(
         &self,
         engine: &Path,
@@ -40,32 +40,32 @@ pub trait Network: Sync {
         timeout: Duration,
     ) -> Result<(), NetworkError>;
 
-    /// Serves the endpoint where the program of a job reports its progress, from a thread of its own. What the program
-    /// needs to find it lies in `directory` then.
+    /// Serves the progress endpoint on a new thread, and writes the files that the program needs
+    /// for it to `directory`.
     ///
     /// # Errors
-    /// Why it cannot be served.
+    /// Fails if the server cannot be started.
     fn serve_progress(
         &self,
         job: &JobKey,
         directory: &Path,
         report: Box<dyn Fn(String) + Send + Sync>,
-    ) -> Result<Reports, NetworkError>;
+    ) -> Result<ProgressEndpoint, NetworkError>;
 
-    /// Serves Katib's `DBManager` at its usual port, from a thread of its own. Answers the loopback address, which is the
-    /// replica's own.
+    /// Serves Katib's `DBManager` at its usual port on a new thread. Returns the loopback address,
+    /// which is unique to the replica.
     ///
     /// # Errors
-    /// Why it cannot be served.
+    /// Fails if the server cannot be started.
     fn serve_metrics(
         &self,
-        take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
+        on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
     ) -> Result<Ipv4Addr, NetworkError>;
 
     /// Serves torchft's lighthouse on loopback, from a thread of its own.
     ///
     /// # Errors
-    /// When there is no port or thread for it.
+    /// Fails if no port or thread is available.
     fn serve_lighthouse(
         &self,
         launch: &Launch,
@@ -75,7 +75,7 @@ pub trait Network: Sync {
 
 /// One value of a metric that a program has sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pushed {
+pub struct PushedMetric {
     /// The metric's name.
     pub name: String,
     /// When it was measured.

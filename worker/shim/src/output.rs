@@ -17,13 +17,13 @@ use crate::log_line::{self, Head, Stamp, Stream, Tags};
 use crate::metrics::Metrics;
 
 /// The longest part of a line, in bytes.
-const MAX_PART: usize = 16 << 10;
+const MAX_PART_BYTES: usize = 16 << 10;
 
-/// When an unfinished line is written.
-const PARTIAL_AFTER: Duration = Duration::from_millis(100);
+/// How long an unfinished line is buffered before it is written.
+const PARTIAL_LINE_DELAY: Duration = Duration::from_millis(100);
 
 /// How much is read at once from one pipe: its default capacity.
-const CHUNK: usize = 64 << 10;
+const READ_CHUNK_BYTES: usize = 64 << 10;
 
 /// All pipes of a replica and its log.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Output {
     log: LogFile,
     sources: Vec<Source>,
     chunk: Box<[u8]>,
-    /// That of the first process of the main container that has ended with one.
+    /// The exception of the first process of the main container that exited with one.
     pub(super) exception: Option<String>,
 }
 
@@ -39,9 +39,9 @@ pub(super) struct Output {
 struct Source {
     pipe: OwnedFd,
     lines: Lines,
-    /// Its lines again, if metrics are read from them.
+    /// A second line splitter, if metrics are parsed from this stream.
     measured: Option<collector::Lines>,
-    /// Only of the main container's standard error.
+    /// The end of the stream. Kept only for the main container's standard error.
     tail: Option<Tail>,
 }
 
@@ -59,7 +59,7 @@ impl Output {
         measured: bool,
     ) -> io::Result<()> {
         if self.chunk.is_empty() {
-            self.chunk = vec![0; CHUNK].into_boxed_slice();
+            self.chunk = vec![0; READ_CHUNK_BYTES].into_boxed_slice();
         }
         for (pipe, stream) in [(stdout, Stream::Stdout), (stderr, Stream::Stderr)] {
             let flags = rustix::fs::fcntl_getfl(&pipe)?;
@@ -72,12 +72,13 @@ impl Output {
         Ok(())
     }
 
-    /// What the main loop waits for.
+    /// Returns the descriptors for the main loop to poll.
     pub(super) fn pipes(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.sources.iter().map(|source| source.pipe.as_fd())
     }
 
-    /// Reads once from every pipe, and drops those that have ended. Answers a notice if the log cannot be written.
+    /// Reads once from every pipe and drops the closed ones. Returns a notice if the log cannot be
+    /// written.
     pub(super) fn read(&mut self, mut metrics: Option<&mut Metrics>) -> Option<String> {
         let now = Instant::now();
         let stamp = Stamp::now().to_rfc3339();
@@ -137,10 +138,10 @@ impl Output {
         notice.or(self.log.flush())
     }
 
-    /// When the next unfinished line is written.
+    /// Returns when the next unfinished line is written.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let since = self.sources.iter().filter_map(|source| source.lines.partial_since);
-        since.min().map(|since| since + PARTIAL_AFTER)
+        since.min().map(|since| since + PARTIAL_LINE_DELAY)
     }
 }
 
@@ -155,7 +156,7 @@ impl Source {
         }
     }
 
-    /// The last line may have no end.
+    /// Parses metrics from the last line, which may lack a newline.
     fn measure_rest(&mut self, metrics: Option<&mut Metrics>) {
         if let (Some(lines), Some(metrics)) = (&mut self.measured, metrics) {
             metrics.line(wall_clock(), &lines.finish());
@@ -170,7 +171,7 @@ struct Lines {
     tags: Tags,
     /// The unfinished line, or its last part.
     partial: Vec<u8>,
-    /// Since when `partial` is not empty.
+    /// When `partial` became non-empty.
     partial_since: Option<Instant>,
 }
 
@@ -180,7 +181,7 @@ impl Lines {
     }
 
     fn is_overdue(&self, now: Instant) -> bool {
-        self.partial_since.is_some_and(|since| now >= since + PARTIAL_AFTER)
+        self.partial_since.is_some_and(|since| now >= since + PARTIAL_LINE_DELAY)
     }
 
     fn push(&mut self, mut chunk: &[u8], out: &mut Vec<u8>, stamp: &str, now: Instant) {
@@ -198,8 +199,8 @@ impl Lines {
     /// Appends to the line, and writes its full parts. A full part waits for the next byte, so that a line of exactly that
     /// length is not split.
     fn extend(&mut self, mut bytes: &[u8], out: &mut Vec<u8>, stamp: &str) {
-        while self.partial.len() + bytes.len() > MAX_PART {
-            let (head, tail) = bytes.split_at(MAX_PART - self.partial.len());
+        while self.partial.len() + bytes.len() > MAX_PART_BYTES {
+            let (head, tail) = bytes.split_at(MAX_PART_BYTES - self.partial.len());
             self.partial.extend_from_slice(head);
             self.emit(false, out, stamp);
             bytes = tail;
@@ -226,16 +227,16 @@ impl Lines {
 mod tests {
     use super::*;
 
-    const STAMP: &str = "2025-11-23T16:06:17.123456789Z";
+    const TEST_STAMP: &str = "2025-11-23T16:06:17.123456789Z";
 
-    /// What a stream that arrives in these chunks becomes: each line's wholeness and text.
+    /// Splits the chunks, and returns for each line whether it is complete and its text.
     fn split(chunks: &[&[u8]]) -> Vec<(bool, Vec<u8>)> {
         let mut lines = Lines::new(Stream::Stdout, Tags::default());
         let mut out = Vec::new();
         for chunk in chunks {
-            lines.push(chunk, &mut out, STAMP, Instant::now());
+            lines.push(chunk, &mut out, TEST_STAMP, Instant::now());
         }
-        lines.flush(&mut out, STAMP);
+        lines.flush(&mut out, TEST_STAMP);
         out.split_inclusive(|byte| *byte == b'\n')
             .map(|line| log_line::parse(&line[..line.len() - 1]).expect("it was just written"))
             .map(|entry| (entry.whole, entry.text))
@@ -259,11 +260,17 @@ mod tests {
 
     #[test]
     fn long_lines_are_split_into_parts() {
-        for length in [MAX_PART - 1, MAX_PART, MAX_PART + 1, 3 * MAX_PART, 3 * MAX_PART + 5] {
+        for length in [
+            MAX_PART_BYTES - 1,
+            MAX_PART_BYTES,
+            MAX_PART_BYTES + 1,
+            3 * MAX_PART_BYTES,
+            3 * MAX_PART_BYTES + 5,
+        ] {
             let mut text = vec![b'x'; length];
             text.push(b'\n');
             let parts = split(&[&text[..7], &text[7..]]);
-            assert_eq!(parts.len(), length.div_ceil(MAX_PART), "{length}");
+            assert_eq!(parts.len(), length.div_ceil(MAX_PART_BYTES), "{length}");
             let (last, before) = parts.split_last().unwrap();
             assert!(last.0 && before.iter().all(|part| !part.0));
             let sum: usize = parts.iter().map(|part| part.1.len()).sum();

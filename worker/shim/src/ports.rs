@@ -13,13 +13,12 @@ use std::os::fd::OwnedFd;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with};
 
 /// How many ports are tried before the kernel chooses one.
-const TRIES: u64 = 32;
+const MAX_ATTEMPTS: u64 = 32;
 
 /// How many ports below the kernel's ephemeral range are used.
-const WIDTH: u64 = 12_000;
+const PORT_RANGE_SIZE: u64 = 12_000;
 
-/// The lowest port that is used.
-const LOWEST: u64 = 10_000;
+const MIN_PORT: u64 = 10_000;
 
 #[derive(Debug)]
 pub(super) struct FreePort {
@@ -74,9 +73,9 @@ fn candidates() -> impl Iterator<Item = u16> {
         .ok()
         .and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok())
         .unwrap_or(32_768);
-    let lowest = first_ephemeral.saturating_sub(WIDTH).max(LOWEST);
+    let lowest = first_ephemeral.saturating_sub(PORT_RANGE_SIZE).max(MIN_PORT);
     let width = first_ephemeral.saturating_sub(lowest);
-    let tries = if width == 0 { 0 } else { TRIES };
+    let tries = if width == 0 { 0 } else { MAX_ATTEMPTS };
     (0..tries).filter_map(move |_| u16::try_from(lowest + random() % width).ok())
 }
 

@@ -1,4 +1,4 @@
-//! Probes over the network. Each runs on a thread of its own, so that a server that does not answer does not hold up the
+//! Network probes. Each runs on its own thread, so that an unresponsive server does not block the
 //! shim.
 
 use std::io::{self, Read as _, Write as _};
@@ -11,22 +11,22 @@ use muster_model::{ExitStatus, host_of};
 use crate::failure::Failure;
 use crate::network::NetworkError;
 
-/// Why a probe has failed that takes too long.
-pub const NO_ANSWER: &str = "no answer in time";
+/// The error message of a probe that timed out.
+pub const PROBE_TIMEOUT_MESSAGE: &str = "no answer in time";
 
-/// Programs know the kubelet by this name, and leave it out of their logs.
-pub const PROBE_AGENT: &str = "kube-probe/1.36";
+/// The kubelet's user agent, which programs recognize and omit from their logs.
+pub const PROBE_USER_AGENT: &str = "kube-probe/1.36";
 
-/// Of an answer so much is read, so that its server does not see the connection break.
-const MOST_READ: u64 = 10 << 10;
+/// How much of a probe's response is read, so that the server does not see a broken connection.
+const MAX_PROBE_RESPONSE_BYTES: u64 = 10 << 10;
 
-/// Of an answer with metrics so much.
-const MOST_SCRAPED: u64 = 8 << 20;
+/// The size limit of a metrics response.
+const MAX_SCRAPE_BYTES: u64 = 8 << 20;
 
 /// Why a probe has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("{}", NO_ANSWER)]
+    #[error("{}", PROBE_TIMEOUT_MESSAGE)]
     Timeout,
     #[error("{0} has no address")]
     NoAddress(String),
@@ -34,7 +34,7 @@ pub(super) enum Error {
     Connect { host: String, port: u16, source: io::Error },
     #[error("HTTP status {0}")]
     HttpStatus(u16),
-    #[error("the answer is not HTTP")]
+    #[error("the response is not HTTP")]
     NotHttp,
     #[error("{status}{}", last_line.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
     Command { status: ExitStatus, last_line: Option<String> },
@@ -46,12 +46,12 @@ pub(super) enum Error {
     Io(#[from] io::Error),
 }
 
-/// Tries something on a thread of its own.
-pub(super) fn begin(attempt: impl FnOnce() + Send + 'static) -> io::Result<()> {
+/// Runs `attempt` on a new thread.
+pub(super) fn spawn_thread(attempt: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().name("probe".into()).spawn(attempt).map(drop)
 }
 
-/// The last line of what a command has said.
+/// Returns the last non-empty line of a command's output.
 #[must_use]
 pub fn last_line(text: &str) -> Option<&str> {
     text.lines().rev().map(str::trim).find(|line| !line.is_empty())
@@ -70,22 +70,22 @@ pub(super) fn http(
     headers: &[(String, String)],
     until: Instant,
 ) -> Result<(), Error> {
-    let request = Request { version: "1.1", path, headers, most_read: MOST_READ };
+    let request = Request { version: "1.1", path, headers, max_bytes: MAX_PROBE_RESPONSE_BYTES };
     match status(&get(host, port, &request, until)?)? {
         200..400 => Ok(()),
         code => Err(Error::HttpStatus(code)),
     }
 }
 
-/// What stands behind a URL of the replica.
+/// Fetches the body of a metrics endpoint.
 pub(super) fn scrape(host: &str, port: u16, path: &str, until: Instant) -> Result<String, Error> {
-    // Answers of the older version come in one piece.
-    let request = Request { version: "1.0", path, headers: &[], most_read: MOST_SCRAPED };
-    let answer = get(host, port, &request, until)?;
-    match status(&answer)? {
+    // HTTP/1.0 responses are never chunked.
+    let request = Request { version: "1.0", path, headers: &[], max_bytes: MAX_SCRAPE_BYTES };
+    let response = get(host, port, &request, until)?;
+    match status(&response)? {
         200 => {
-            let answer = String::from_utf8_lossy(&answer);
-            Ok(answer.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.into()))
+            let response = String::from_utf8_lossy(&response);
+            Ok(response.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.into()))
         }
         code => Err(Error::HttpStatus(code)),
     }
@@ -95,40 +95,40 @@ struct Request<'a> {
     version: &'a str,
     path: &'a str,
     headers: &'a [(String, String)],
-    /// Of the answer so many bytes are read.
-    most_read: u64,
+    /// The size limit of the response.
+    max_bytes: u64,
 }
 
-fn left(until: Instant) -> Result<Duration, Error> {
+fn time_left(until: Instant) -> Result<Duration, Error> {
     let left = until.saturating_duration_since(Instant::now());
     if left.is_zero() { Err(Error::Timeout) } else { Ok(left) }
 }
 
 fn connect(host: &str, port: u16, until: Instant) -> Result<TcpStream, Error> {
-    let named = |source| Error::Connect { host: host.to_owned(), port, source };
+    let connect_error = |source| Error::Connect { host: host.to_owned(), port, source };
     let mut last = Error::NoAddress(host.to_owned());
-    for address in (host, port).to_socket_addrs().map_err(named)? {
-        match TcpStream::connect_timeout(&address, left(until)?) {
+    for address in (host, port).to_socket_addrs().map_err(connect_error)? {
+        match TcpStream::connect_timeout(&address, time_left(until)?) {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = named(error),
+            Err(error) => last = connect_error(error),
         }
     }
     Err(last)
 }
 
-/// The whole answer, with its head.
+/// Sends a GET request and returns the response, including its headers.
 fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<Vec<u8>, Error> {
-    let Request { version, path, headers, most_read } = *request;
+    let Request { version, path, headers, max_bytes } = *request;
     let mut stream = connect(host, port, until)?;
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock => Error::Timeout,
         _ => Error::Io(error),
     };
-    let has = |name: &str| headers.iter().any(|(have, _)| have.eq_ignore_ascii_case(name));
+    let has = |name: &str| headers.iter().any(|(header, _)| header.eq_ignore_ascii_case(name));
     let mut request = format!("GET {path} HTTP/{version}\r\nConnection: close\r\n");
     for (name, value) in [
         ("Host", format!("{}:{port}", host_of(host))),
-        ("User-Agent", PROBE_AGENT.into()),
+        ("User-Agent", PROBE_USER_AGENT.into()),
         ("Accept", "*/*".into()),
     ] {
         if !has(name) {
@@ -139,30 +139,30 @@ fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<V
         request.push_str(&format!("{name}: {value}\r\n"));
     }
     request.push_str("\r\n");
-    stream.set_write_timeout(Some(left(until)?)).map_err(failed)?;
+    stream.set_write_timeout(Some(time_left(until)?)).map_err(failed)?;
     stream.write_all(request.as_bytes()).map_err(failed)?;
-    let mut answer = Vec::new();
-    let mut piece = [0; 1024];
-    while (answer.len() as u64) < most_read {
-        let read = left(until).and_then(|left| {
+    let mut response = Vec::new();
+    let mut chunk = [0; 1024];
+    while (response.len() as u64) < max_bytes {
+        let read = time_left(until).and_then(|left| {
             stream.set_read_timeout(Some(left)).map_err(failed)?;
-            stream.read(&mut piece).map_err(failed)
+            stream.read(&mut chunk).map_err(failed)
         });
         match read {
             Ok(0) => break,
-            Ok(length) => answer.extend_from_slice(&piece[..length]),
-            // The rest does not matter.
-            Err(_) if answer.contains(&b'\n') => break,
+            Ok(length) => response.extend_from_slice(&chunk[..length]),
+            // The status line is enough.
+            Err(_) if response.contains(&b'\n') => break,
             Err(error) => return Err(error),
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// The status code of an answer.
-fn status(answer: &[u8]) -> Result<u16, Error> {
+/// Parses the status code of a response.
+fn status(response: &[u8]) -> Result<u16, Error> {
     let line =
-        String::from_utf8_lossy(answer.split(|byte| *byte == b'\n').next().unwrap_or_default());
+        String::from_utf8_lossy(response.split(|byte| *byte == b'\n').next().unwrap_or_default());
     let mut words = line.split_ascii_whitespace();
     let code = words
         .next()
@@ -183,8 +183,9 @@ mod tests {
         Instant::now() + Duration::from_secs(20)
     }
 
-    /// What a GET yields of a server that answers so; and what the server was asked.
-    fn asked(answer: &'static str) -> (Result<(), Error>, String) {
+    /// Probes a server that sends `response`. Returns the result and the request that the server
+    /// received.
+    fn probe_server(response: &'static str) -> (Result<(), Error>, String) {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
         let serving = thread::spawn(move || {
@@ -195,7 +196,7 @@ mod tests {
                 stream.read_exact(&mut byte).unwrap();
                 request.push(byte[0]);
             }
-            stream.write_all(answer.as_bytes()).unwrap();
+            stream.write_all(response.as_bytes()).unwrap();
             String::from_utf8(request).unwrap()
         });
         let headers = vec![("Host".to_owned(), "me".to_owned())];
@@ -204,13 +205,13 @@ mod tests {
 
     #[test]
     fn an_answer_counts_by_its_code() {
-        let (result, request) = asked("HTTP/1.1 204 No Content\r\n\r\n");
+        let (result, request) = probe_server("HTTP/1.1 204 No Content\r\n\r\n");
         result.unwrap();
         assert!(request.starts_with("GET /healthz HTTP/1.1\r\n"), "{request}");
         assert_eq!(request.matches("Host:").count(), 1, "{request}");
         assert!(request.contains("Host: me\r\n"), "{request}");
-        assert!(matches!(asked("HTTP/1.0 503 no\r\n\r\n").0, Err(Error::HttpStatus(503))));
-        assert!(matches!(asked("SSH-2.0\r\n").0, Err(Error::NotHttp)));
+        assert!(matches!(probe_server("HTTP/1.0 503 no\r\n\r\n").0, Err(Error::HttpStatus(503))));
+        assert!(matches!(probe_server("SSH-2.0\r\n").0, Err(Error::NotHttp)));
     }
 
     #[test]

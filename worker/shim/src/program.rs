@@ -1,10 +1,10 @@
-//! What is executed for a container: the file, the arguments, the environment and the directory.
+//! Resolves the executable, arguments, environment and working directory of a container.
 
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use muster_agent_core::launch::{self, Inputs, Start, value_of};
+use muster_agent_core::launch::{self, Inputs, StartDirectory, value_of};
 use muster_model::annotations::EnvironmentChoice;
 use muster_model::{ContainerSpec, GenerationContext, JobOrigin};
 use rustix::fs::{Access, access};
@@ -13,14 +13,15 @@ use crate::failure::Failure;
 use crate::files;
 use crate::image::{self, User};
 use crate::mounts::Namespaces;
-use crate::record::{ContainerPlan, ImagePlan, Launch, TRAINING};
+use crate::record::{ContainerPlan, ImagePlan, Launch, TRAINING_DIR};
 use crate::training;
 
-/// The most paths that a message lists.
-const MAX_LISTED: usize = 3;
+/// The maximum number of paths that an error message lists.
+const MAX_LISTED_PATHS: usize = 3;
 
-/// The most bytes of one argument or variable, with the zero at its end (`MAX_ARG_STRLEN` in Linux' `binfmts.h`).
-const MAX_STRING: usize = 128 << 10;
+/// The size limit of one argument or variable, including its NUL terminator (`MAX_ARG_STRLEN` in
+/// Linux's `binfmts.h`).
+const MAX_ARG_BYTES: usize = 128 << 10;
 
 /// A container of a replica.
 #[derive(Debug, Clone, Copy)]
@@ -31,33 +32,33 @@ pub(super) struct Container<'a> {
     pub(super) plan: &'a ContainerPlan,
 }
 
-/// What is executed.
+/// A resolved program, ready to execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Program {
     pub(super) file: PathBuf,
     pub(super) argv: Vec<String>,
     pub(super) environment: Vec<(String, String)>,
     pub(super) directory: String,
-    /// Who runs it, if that is not the shim's user.
+    /// The user to run as, if not the shim's.
     pub(super) user: Option<User>,
     /// A remark for the job's events.
     pub(super) notice: Option<String>,
 }
 
-/// Finds the program of a container. `own` is the directory in which it starts if nothing names another.
+/// Resolves the program of a container. `work_dir` is the fallback working directory.
 pub(super) fn resolve(
     launch: &Launch,
     container: Container<'_>,
     namespaces: &Namespaces,
-    own: &Path,
+    work_dir: &Path,
     process: ProcessContext<'_>,
 ) -> Result<Program, Failure> {
-    let root = files::root(launch, own, namespaces.show_files());
+    let root = files::root(launch, work_dir, namespaces.has_job_files());
     let environment = launch::compose(&inputs(launch, container, process, &root))?;
     let argv = match &container.plan.image {
         None => launch::argv(container.spec, &environment)?,
         Some(image) => {
-            let (command, args) = launch::words(container.spec, &environment)?;
+            let (command, args) = launch::command_and_args(container.spec, &environment)?;
             image::command_line(image, command, args).ok_or_else(|| {
                 let (name, image) = (&container.spec.name, &container.spec.image);
                 Failure::permanent(format!(
@@ -66,7 +67,7 @@ pub(super) fn resolve(
             })?
         }
     };
-    locate(launch, container, namespaces, own, argv, environment)
+    locate(launch, container, namespaces, work_dir, argv, environment)
 }
 
 /// Finds the program of a command that a user runs in a container.
@@ -74,18 +75,18 @@ pub(super) fn resolve_command(
     launch: &Launch,
     container: Container<'_>,
     namespaces: &Namespaces,
-    own: &Path,
+    work_dir: &Path,
     process: ProcessContext<'_>,
     command: Command<'_>,
 ) -> Result<Program, Failure> {
-    let root = files::root(launch, own, namespaces.show_files());
+    let root = files::root(launch, work_dir, namespaces.has_job_files());
     let mut environment = launch::compose(&inputs(launch, container, process, &root))?;
     for (name, value) in command.defaults {
         if value_of(&environment, name).is_none() {
             environment.push((name.into(), value));
         }
     }
-    locate(launch, container, namespaces, own, command.argv.to_vec(), environment)
+    locate(launch, container, namespaces, work_dir, command.argv.to_vec(), environment)
 }
 
 /// A command that a user runs.
@@ -100,20 +101,20 @@ fn locate(
     launch: &Launch,
     container: Container<'_>,
     namespaces: &Namespaces,
-    own: &Path,
+    work_dir: &Path,
     argv: Vec<String>,
     mut environment: Vec<(String, String)>,
 ) -> Result<Program, Failure> {
     if let Some(image) = &container.plan.image {
         for (name, value) in &image.variables {
-            environment.retain(|(known, _)| known != name);
+            environment.retain(|(existing, _)| existing != name);
             environment.push((name.clone(), value.clone()));
         }
     }
-    training::announce(&mut environment, container.plan, &own.with_file_name(TRAINING));
-    crate::hosts::announce(&mut environment, launch, namespaces.has_hosts);
+    training::announce(&mut environment, container.plan, &work_dir.with_file_name(TRAINING_DIR));
+    crate::hosts::set_hostname(&mut environment, launch, namespaces.has_hosts);
     check_lengths(launch, &container.spec.name, &argv, &environment)?;
-    let look = || -> Result<Program, Failure> {
+    let resolve_in_namespace = || -> Result<Program, Failure> {
         let (user, directory, notice) = match &container.plan.image {
             Some(image) => {
                 let security = &container.spec.security;
@@ -127,32 +128,33 @@ fn locate(
                     )));
                 }
                 if !is_root {
-                    // The program stays this user, to whom no home in the image belongs.
-                    user.home = own.to_string_lossy().into_owned();
+                    // The program keeps the agent's user, which has no home directory in the image.
+                    user.home = work_dir.to_string_lossy().into_owned();
                     for name in ["USER", "LOGNAME"] {
                         if let Some(value) = value_of(&launch.node.portable, name) {
                             environment.push((name.to_owned(), value.to_owned()));
                         }
                     }
                 }
-                image::complete(&mut environment, &user);
+                image::set_default_variables(&mut environment, &user);
                 let user = is_root.then_some(user);
                 (user, directory_in(image, container.spec, &argv)?, None)
             }
             None => {
-                let (directory, notice) = directory(launch, container.spec, own)?;
+                let (directory, notice) = directory(launch, container.spec, work_dir)?;
                 (None, directory, notice)
             }
         };
-        let file = find(launch, container, &argv[0], &environment, &directory)?;
+        let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
         Ok(Program { file, argv, environment, directory, user, notice })
     };
-    namespaces.within(container.index, look).map_err(|error| {
-        Failure::passing(format!("cannot look into the mount namespace: {error}"))
-    })?
+    namespaces
+        .within(container.index, resolve_in_namespace)
+        .map_err(|error| Failure::transient(format!("cannot enter the mount namespace: {error}")))?
 }
 
-/// Where a program of an image starts. As with container engines, the directory is made if it is missing.
+/// Returns the working directory in an image. Like container engines, it creates a missing
+/// directory.
 fn directory_in(
     image: &ImagePlan,
     container: &ContainerSpec,
@@ -170,7 +172,8 @@ fn directory_in(
     Ok(directory.to_string_lossy().into_owned())
 }
 
-/// The kernel says "argument list too long" of a single one, too.
+/// Rejects an oversized argument or variable, for which the kernel would only report "argument list
+/// too long".
 fn check_lengths(
     launch: &Launch,
     container: &str,
@@ -178,17 +181,17 @@ fn check_lengths(
     environment: &[(String, String)],
 ) -> Result<(), Failure> {
     let arguments = argv.iter().enumerate();
-    let arguments = arguments.map(|(at, word)| (word.len(), format!("argument {at}")));
+    let arguments = arguments.map(|(index, word)| (word.len(), format!("argument {index}")));
     let variables = environment
         .iter()
         .map(|(name, value)| (name.len() + 1 + value.len(), format!("the variable {name}")));
-    match arguments.chain(variables).find(|(length, _)| *length >= MAX_STRING) {
+    match arguments.chain(variables).find(|(length, _)| *length >= MAX_ARG_BYTES) {
         None => Ok(()),
-        Some((length, what)) => Err(Failure::permanent(format!(
-            "{what}{} has {length} bytes; Linux accepts at most {}: put the text into a file, \
+        Some((length, subject)) => Err(Failure::permanent(format!(
+            "{subject}{} has {length} bytes; Linux accepts at most {}: put the text into a file, \
              for instance with a ConfigMap as a volume",
             launch.spec.role.pod.options().origin().container_phrase("of", container),
-            MAX_STRING - 1
+            MAX_ARG_BYTES - 1
         ))),
     }
 }
@@ -215,7 +218,8 @@ pub(super) fn expand_mounts(launch: &mut Launch) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the environment and the files of a container depend on. `files_root` is the prefix of the files' paths.
+/// Returns the inputs for a container's environment and files. `files_root` is the prefix of the
+/// files' paths.
 pub(super) fn inputs<'a>(
     launch: &'a Launch,
     container: Container<'a>,
@@ -236,7 +240,7 @@ pub(super) fn inputs<'a>(
     }
 }
 
-/// What distinguishes one process of a container from others.
+/// The values that differ between the processes of a container.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ProcessContext<'a> {
     /// Addresses and ports of the generation; `None` before it is open.
@@ -248,32 +252,32 @@ pub(super) struct ProcessContext<'a> {
 fn directory(
     launch: &Launch,
     container: &ContainerSpec,
-    own: &Path,
+    work_dir: &Path,
 ) -> Result<(String, Option<String>), Failure> {
-    let own = || own.to_string_lossy().into_owned();
+    let work_dir = || work_dir.to_string_lossy().into_owned();
     let node = &launch.node.name;
     match launch::start_directory(container, launch.spec.submit_dir.as_deref()) {
-        Start::Named(path) if Path::new(&path).is_dir() => Ok((path, None)),
-        Start::Named(path) => Err(Failure::permanent(format!(
+        StartDirectory::Named(path) if Path::new(&path).is_dir() => Ok((path, None)),
+        StartDirectory::Named(path) => Err(Failure::permanent(format!(
             "the workingDir {path} of container {} {} on node {node}; create it there, mount it as a volume, or \
              name another",
             container.name,
-            if Path::new(&path).exists() { "is no directory" } else { "does not exist" },
+            if Path::new(&path).exists() { "is not a directory" } else { "does not exist" },
         ))),
-        Start::Submitted(path) if Path::new(&path).is_dir() => Ok((path, None)),
-        Start::Submitted(path) => {
+        StartDirectory::Submitted(path) if Path::new(&path).is_dir() => Ok((path, None)),
+        StartDirectory::Submitted(path) => {
             let notice = format!(
                 "node {node} does not have {path}, from where the job was submitted; container {} starts in an empty \
                  directory instead: set workingDir, or share the directory between the nodes",
                 container.name
             );
-            Ok((own(), Some(notice)))
+            Ok((work_dir(), Some(notice)))
         }
-        Start::Own => Ok((own(), None)),
+        StartDirectory::Own => Ok((work_dir(), None)),
     }
 }
 
-fn find(
+fn find_executable(
     launch: &Launch,
     container: Container<'_>,
     program: &str,
@@ -291,12 +295,12 @@ fn find(
         if found.is_file() && access(file, Access::EXEC_OK).is_ok() {
             return check_interpreter(file, launch).map(|()| file.to_owned());
         }
-        let why = if found.is_dir() {
+        let reason = if found.is_dir() {
             "is a directory"
         } else {
             "is not executable; make it so with chmod +x"
         };
-        unusable = unusable.or(Some(format!("{candidate} {why}")));
+        unusable = unusable.or(Some(format!("{candidate} {reason}")));
     }
     let (name, node) = (&container.spec.name, &launch.node.name);
     let options = launch.spec.role.pod.options();
@@ -315,13 +319,13 @@ fn find(
         )));
     }
     let mut checked: Vec<&str> = candidates.iter().map(String::as_str).collect();
-    // Many have a directory in it twice.
+    // `PATH` often lists a directory twice.
     checked.dedup();
-    if checked.len() > MAX_LISTED {
-        checked.truncate(MAX_LISTED);
+    if checked.len() > MAX_LISTED_PATHS {
+        checked.truncate(MAX_LISTED_PATHS);
         checked.push("...");
     }
-    let place = if container.plan.image.is_some() {
+    let problem = if container.plan.image.is_some() {
         format!("is not in image {}", container.spec.image)
     } else if program.contains('/') {
         format!("does not exist on node {node}")
@@ -337,7 +341,7 @@ fn find(
         )
     };
     Err(Failure::permanent(format!(
-        "command not found: `{program}`{of_container} {place}; checked: {}",
+        "command not found: `{program}`{of_container} {problem}; checked: {}",
         checked.join(", ")
     )))
 }

@@ -1,10 +1,10 @@
-//! How often the agent hears of a program's progress. The reports enter the replicated log, which is no place for every
-//! step of a training.
+//! Limits the rate of progress reports. They are written to the replicated log, which cannot take
+//! one for every training step.
 
 use std::time::{Duration, Instant};
 
 /// The time between two reports.
-const INTERVAL: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Holds the latest report back until the next one may be sent.
 #[derive(Debug, Default)]
@@ -14,25 +14,25 @@ pub(crate) struct ProgressThrottle {
 }
 
 impl ProgressThrottle {
-    /// The program has reported something.
+    /// Stores a report, replacing any pending one.
     pub(crate) fn put(&mut self, status: String) {
         self.pending = Some(status);
     }
 
-    /// When a report is to be sent.
+    /// Returns when the pending report is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.pending.as_ref()?;
-        // At once the first time.
+        // The first report is sent immediately.
         Some(self.next.unwrap_or_else(Instant::now))
     }
 
-    /// The report to send now. When the replica has ended, its last report does not wait.
+    /// Returns the report to send now, if any. The final report (`ended`) is not rate-limited.
     pub(crate) fn take(&mut self, now: Instant, ended: bool) -> Option<String> {
         if !ended && self.next.is_some_and(|next| now < next) {
             return None;
         }
         let status = self.pending.take()?;
-        self.next = Some(now + INTERVAL);
+        self.next = Some(now + REPORT_INTERVAL);
         Some(status)
     }
 }
@@ -50,12 +50,12 @@ mod tests {
         assert_eq!(throttle.take(begin, false).as_deref(), Some("1"));
         for status in ["2", "3"] {
             throttle.put(status.into());
-            assert_eq!(throttle.take(begin + INTERVAL / 2, false), None);
+            assert_eq!(throttle.take(begin + REPORT_INTERVAL / 2, false), None);
         }
-        assert_eq!(throttle.deadline(), Some(begin + INTERVAL));
-        assert_eq!(throttle.take(begin + INTERVAL, false).as_deref(), Some("3"));
+        assert_eq!(throttle.deadline(), Some(begin + REPORT_INTERVAL));
+        assert_eq!(throttle.take(begin + REPORT_INTERVAL, false).as_deref(), Some("3"));
         throttle.put("4".into());
-        assert_eq!(throttle.take(begin + INTERVAL, true).as_deref(), Some("4"));
-        assert_eq!(throttle.take(begin + INTERVAL, true), None);
+        assert_eq!(throttle.take(begin + REPORT_INTERVAL, true).as_deref(), Some("4"));
+        assert_eq!(throttle.take(begin + REPORT_INTERVAL, true), None);
     }
 }

@@ -10,12 +10,11 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 /// The version of the protocol, for debugging.
-const VERSION: u32 = 1;
+const PROTOCOL_VERSION: u32 = 1;
 
-/// The longest line, in bytes.
-pub const LONGEST: usize = 1 << 20;
+pub const MAX_LINE_BYTES: usize = 1 << 20;
 
-/// A line.
+/// The envelope of a message.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line<T> {
     v: u32,
@@ -30,22 +29,20 @@ pub enum Order {
     /// The generation is open: start the processes.
     Start(GenerationContext),
     /// Stop within the grace period, counted from now. It can be shortened by another order, and not extended.
-    Stop {
-        /// The grace period.
-        grace: Millis,
-    },
-    /// Replaces the lease: how long the replica may run. `None` is for ever.
-    Lease(Option<Until>),
-    /// What training processes have to know. It comes before the order to start or stop that it belongs to.
+    Stop { grace: Millis },
+    /// Replaces the lease, which limits how long the replica may run. `None` removes the limit.
+    Lease(Option<LeaseDeadline>),
+    /// The order for the training processes. It precedes the start or stop order that it belongs
+    /// to.
     Training(Box<TrainingOrder>),
 }
 
 /// The end of a lease, by the machine's boot clock (`CLOCK_BOOTTIME`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Until {
+pub struct LeaseDeadline {
     /// When the processes get SIGTERM.
     pub stop: Millis,
-    /// When what is left gets SIGKILL.
+    /// When the remaining processes get SIGKILL.
     pub kill: Millis,
 }
 
@@ -53,26 +50,23 @@ pub struct Until {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Report {
-    /// How far the replica is.
+    /// The replica's lifecycle stage.
     Stage(Stage),
     /// Whether its readiness probes succeed.
     Serving(bool),
     /// The progress that its program reports.
     Progress(Progress),
-    /// What its program measures, all of it.
+    /// All metrics of the program.
     Metrics(Vec<Metric>),
-    /// What it returns as a step of a pipeline. Sent before it has exited.
+    /// The outputs of a pipeline step. Sent before the exit is reported.
     Outputs(StepOutputs),
-    /// How its training stands.
+    /// The training status.
     Training(Box<TrainingReport>),
-    /// Something for the job's events.
-    Notice {
-        /// The sentence.
-        text: String,
-    },
+    /// A message for the job's events.
+    Notice { text: String },
 }
 
-/// How far a replica is.
+/// The lifecycle stage of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -99,7 +93,7 @@ pub enum Stage {
 /// # Panics
 /// Never: messages contain nothing that JSON cannot represent.
 pub fn line<T: Serialize>(body: &T) -> Vec<u8> {
-    let line = Line { v: VERSION, body };
+    let line = Line { v: PROTOCOL_VERSION, body };
     let mut bytes =
         serde_json::to_vec(&line).expect("messages contain nothing that JSON cannot represent");
     bytes.push(b'\n');
@@ -134,7 +128,7 @@ mod tests {
         });
         assert_eq!(read::<Order>(&line(&start)), Some(start));
 
-        let lease = Order::Lease(Some(Until { stop: Millis(7), kill: Millis(9) }));
+        let lease = Order::Lease(Some(LeaseDeadline { stop: Millis(7), kill: Millis(9) }));
         assert_eq!(line(&lease), b"{\"v\":1,\"lease\":{\"stop\":7,\"kill\":9}}\n");
         assert_eq!(read::<Order>(&line(&lease)), Some(lease));
         assert_eq!(read::<Order>(&line(&Order::Lease(None))), Some(Order::Lease(None)));

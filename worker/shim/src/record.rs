@@ -25,50 +25,48 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_agent_core::launch::{NodeFacts, Reports, Toolbox};
+use muster_agent_core::launch::{NodeFacts, ProgressEndpoint, Toolbox};
 use muster_environments::Users;
 use muster_model::{Exit, LaunchSpec, Metric, StepOutputs};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::cgroup::Groups;
 
-/// Everything that a shim needs to know.
-pub const LAUNCH: &str = "launch.json";
+/// The [`Launch`] record.
+pub const LAUNCH_FILE: &str = "launch.json";
 /// The shim's control socket.
-pub const SOCKET: &str = "control.sock";
+pub const CONTROL_SOCKET: &str = "control.sock";
 /// The socket through which programs are run in the replica.
 pub const EXEC_SOCKET: &str = "exec.sock";
 /// The folder with the Python module and its socket.
-pub const TRAINING: &str = "training";
-/// That socket.
+pub const TRAINING_DIR: &str = "training";
+/// The name of the socket in [`TRAINING_DIR`].
 pub const TRAINING_SOCKET: &str = "socket";
-/// The shim's process.
-pub const SHIM: &str = "shim.json";
-/// How the replica ended.
-pub const EXIT: &str = "exit.json";
+/// The [`ShimProcess`] record.
+pub const SHIM_FILE: &str = "shim.json";
+/// The [`ExitRecord`].
+pub const EXIT_FILE: &str = "exit.json";
 /// The shim's errors.
 pub const SHIM_LOG: &str = "shim.log";
-pub(crate) const CONTAINERS: &str = "containers";
-/// What containers install beside their environments.
-pub const LAYERS: &str = "layers";
-pub(crate) const VOLUMES: &str = "volumes";
-pub(crate) const WORK: &str = "work";
-pub(crate) const FILES: &str = "files";
-pub(crate) const HOSTS: &str = "hosts";
-pub(crate) const REPORTS: &str = "reports";
-pub(crate) const MOUNTS: &str = "mounts";
+pub(crate) const CONTAINERS_DIR: &str = "containers";
+/// The packages that containers install on top of their environments.
+pub const LAYERS_DIR: &str = "layers";
+pub(crate) const VOLUMES_DIR: &str = "volumes";
+pub(crate) const WORK_DIR: &str = "work";
+pub(crate) const FILES_DIR: &str = "files";
+pub(crate) const HOSTS_FILE: &str = "hosts";
+pub(crate) const REPORTS_DIR: &str = "reports";
+pub(crate) const MOUNTS_DIR: &str = "mounts";
 
 /// Everything that a shim needs to know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
-    /// The replica.
     pub spec: LaunchSpec,
     /// Where its program can report its progress; known to the shim only.
     #[serde(skip)]
-    pub reports: Option<Reports>,
-    /// A variable in the environment of its processes, by which they are found.
+    pub reports: Option<ProgressEndpoint>,
+    /// The value of the marker variable, which identifies the replica's processes.
     pub marker: String,
-    /// The node.
     pub node: NodeFacts,
     /// One for each init container, then one for each container.
     pub containers: Vec<ContainerPlan>,
@@ -77,10 +75,9 @@ pub struct Launch {
     pub environments: Vec<Users>,
     /// The control groups, with one group for each of `containers`.
     pub groups: Groups,
-    /// The card of each GPU of the node, if those of other jobs are to be out of reach.
+    /// The card of each GPU of the node, if the GPUs of other jobs are to be hidden.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cards: BTreeMap<u32, Card>,
-    /// Where the output goes.
     pub log: LogPlan,
     /// The directory with the directories of PersistentVolumeClaims.
     #[serde(default)]
@@ -90,18 +87,18 @@ pub struct Launch {
 /// A card with one GPU, or with slices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Card {
-    /// Its place in the order of bus ids.
+    /// Its position when the cards are sorted by bus id.
     pub index: u32,
     /// The number of its device file.
     pub minor: u32,
 }
 
-/// What the agent has decided for one container.
+/// The agent's plan for one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerPlan {
-    /// The environment that its image stands for.
+    /// The environment that the container's image maps to.
     pub toolbox: Toolbox,
-    /// A description of that, for messages.
+    /// A description of that environment, for messages.
     pub described: String,
     /// The indices of its GPUs.
     pub gpus: Vec<u32>,
@@ -118,26 +115,24 @@ pub struct ContainerPlan {
 pub struct ImagePlan {
     /// The folders of its layers, the lowest first.
     pub layers: Vec<PathBuf>,
-    /// The file whose lock keeps them.
+    /// The lock file that keeps the layers from being pruned.
     pub lock: PathBuf,
-    /// Its entry point.
     pub entry_point: Vec<String>,
     /// The entry point's arguments, or the command.
     pub command: Vec<String>,
-    /// Where its program starts.
     pub working_dir: String,
     /// `user` or `uid`, with or without `:group`; empty for root.
     pub user: String,
-    /// What stops its programs, such as `SIGINT`, if that is not SIGTERM.
+    /// The image's stop signal, such as `SIGINT`, if it is not SIGTERM.
     #[serde(default)]
     pub stop_signal: Option<String>,
-    /// Directories that it wants to have.
+    /// The volume directories that the image declares.
     #[serde(default)]
     pub volumes: Vec<String>,
     /// The directory that the job was submitted from, if containers shall see it.
     #[serde(default)]
     pub submit_dir: Option<PathBuf>,
-    /// Variables in place of the machine's; known to the shim only.
+    /// Variables that override the host's. Set by the shim only.
     #[serde(skip)]
     pub variables: Vec<(String, String)>,
 }
@@ -151,10 +146,9 @@ pub struct EnginePlan {
     pub image: String,
 }
 
-/// Where the output goes.
+/// The configuration of the replica's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPlan {
-    /// The file.
     pub file: PathBuf,
     /// The size at which the file is rotated, in bytes.
     pub limit: u64,
@@ -163,21 +157,18 @@ pub struct LogPlan {
 /// The shim's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShimProcess {
-    /// Its pid.
     pub pid: i32,
-    /// When it was started, in clock ticks since the machine was.
+    /// The start time in clock ticks since boot.
     pub started: u64,
 }
 
 /// How the replica ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
-    /// Its exit status.
     pub exit: Exit,
-    /// What its program has measured.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<Metric>,
-    /// What it has returned as a step of a pipeline.
+    /// The outputs of a pipeline step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outputs: Option<StepOutputs>,
 }
@@ -202,12 +193,16 @@ impl Launch {
 /// # Errors
 /// When it cannot be written.
 pub fn write<T: Serialize>(directory: &Path, name: &str, value: &T) -> io::Result<()> {
-    let aside = directory.join(format!(".{name}.new"));
-    let mut file =
-        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+    let temporary = directory.join(format!(".{name}.new"));
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?;
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
     file.write_all(&bytes)?;
-    fs::rename(&aside, directory.join(name))
+    fs::rename(&temporary, directory.join(name))
 }
 
 /// Reads a file; `Ok(None)` if it does not exist.

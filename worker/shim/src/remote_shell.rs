@@ -14,12 +14,12 @@ use crate::monitor::Bind;
 /// The variable with the path of the agent's socket for ranks.
 pub const AGENT_SOCKET: &str = "MUSTER_AGENT_SOCKET";
 /// The variable with the path of the program that has `muster rsh`.
-pub const BINARY: &str = "MUSTER_BINARY";
+pub const BINARY_VARIABLE: &str = "MUSTER_BINARY";
 
 /// Where it is mounted in a container.
-const FOLDER: &str = "/.muster";
+const MOUNT_DIR: &str = "/.muster";
 
-/// What a container needs for it: mounts, and variables in place of the machine's.
+/// The mounts and environment overrides that a container needs for `muster rsh`.
 #[derive(Debug, Default)]
 pub(super) struct RemoteShell {
     pub(super) binds: Vec<Bind>,
@@ -30,37 +30,37 @@ impl RemoteShell {
     /// `variables` are those by which ranks find the agent; `directory` is the replica's.
     pub(super) fn prepare(variables: &[(String, String)], directory: &Path) -> io::Result<Self> {
         let value = |name: &str| {
-            let found = variables.iter().find(|(known, _)| known == name);
+            let found = variables.iter().find(|(key, _)| key == name);
             found.map(|(_, value)| Path::new(value))
         };
-        let (Some(socket), Some(program)) = (value(AGENT_SOCKET), value(BINARY)) else {
+        let (Some(socket), Some(program)) = (value(AGENT_SOCKET), value(BINARY_VARIABLE)) else {
             return Ok(Self::default());
         };
         let folder = socket.parent().unwrap_or(socket);
-        let mut binds = vec![bind(folder, folder), bind(program, &inside("program"))];
+        let mut binds = vec![bind(folder, folder), bind(program, &container_path("program"))];
         let libraries = libraries(&fs::read_to_string("/proc/self/maps")?, program)?;
         let loader = libraries.iter().find(|(name, _)| name.starts_with("ld"));
-        let called = match loader {
+        let executable = match loader {
             // The program is linked statically.
             None => "program",
             Some((loader, _)) => {
                 let script = directory.join("muster.sh");
                 let text = format!(
-                    "#!/bin/sh\nexec {FOLDER}/{loader} --library-path {FOLDER} {FOLDER}/program \"$@\"\n"
+                    "#!/bin/sh\nexec {MOUNT_DIR}/{loader} --library-path {MOUNT_DIR} {MOUNT_DIR}/program \"$@\"\n"
                 );
                 fs::write(&script, text)?;
                 fs::set_permissions(&script, Permissions::from_mode(0o555))?;
-                binds.push(bind(&script, &inside("muster")));
+                binds.push(bind(&script, &container_path("muster")));
                 "muster"
             }
         };
-        binds.extend(libraries.iter().map(|(name, path)| bind(path, &inside(name))));
-        Ok(Self { binds, variables: vec![(BINARY, format!("{FOLDER}/{called}"))] })
+        binds.extend(libraries.iter().map(|(name, path)| bind(path, &container_path(name))));
+        Ok(Self { binds, variables: vec![(BINARY_VARIABLE, format!("{MOUNT_DIR}/{executable}"))] })
     }
 }
 
-fn inside(name: &str) -> PathBuf {
-    Path::new(FOLDER).join(name)
+fn container_path(name: &str) -> PathBuf {
+    Path::new(MOUNT_DIR).join(name)
 }
 
 fn bind(source: &Path, target: &Path) -> Bind {
@@ -70,9 +70,9 @@ fn bind(source: &Path, target: &Path) -> Bind {
 
 /// The libraries in the memory map of a process of this program, each with the name by which the loader looks for it.
 fn libraries(maps: &str, program: &Path) -> io::Result<Vec<(String, PathBuf)>> {
-    let code = maps
-        .lines()
-        .filter(|line| line.split_whitespace().nth(1).is_some_and(|rights| rights.contains('x')));
+    let code = maps.lines().filter(|line| {
+        line.split_whitespace().nth(1).is_some_and(|permissions| permissions.contains('x'))
+    });
     let paths = code.filter_map(|line| line.find('/').map(|at| Path::new(&line[at..])));
     let paths: BTreeSet<&Path> =
         paths.filter(|path| *path != program && path.to_string_lossy().contains(".so")).collect();
@@ -82,15 +82,17 @@ fn libraries(maps: &str, program: &Path) -> io::Result<Vec<(String, PathBuf)>> {
 /// Older C libraries are files such as `libc-2.31.so`; the loader uses the name of a link beside it.
 fn name(path: &Path) -> io::Result<String> {
     let text = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let own = text(path);
-    let Some(folder) = path.parent().filter(|_| own.ends_with(".so")) else { return Ok(own) };
+    let file_name = text(path);
+    let Some(folder) = path.parent().filter(|_| file_name.ends_with(".so")) else {
+        return Ok(file_name);
+    };
     for entry in fs::read_dir(folder)? {
         let link = entry?.path();
         if fs::read_link(&link).is_ok_and(|to| to.file_name() == path.file_name()) {
             return Ok(text(&link));
         }
     }
-    Ok(own)
+    Ok(file_name)
 }
 
 #[cfg(test)]
@@ -105,8 +107,8 @@ mod tests {
             fs::write(path(name), "").expect("room");
         }
         std::os::unix::fs::symlink("libc-2.31.so", path("libc.so.6")).expect("room");
-        let line = |rights: &str, name: &str| {
-            format!("7f00-7f10 {rights} 00000000 08:01 1        {}\n", path(name).display())
+        let line = |permissions: &str, name: &str| {
+            format!("7f00-7f10 {permissions} 00000000 08:01 1        {}\n", path(name).display())
         };
         let maps = [
             line("r-xp", "muster"),

@@ -19,10 +19,10 @@ use crate::log_file::LogFile;
 use crate::machine::processes;
 use crate::network::Network;
 use crate::output::Output;
-use crate::record::{self, LAUNCH, Launch, SHIM, ShimProcess, WORK};
+use crate::record::{self, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess, WORK_DIR};
 use crate::signals::Signals;
 use crate::spawn;
-use crate::supervisor::{Parts, Supervisor};
+use crate::supervisor::{Supervisor, SupervisorParts};
 
 /// Runs the shim of the replica whose directory is `directory`; its listening socket is standard input.
 ///
@@ -55,17 +55,18 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     set_child_subreaper(Some(getpid()))?;
     raise_open_files();
     reset_oom_score();
-    // So that the shim keeps no file system from being unmounted.
+    // Do not keep any file system busy.
     chdir("/")?;
 
-    let launch: Launch = record::read(directory, LAUNCH)?
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{LAUNCH} is not there")))?;
+    let launch: Launch = record::read(directory, LAUNCH_FILE)?.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::NotFound, format!("{LAUNCH_FILE} does not exist"))
+    })?;
     let pid = getpid().as_raw_pid();
     let started = processes::start_ticks(pid).unwrap_or_default();
-    record::write(directory, SHIM, &ShimProcess { pid, started })?;
-    fs::create_dir_all(directory.join(WORK))?;
+    record::write(directory, SHIM_FILE, &ShimProcess { pid, started })?;
+    fs::create_dir_all(directory.join(WORK_DIR))?;
     let log = LogFile::open(&launch.log.file, launch.log.limit)?;
-    Supervisor::new(Parts {
+    Supervisor::new(SupervisorParts {
         directory: directory.to_owned(),
         launch,
         control: Control::new(UnixListener::from(listener))?,
@@ -89,11 +90,12 @@ fn raise_open_files() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
-/// The kernel may be told to spare the agent when memory runs out. Replicas must not inherit that.
+/// Resets an inherited OOM score. The agent may be protected from the OOM killer, but replicas must
+/// not be.
 fn reset_oom_score() {
-    const FILE: &str = "/proc/self/oom_score_adj";
-    let protected = fs::read_to_string(FILE).is_ok_and(|text| text.starts_with('-'));
+    const OOM_SCORE_FILE: &str = "/proc/self/oom_score_adj";
+    let protected = fs::read_to_string(OOM_SCORE_FILE).is_ok_and(|text| text.starts_with('-'));
     if protected {
-        let _ = fs::write(FILE, "0");
+        let _ = fs::write(OOM_SCORE_FILE, "0");
     }
 }

@@ -1,5 +1,5 @@
-//! The signals that the shim receives, by a descriptor for its main loop. They stay blocked, so that none interrupts it; a
-//! started process gets an empty mask and default actions.
+//! Delivers signals to the shim's main loop through a signalfd. They stay blocked, so that none
+//! interrupts the shim. Child processes get an empty mask and default actions.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -8,12 +8,12 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process;
 
-/// What a signal means.
+/// A signal that the shim acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Received {
     /// A child has ended.
     Child,
-    /// The shim is to end, for example because the machine shuts down.
+    /// The shim must terminate, for example because the host shuts down.
     Terminate,
 }
 
@@ -54,8 +54,8 @@ impl Signals {
     }
 }
 
-/// A signal by its name, with `SIG` or without, or by its number.
-pub(super) fn named(text: &str) -> Option<process::Signal> {
+/// Parses a signal number or name, with or without the `SIG` prefix.
+pub(super) fn parse_signal(text: &str) -> Option<process::Signal> {
     let plain = text.strip_prefix("SIG").unwrap_or(text);
     let by_name = || Some(format!("SIG{plain}").parse::<Signal>().ok()? as i32);
     process::Signal::from_named_raw(plain.parse().ok().or_else(by_name)?)
@@ -68,10 +68,10 @@ mod tests {
     #[test]
     fn signals_have_names_and_numbers() {
         for text in ["SIGINT", "INT", "2"] {
-            assert_eq!(named(text), Some(process::Signal::INT), "{text}");
+            assert_eq!(parse_signal(text), Some(process::Signal::INT), "{text}");
         }
         for text in ["", "SIG", "0", "nothing", "SIGRTMIN+3"] {
-            assert_eq!(named(text), None, "{text}");
+            assert_eq!(parse_signal(text), None, "{text}");
         }
     }
 }

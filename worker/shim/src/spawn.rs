@@ -10,7 +10,7 @@
     reason = "fork and exec; the child only makes system calls on prepared memory, see the SAFETY comments"
 )]
 
-mod process_ids;
+mod pid_namespace;
 
 use std::ffi::CString;
 use std::fs::File;
@@ -26,10 +26,10 @@ use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::image::User;
 use crate::machine::cgroup::Join;
-pub(super) use process_ids::ProcessIds;
+pub(super) use pid_namespace::PidNamespace;
 
-/// What to start.
-pub(super) struct Start<'a> {
+/// The description of a process to start.
+pub(super) struct SpawnOptions<'a> {
     /// The file to execute, by its path in the namespace.
     pub(super) program: &'a Path,
     /// The arguments, beginning with the name of the program.
@@ -38,12 +38,12 @@ pub(super) struct Start<'a> {
     pub(super) environment: &'a [(String, String)],
     /// The working directory, by its path in the namespace.
     pub(super) directory: &'a str,
-    /// Who runs it, if that is not the shim's user.
+    /// The user to run as, if not the shim's.
     pub(super) user: Option<&'a User>,
     /// The mount namespace, if it is not the shim's.
     pub(super) namespace: Option<BorrowedFd<'a>>,
     /// The PID namespace, if it is not the shim's.
-    pub(super) processes: Option<&'a ProcessIds>,
+    pub(super) pid_namespace: Option<&'a PidNamespace>,
     /// The control groups.
     pub(super) join: &'a Join,
     /// Its standard input.
@@ -72,10 +72,10 @@ pub(super) struct Started {
     pub(super) stderr: OwnedFd,
 }
 
-/// Where a start failed.
+/// The step at which a start failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Making the process or a pipe.
+    /// Creating the process or a pipe.
     Fork,
     /// Joining the control groups.
     Join,
@@ -94,91 +94,96 @@ impl Step {
         [Self::Fork, Self::Join, Self::Namespace, Self::Directory, Self::User, Self::Execute];
 }
 
-type Failed = (Step, io::Error);
+type SpawnError = (Step, io::Error);
 
 /// Starts a process.
 ///
 /// Call it on the shim's main thread: the child dies with the thread that forked it.
-pub(super) fn spawn(start: &Start<'_>) -> Result<Started, Failed> {
+pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
     let fork = |error| (Step::Fork, error);
-    let program = Exec::new(start).map_err(|error| (Step::Execute, error))?;
+    let program = Exec::new(options).map_err(|error| (Step::Execute, error))?;
     let join = |error| (Step::Join, error);
     let files: Result<Vec<File>, _> =
-        start.join.files.iter().map(|file| File::options().write(true).open(file)).collect();
+        options.join.files.iter().map(|file| File::options().write(true).open(file)).collect();
     let files = files.map_err(join)?;
-    let group = start.join.unified.as_deref().map(File::open).transpose().map_err(join)?;
-    let nothing = File::open("/dev/null").map_err(fork)?;
-    let (stdin, stdin_write) = match start.input {
+    let group = options.join.unified.as_deref().map(File::open).transpose().map_err(join)?;
+    let dev_null = File::open("/dev/null").map_err(fork)?;
+    let (stdin, stdin_write) = match options.input {
         Input::Pipe => io::pipe().map(|(read, write)| (Some(read), Some(write))).map_err(fork)?,
         Input::Nothing | Input::Terminal(_) => (None, None),
     };
     let (stdout, stdout_write) = io::pipe().map_err(fork)?;
     let (stderr, stderr_write) = io::pipe().map_err(fork)?;
-    if let Some(user) = start.user {
-        // Programs open their standard output by its name, too.
+    if let Some(user) = options.user {
+        // Programs may reopen their output as `/dev/stdout`, which needs ownership.
         for pipe in [&stdout_write, &stderr_write] {
             let _ = fchown(pipe, Some(user.uid), Some(user.gid));
         }
-        if let Input::Terminal(terminal) = start.input {
+        if let Input::Terminal(terminal) = options.input {
             let _ = fchown(terminal, Some(user.uid), None);
         }
     }
-    let (failed, failed_write) = io::pipe().map_err(fork)?;
+    let (error_pipe, error_pipe_write) = io::pipe().map_err(fork)?;
     let mut child = Child {
-        parent: if start.processes.is_some() { 0 } else { rustix::process::getpid().as_raw_pid() },
-        standard: match start.input {
+        parent: if options.pid_namespace.is_some() {
+            0
+        } else {
+            rustix::process::getpid().as_raw_pid()
+        },
+        stdio: match options.input {
             Input::Terminal(terminal) => [terminal.as_raw_fd(); 3],
             Input::Nothing | Input::Pipe => [
-                stdin.as_ref().map_or(nothing.as_raw_fd(), |stdin| stdin.as_raw_fd()),
+                stdin.as_ref().map_or(dev_null.as_raw_fd(), |stdin| stdin.as_raw_fd()),
                 stdout_write.as_raw_fd(),
                 stderr_write.as_raw_fd(),
             ],
         },
-        has_terminal: matches!(start.input, Input::Terminal(_)),
+        has_terminal: matches!(options.input, Input::Terminal(_)),
         join: files.iter().map(|file| file.as_raw_fd()).collect(),
-        namespace: start.namespace.map(|fd| fd.as_raw_fd()),
-        user: start.user.cloned(),
-        failed: failed_write.as_raw_fd(),
+        namespace: options.namespace.map(|fd| fd.as_raw_fd()),
+        user: options.user.cloned(),
+        error_pipe: error_pipe_write.as_raw_fd(),
         program,
     };
-    let inside = start.processes.map(ProcessIds::enter).transpose();
-    let inside = inside.map_err(|error| (Step::Namespace, error))?;
+    let guard = options.pid_namespace.map(PidNamespace::enter).transpose();
+    let guard = guard.map_err(|error| (Step::Namespace, error))?;
     let mut forked = child.fork(group.as_ref());
     let cannot_make_in_group = |error: &io::Error| {
         let errno = error.raw_os_error().unwrap_or_default();
         [libc::ENOSYS, libc::EINVAL, libc::E2BIG, libc::EPERM].contains(&errno)
     };
-    let late;
-    if let (Some(unified), Err(error)) = (&start.join.unified, &forked)
+    let procs_file;
+    if let (Some(unified), Err(error)) = (&options.join.unified, &forked)
         && cannot_make_in_group(error)
     {
         // Before Linux 5.7, or in a sandbox that forbids the call, the child joins the group itself, as with v1.
-        late = File::options().write(true).open(unified.join("cgroup.procs")).map_err(join)?;
-        child.join.push(late.as_raw_fd());
+        procs_file =
+            File::options().write(true).open(unified.join("cgroup.procs")).map_err(join)?;
+        child.join.push(procs_file.as_raw_fd());
         forked = child.fork(None);
     }
-    drop((inside, stdin, stdout_write, stderr_write, failed_write));
+    drop((guard, stdin, stdout_write, stderr_write, error_pipe_write));
     let pid = forked.map_err(fork)?;
     let pid = Pid::from_raw(pid).expect("a child has a positive pid");
-    match read_failure(failed) {
+    match read_failure(error_pipe) {
         None => Ok(Started {
             pid,
             stdin: stdin_write.map(OwnedFd::from),
             stdout: stdout.into(),
             stderr: stderr.into(),
         }),
-        Some(failed) => {
+        Some(failure) => {
             // It is about to exit.
             let _ = waitpid(Some(pid), WaitOptions::empty());
-            Err(failed)
+            Err(failure)
         }
     }
 }
 
-/// The failure that a child has reported; `None` if it has executed its program, which closes the pipe.
-fn read_failure(mut failed: PipeReader) -> Option<Failed> {
+/// Reads the child's failure report. Returns `None` if the exec succeeded, which closes the pipe.
+fn read_failure(mut error_pipe: PipeReader) -> Option<SpawnError> {
     let mut report = [0; 5];
-    failed.read_exact(&mut report).ok()?;
+    error_pipe.read_exact(&mut report).ok()?;
     let [step, errno @ ..] = report;
     let step = Step::ALL.get(usize::from(step)).copied().unwrap_or(Step::Fork);
     Some((step, io::Error::from_raw_os_error(i32::from_ne_bytes(errno))))
@@ -243,34 +248,34 @@ struct Exec {
 /// C strings, and a null-terminated array of pointers to them.
 struct Strings {
     pointers: Vec<*const c_char>,
-    /// What the pointers point to.
+    /// Owns the strings that `pointers` refers to.
     _owned: Vec<CString>,
 }
 
 impl Strings {
     fn new(owned: Vec<CString>) -> Self {
-        let pointers = owned.iter().map(|one| one.as_ptr()).chain([ptr::null()]).collect();
+        let pointers = owned.iter().map(|string| string.as_ptr()).chain([ptr::null()]).collect();
         Self { pointers, _owned: owned }
     }
 }
 
-const SHELL: &std::ffi::CStr = c"/bin/sh";
+const SHELL_PATH: &std::ffi::CStr = c"/bin/sh";
 
 impl Exec {
-    fn new(start: &Start<'_>) -> io::Result<Self> {
-        let program = CString::new(start.program.as_os_str().as_bytes())?;
+    fn new(options: &SpawnOptions<'_>) -> io::Result<Self> {
+        let program = CString::new(options.program.as_os_str().as_bytes())?;
         let mut arguments = Vec::new();
-        for word in start.argv {
+        for word in options.argv {
             arguments.push(CString::new(word.as_str())?);
         }
         let mut environment = Vec::new();
-        for (name, value) in start.environment {
+        for (name, value) in options.environment {
             environment.push(CString::new(format!("{name}={value}"))?);
         }
-        let for_shell = [SHELL.to_owned(), program.clone()];
+        let for_shell = [SHELL_PATH.to_owned(), program.clone()];
         let rest = arguments.iter().skip(1).cloned();
         Ok(Self {
-            directory: CString::new(start.directory)?,
+            directory: CString::new(options.directory)?,
             shell_arguments: Strings::new(for_shell.into_iter().chain(rest).collect()),
             arguments: Strings::new(arguments),
             environment: Strings::new(environment),
@@ -279,9 +284,9 @@ impl Exec {
     }
 }
 
-/// What root may do in a container: Docker's default capabilities, and to lock memory, which InfiniBand needs. Bits by the numbers
-/// of `linux/capability.h`.
-const RIGHTS: u64 = 1 << 0 // CHOWN
+/// The capabilities of root in a container: Docker's defaults plus `IPC_LOCK`, which InfiniBand
+/// needs. The bit numbers are from `linux/capability.h`.
+const CONTAINER_CAPABILITIES: u64 = 1 << 0 // CHOWN
     | 1 << 1 // DAC_OVERRIDE
     | 1 << 3 // FOWNER
     | 1 << 4 // FSETID
@@ -297,18 +302,19 @@ const RIGHTS: u64 = 1 << 0 // CHOWN
     | 1 << 29 // AUDIT_WRITE
     | 1 << 31; // SETFCAP
 
-/// What the child needs between fork and exec, when it must not allocate memory.
+/// The data that the child needs between fork and exec, where it must not allocate.
 struct Child {
     /// The shim's pid, as the child sees it: 0 from another PID namespace.
     parent: i32,
-    /// What becomes its standard input, output and error. All are above 2, because the shim's own are open.
-    standard: [RawFd; 3],
+    /// The descriptors for standard input, output and error. All are above 2, because the shim's
+    /// own are open.
+    stdio: [RawFd; 3],
     /// Whether that is a terminal.
     has_terminal: bool,
     join: Vec<RawFd>,
     namespace: Option<RawFd>,
     user: Option<User>,
-    failed: RawFd,
+    error_pipe: RawFd,
     program: Exec,
 }
 
@@ -333,7 +339,7 @@ impl Child {
         unsafe {
             let errno = (*libc::__errno_location()).to_ne_bytes();
             let report = [step as u8, errno[0], errno[1], errno[2], errno[3]];
-            libc::write(self.failed, report.as_ptr().cast(), report.len());
+            libc::write(self.error_pipe, report.as_ptr().cast(), report.len());
             libc::_exit(127)
         }
     }
@@ -343,7 +349,7 @@ impl Child {
         unsafe { libc::setsid() };
         self.die_with_parent()?;
         default_signals();
-        for (target, source) in (0..).zip(self.standard) {
+        for (target, source) in (0..).zip(self.stdio) {
             // SAFETY: both are descriptors of this process; the copy survives the exec.
             check(Step::Fork, unsafe { libc::dup2(source, target) } >= 0)?;
         }
@@ -370,11 +376,12 @@ impl Child {
 
     fn become_user(&self, user: &User) -> Result<(), Step> {
         let (uid, gid) = (user.uid, user.gid);
-        for right in (0..64).filter(|right| RIGHTS >> right & 1 == 0) {
+        for capability in (0..64).filter(|capability| CONTAINER_CAPABILITIES >> capability & 1 == 0)
+        {
             // SAFETY: prctl(2) with this option takes a number. It fails harmlessly for rights that the kernel does not know.
-            unsafe { libc::prctl(libc::PR_CAPBSET_DROP, right, 0, 0, 0) };
+            unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
         }
-        // SAFETY: the calls take numbers and a list that `self` owns. The C library's own would ask its other threads.
+        // SAFETY: the calls take numbers and a list that `self` owns. The libc wrappers would signal other threads.
         let done = unsafe {
             libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) == 0
                 && libc::syscall(libc::SYS_setresgid, gid, gid, gid) == 0
@@ -384,7 +391,7 @@ impl Child {
         // SAFETY: prctl(2) with this option takes a number.
         let done = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
         check(Step::User, done == 0)?;
-        // The kernel forgets it when the user changes.
+        // The kernel clears the parent-death signal when the user changes.
         self.die_with_parent()
     }
 
@@ -397,7 +404,7 @@ impl Child {
             libc::execve(self.program.program.as_ptr(), arguments, environment);
             if *libc::__errno_location() == libc::ENOEXEC {
                 let arguments = self.program.shell_arguments.pointers.as_ptr();
-                libc::execve(SHELL.as_ptr(), arguments, environment);
+                libc::execve(SHELL_PATH.as_ptr(), arguments, environment);
             }
         }
         Step::Execute
@@ -413,8 +420,8 @@ impl Child {
     }
 }
 
-fn check(step: Step, good: bool) -> Result<(), Step> {
-    if good { Ok(()) } else { Err(step) }
+fn check(step: Step, succeeded: bool) -> Result<(), Step> {
+    if succeeded { Ok(()) } else { Err(step) }
 }
 
 /// A rank must not inherit ignored signals from an agent that was started with `nohup` or in the background of a shell, nor
@@ -427,11 +434,11 @@ fn default_signals() {
             unsafe { libc::signal(signal, libc::SIG_DFL) };
         }
     }
-    let mut none = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
+    let mut empty_mask = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
     // SAFETY: sigemptyset(3) writes the whole set before it is read, and sigprocmask(2) only reads it.
     unsafe {
-        libc::sigemptyset(none.as_mut_ptr());
-        libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut());
+        libc::sigemptyset(empty_mask.as_mut_ptr());
+        libc::sigprocmask(libc::SIG_SETMASK, empty_mask.as_ptr(), ptr::null_mut());
     }
 }
 

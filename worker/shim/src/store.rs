@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use muster_rendezvous::{Error, Options, Reservation, Server, ServerHandle};
 use rustix::event::{EventfdFlags, eventfd};
 
-/// The most notices between two reads; more are dropped.
+/// How many notices are queued between two reads. Further notices are dropped.
 const MAX_NOTICES: usize = 16;
 
-/// After this time without a connection, the job's owner hears of it.
-const SILENCE: Duration = Duration::from_secs(60);
+/// If no rank connects within this time, the job's owner gets a notice.
+const NO_CONNECTION_WARNING_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Store {
@@ -25,8 +25,8 @@ pub(super) struct Store {
     ready: Arc<OwnedFd>,
     notices: Receiver<String>,
     sender: SyncSender<String>,
-    /// When to look whether anybody has connected.
-    look: Option<Instant>,
+    /// When to check whether any rank has connected.
+    check_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Store {
             ready: Arc::new(ready),
             notices,
             sender,
-            look: None,
+            check_at: None,
         })
     }
 
@@ -75,21 +75,22 @@ impl Store {
                     ..Options::default()
                 };
                 self.state = State::Serving(Server::start(reservation, options)?);
-                self.look = (world_size > 1).then(|| Instant::now() + SILENCE);
+                self.check_at =
+                    (world_size > 1).then(|| Instant::now() + NO_CONNECTION_WARNING_DELAY);
             }
             other => self.state = other,
         }
         Ok(())
     }
 
-    /// Becomes readable when there is a notice.
+    /// Returns a descriptor that is readable while notices are queued.
     pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
         (*self.ready).as_fd()
     }
 
-    /// When there may be a notice although nothing is readable.
+    /// Returns when [`Self::take_notices`] must be called even if the descriptor is not readable.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.look
+        self.check_at
     }
 
     /// Takes the notices for the job's events.
@@ -97,14 +98,14 @@ impl Store {
         let mut count = [0; 8];
         let _: Result<usize, _> = rustix::io::read(&*self.ready, &mut count);
         let mut notices: Vec<String> = self.notices.try_iter().collect();
-        if self.look.take_if(|at| now >= *at).is_some()
+        if self.check_at.take_if(|at| now >= *at).is_some()
             && let State::Serving(server) = &self.state
             && server.stats().accepted == 0
         {
             notices.push(format!(
                 "no rank has connected to the rendezvous store (MASTER_ADDR and MASTER_PORT) for {} s; ranks that are to \
                  train together call torch.distributed.init_process_group()",
-                SILENCE.as_secs()
+                NO_CONNECTION_WARNING_DELAY.as_secs()
             ));
         }
         notices
@@ -118,8 +119,7 @@ impl Store {
     }
 }
 
-/// An error of the store as an I/O error.
-pub(super) fn plain(error: Error) -> io::Error {
+pub(super) fn to_io_error(error: Error) -> io::Error {
     io::Error::other(error)
 }
 
@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn a_gang_whose_ranks_do_not_meet_is_told_once() {
-        let later = Instant::now() + 2 * SILENCE;
-        for (world_size, connects, told) in [(2, false, 1), (2, true, 0), (1, false, 0)] {
+        let later = Instant::now() + 2 * NO_CONNECTION_WARNING_DELAY;
+        for (world_size, connects, expected) in [(2, false, 1), (2, true, 0), (1, false, 0)] {
             let mut store = Store::reserve("127.0.0.1").unwrap();
             store.start(world_size).unwrap();
             assert!(store.take_notices(Instant::now()).is_empty());
@@ -144,7 +144,7 @@ mod tests {
                 }
                 connection
             });
-            assert_eq!(store.take_notices(later).len(), told);
+            assert_eq!(store.take_notices(later).len(), expected);
             assert!(store.take_notices(later).is_empty());
             store.close();
         }

@@ -14,15 +14,15 @@
 //! The replica's exit status is that of the main container: of its first process that fails, or success when all of them
 //! have succeeded. What happens later, to sidecars or by SIGKILL, does not change it.
 
-mod begin;
+mod checkpoint;
 mod containers;
-mod early;
-mod end;
-mod measuring;
+mod early_signal;
+mod exec;
+mod metrics;
 mod probing;
-mod run_in;
-mod saving;
-mod surviving;
+mod start;
+mod stop;
+mod survival;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -42,7 +42,7 @@ use crate::collector::Collector;
 use crate::control::Control;
 use crate::events::Events;
 use crate::exec::Execs;
-use crate::lease::{Due, Lease};
+use crate::lease::{Lease, LeaseAction};
 use crate::log_error;
 use crate::machine::processes;
 use crate::mounts::Namespaces;
@@ -56,13 +56,13 @@ use crate::signals::{Received, Signals};
 use crate::store::Store;
 use crate::training::Training;
 use containers::Monitor;
-use early::Early;
+use early_signal::EarlySignal;
 use probing::Probing;
 
 /// How often SIGKILL is repeated while processes are left.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a process may take to end after SIGKILL. One that takes longer hangs in the kernel.
+/// How long a process may take to exit after SIGKILL. One that takes longer is stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The replica's phase; see the diagram above.
@@ -78,7 +78,7 @@ enum Phase {
     Killing {
         since: Instant,
         /// When SIGKILL is repeated.
-        again: Instant,
+        next_kill: Instant,
     },
     Exited,
 }
@@ -94,11 +94,11 @@ pub(super) struct Supervisor {
     probing: Probing,
     progress: ProgressThrottle,
     training: Training,
-    /// When the processes get the SIGTERM that was put off for a checkpoint.
+    /// When to send the SIGTERM that was deferred for a checkpoint.
     terminate_at: Option<Instant>,
     metrics: Option<Collector>,
-    /// Where the program sends metrics to, if it does.
-    pushes_to: Option<Ipv4Addr>,
+    /// The address to which the program pushes metrics, if it does.
+    metrics_address: Option<Ipv4Addr>,
     execs: Execs,
     network: &'static dyn Network,
     /// Addresses and ports of the generation, once it is open.
@@ -106,11 +106,11 @@ pub(super) struct Supervisor {
     children: Children,
     /// The monitors of containers, by pid.
     monitors: BTreeMap<i32, Monitor>,
-    /// How many programs were run in containers of an engine; numbers their files.
+    /// The number of exec sessions in engine containers so far. Used to name their task files.
     container_execs: u64,
-    /// Keep the environments of the containers from being pruned.
+    /// Registrations that keep the containers' environments from being pruned.
     environments: Vec<User>,
-    /// Keep their images likewise.
+    /// Locks that keep the containers' images from being pruned.
     images: Vec<File>,
     namespaces: Namespaces,
     free_port: Option<FreePort>,
@@ -118,20 +118,20 @@ pub(super) struct Supervisor {
     phase: Phase,
     /// The replica's exit status, once it is certain.
     exit_status: Option<ExitStatus>,
-    /// Whether an order to stop came before that.
-    stopped_first: bool,
-    /// The signal before the job's time is up.
-    early: Option<Early>,
+    /// Whether a stop order arrived before the exit status was determined.
+    stop_requested: bool,
+    /// The signal to send ahead of the job's time limit.
+    early_signal: Option<EarlySignal>,
     /// When everything gets SIGKILL.
     deadline: Option<Instant>,
-    /// An order to start that came before the replica was ready.
+    /// A start order that arrived before the replica was ready.
     early_start: Option<GenerationContext>,
     /// Whether the shim sent SIGKILL because the grace period was over.
     killed: bool,
 }
 
-/// The parts of a supervisor.
-pub(super) struct Parts {
+/// The arguments of [`Supervisor::new`].
+pub(super) struct SupervisorParts {
     pub(super) directory: PathBuf,
     pub(super) launch: Launch,
     pub(super) control: Control,
@@ -144,7 +144,7 @@ pub(super) struct Parts {
 }
 
 impl Supervisor {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(super) fn new(parts: SupervisorParts) -> Self {
         Self {
             training: Training::new(&parts.launch.spec, &parts.launch.node.address),
             terminate_at: None,
@@ -158,7 +158,7 @@ impl Supervisor {
             probing: Probing::default(),
             progress: ProgressThrottle::default(),
             metrics: None,
-            pushes_to: None,
+            metrics_address: None,
             execs: parts.execs,
             network: parts.network,
             opened: None,
@@ -172,8 +172,8 @@ impl Supervisor {
             store: None,
             phase: Phase::Preparing { started: 0 },
             exit_status: None,
-            stopped_first: false,
-            early: None,
+            stop_requested: false,
+            early_signal: None,
             deadline: None,
             early_start: None,
             killed: false,
@@ -187,7 +187,7 @@ impl Supervisor {
             self.wait()?;
             self.reap();
             for order in self.control.read() {
-                self.order(order);
+                self.handle_order(order);
             }
             let metrics = self.metrics.as_mut().map(|collector| &mut collector.metrics);
             if let Some(notice) = self.output.read(metrics) {
@@ -195,7 +195,7 @@ impl Supervisor {
             }
             self.handle_events();
             self.serve_training();
-            self.measure();
+            self.poll_metrics();
             self.run_probes();
             self.execs.poll();
             self.start_execs();
@@ -218,24 +218,26 @@ impl Supervisor {
             .chain(self.execs.descriptors())
             .collect();
         let now = Instant::now();
-        let again = match &self.phase {
-            Phase::Killing { again, .. } => Some(*again),
+        let next_kill = match &self.phase {
+            Phase::Killing { next_kill, .. } => Some(*next_kill),
             _ => None,
         };
         let (probing, execs) = (self.probing.deadline(), self.execs.deadline());
         let next = [
             self.deadline,
-            self.early.as_ref().map(|early| early.at),
+            self.early_signal.as_ref().map(|signal| signal.at),
             self.children.deadline(),
             self.output.deadline(),
             self.progress.deadline(),
             self.training.deadline(),
             self.termination_due(),
-            self.metrics.as_ref().and_then(|one| one.deadline(self.phase == Phase::Running)),
+            self.metrics
+                .as_ref()
+                .and_then(|collector| collector.deadline(self.phase == Phase::Running)),
             self.store.as_ref().and_then(Store::deadline),
             probing,
             execs,
-            again,
+            next_kill,
         ];
         let timeout = next.into_iter().flatten().min().map(|at| {
             // Rounded up, so that the deadline has passed afterwards.
@@ -260,18 +262,18 @@ impl Supervisor {
         Ok(())
     }
 
-    /// The replica may run elsewhere soon after its lease has expired.
+    /// Enforces the lease. Soon after it expires, the replica may be started elsewhere.
     fn check_lease(&mut self) -> io::Result<()> {
         match self.lease.due()? {
-            Due::Nothing => {}
-            Due::Terminate(grace) => {
+            LeaseAction::Nothing => {}
+            LeaseAction::Terminate(grace) => {
                 self.control.notice(format!(
                     "{} is stopped: its node is cut off from the coordinator, which may start it elsewhere soon",
                     self.launch.spec.name
                 ));
                 self.stop(grace);
             }
-            Due::Kill => {
+            LeaseAction::Kill => {
                 self.stop(Millis(0));
                 self.killed = true;
                 self.kill();
@@ -287,8 +289,8 @@ impl Supervisor {
             self.killed = true;
             self.kill();
         }
-        if let Phase::Killing { since, again } = self.phase
-            && now >= again
+        if let Phase::Killing { since, next_kill } = self.phase
+            && now >= next_kill
         {
             if now >= since + KILL_TIMEOUT {
                 self.control.notice(format!(
@@ -303,36 +305,36 @@ impl Supervisor {
                 self.monitors.get(&pid).map_or(Some(Signal::KILL), Monitor::kill_signal)
             });
             if !self.monitors.is_empty() {
-                // Even if neither monitor nor engine works.
+                // This works even if both the monitor and the engine are unresponsive.
                 processes::kill_marked(&self.launch.marker);
             }
-            self.phase = Phase::Killing { since, again: now + KILL_INTERVAL };
+            self.phase = Phase::Killing { since, next_kill: now + KILL_INTERVAL };
             self.reap();
         }
     }
 
     fn reap(&mut self) {
         let Reaped { ended, any_ended, mut nothing_left } = self.children.reap();
-        for one in ended {
-            let one = self.container_outcome(one);
-            self.ended(&one);
+        for child in ended {
+            let child = self.container_outcome(child);
+            self.handle_exit(&child);
         }
-        // Removing a container may have begun just now.
+        // The loop above may have started a monitor that removes a container.
         nothing_left &= self.monitors.is_empty();
         match self.phase {
             Phase::Killing { .. } if nothing_left && !self.has_forks() => self.finish(),
-            Phase::Stopping if self.nothing_started() && nothing_left => self.kill(),
-            Phase::Stopping if self.nothing_started() && any_ended => self.end_rest(),
+            Phase::Stopping if self.all_started_exited() && nothing_left => self.kill(),
+            Phase::Stopping if self.all_started_exited() && any_ended => self.terminate_orphans(),
             _ => {}
         }
     }
 
-    /// Whether processes of a warm start are left, which are no descendants of the shim.
+    /// Whether warm-start processes are left. They are not descendants of the shim.
     fn has_forks(&self) -> bool {
         self.launch.spec.role.pod.options().warm_start().is_some() && !self.launch.groups.is_empty()
     }
 
-    fn order(&mut self, order: Order) {
+    fn handle_order(&mut self, order: Order) {
         match order {
             Order::Start(context) => match self.phase {
                 Phase::Ready => self.start(&context),
@@ -344,7 +346,7 @@ impl Supervisor {
                 self.reap();
                 self.save_and_stop(grace);
             }
-            Order::Training(order) => self.training.trainers.ordered(*order),
+            Order::Training(order) => self.training.trainers.apply_order(*order),
             Order::Lease(until) => {
                 if let Err(error) = self.lease.set(until) {
                     // Without its timer the lease would not be enforced.

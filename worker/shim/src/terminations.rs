@@ -1,8 +1,9 @@
-//! Who gets SIGTERM when the replica is to end, and when.
+//! Decides which processes get SIGTERM when the replica terminates, and when.
 //!
-//! Every process gets it once: a program may save its checkpoint then. Its parent is responsible for what it starts later,
-//! until that parent ends. `tee` in `python train.py | tee log` gets it last, because a program that cannot print any more
-//! does not save either.
+//! Each process gets it once, because a program may save a checkpoint on it. A process is
+//! responsible for the children that it starts afterwards, until it exits. `tee` in `python
+//! train.py | tee log` gets it last, because a program whose output pipe is broken would not save
+//! either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,24 +12,26 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use crate::machine::processes::{self, Process};
 
-/// How long a process may take to end after everybody has left its pipe.
-const DRAIN: Duration = Duration::from_secs(1);
+/// How long a pipe reader may take to exit after its last writer has.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Terminations {
     /// The processes that got SIGTERM.
     signalled: BTreeSet<i32>,
-    /// Those that read what others of the replica write. `true`: nobody wrote any more when they were last looked at.
+    /// The processes that read from a pipe of another process, and whether the pipe had no writers
+    /// at the last check.
     readers: BTreeMap<i32, bool>,
-    next_look: Option<Instant>,
+    next_check: Option<Instant>,
 }
 
 impl Terminations {
-    /// Sends SIGTERM, or what else is wanted, to processes of the replica that did not get it yet.
+    /// Sends the signal that `wanted` returns to each process of the replica that has not been
+    /// signalled yet.
     pub(super) fn send(&mut self, wanted: impl Fn(&Process) -> Option<Signal>) {
-        let all = processes::descendants(getpid().as_raw_pid());
-        let readers = processes::readers(&all);
-        for process in &all {
+        let descendants = processes::descendants(getpid().as_raw_pid());
+        let readers = processes::readers(&descendants);
+        for process in &descendants {
             let pid = process.pid.as_raw_pid();
             let Some(signal) = wanted(process) else { continue };
             if self.signalled.contains(&pid) || self.readers.contains_key(&pid) {
@@ -36,7 +39,7 @@ impl Terminations {
             }
             if readers.contains(&pid) {
                 self.readers.insert(pid, false);
-                self.next_look.get_or_insert_with(|| Instant::now() + DRAIN);
+                self.next_check.get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT);
             } else {
                 self.signalled.insert(pid);
                 let _ = kill_process(process.pid, signal);
@@ -49,33 +52,33 @@ impl Terminations {
         self.readers.remove(&pid);
     }
 
-    /// When [`poll`](Self::poll) has something to do.
+    /// Returns when [`poll`](Self::poll) must be called next.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.next_look
+        self.next_check
     }
 
-    /// Sends SIGTERM to readers that did not end with their input.
+    /// Sends SIGTERM to readers that did not exit at the end of their input.
     pub(super) fn poll(&mut self) {
         let now = Instant::now();
-        if self.next_look.is_none_or(|at| now < at) {
+        if self.next_check.is_none_or(|at| now < at) {
             return;
         }
-        let all = processes::descendants(getpid().as_raw_pid());
-        let reading = processes::readers(&all);
-        let mut left = BTreeMap::new();
-        for process in &all {
+        let descendants = processes::descendants(getpid().as_raw_pid());
+        let reading = processes::readers(&descendants);
+        let mut remaining = BTreeMap::new();
+        for process in &descendants {
             let pid = process.pid.as_raw_pid();
-            let Some(dry) = self.readers.get(&pid) else { continue };
+            let Some(had_no_writers) = self.readers.get(&pid) else { continue };
             if reading.contains(&pid) {
-                left.insert(pid, false);
-            } else if !dry {
-                left.insert(pid, true);
+                remaining.insert(pid, false);
+            } else if !had_no_writers {
+                remaining.insert(pid, true);
             } else {
                 self.signalled.insert(pid);
                 let _ = kill_process(process.pid, Signal::TERM);
             }
         }
-        self.next_look = (!left.is_empty()).then(|| now + DRAIN);
-        self.readers = left;
+        self.next_check = (!remaining.is_empty()).then(|| now + DRAIN_TIMEOUT);
+        self.readers = remaining;
     }
 }

@@ -1,7 +1,8 @@
-//! The socket over which training processes report steps and save checkpoints. [`Trainers`] decides; this carries the
-//! lines, and collects stacks.
+//! The socket over which training processes report steps and save checkpoints. [`Trainers`] holds
+//! the logic. This module does the I/O and collects stack traces.
 //!
-//! The shim never touches a checkpoint's files: the processes do, as their own user and in their own mounts.
+//! The shim never touches a checkpoint's files. The processes do, as their own user and in their
+//! own mounts.
 
 mod connection;
 mod copier;
@@ -14,7 +15,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::training::{CopierOrder, Reply, Trainers, short};
+use muster_agent_core::training::{CopierOrder, Reply, Trainers, sanitize_text};
 use muster_model::{LaunchSpec, Millis, ProcessRank, Stack, Variable};
 
 use connection::{Connection, Frames, Opening, Peer};
@@ -22,30 +23,31 @@ pub(crate) use module::{announce, bind};
 
 /// Two for each process.
 const MAX_CONNECTIONS: usize = 1024;
-/// A process that takes longer to tell its stack is stopped, or holds Python's interpreter lock.
-const STACK_WITHIN: Duration = Duration::from_secs(3);
-/// How long somebody who has asked for the stacks may take to read them.
-const READ_WITHIN: Duration = Duration::from_millis(200);
+/// A process that takes longer to send its stack is stopped, or holds Python's interpreter lock.
+const STACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a client that requested the stacks may take to read them.
+const STACK_WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) struct Training {
     pub(crate) trainers: Trainers,
     listener: Option<UnixListener>,
     connections: Vec<Connection>,
-    collecting: Option<Collecting>,
-    /// The node's address, and what the copier was last told.
+    collecting: Option<StackCollection>,
+    /// The node's address.
     address: String,
     copier_order: Option<CopierOrder>,
-    /// Where the time of `trainers` begins, and when they were last asked.
-    began: Instant,
+    /// The origin of the clock that is passed to `trainers`.
+    started: Instant,
     pub(crate) now: Millis,
-    /// Whether the processes meet in the gang's store. A launcher's rendezvous would not follow to another generation.
+    /// Whether the processes rendezvous at the gang's store. A launcher's own rendezvous cannot
+    /// move to another generation.
     can_adopt: bool,
 }
 
-/// Stacks that were asked for.
+/// A stack collection in progress.
 #[derive(Debug)]
-struct Collecting {
+struct StackCollection {
     until: Instant,
     frames: BTreeMap<ProcessRank, Vec<String>>,
 }
@@ -59,37 +61,35 @@ impl Training {
             collecting: None,
             address: address.to_owned(),
             copier_order: None,
-            began: Instant::now(),
+            started: Instant::now(),
             now: Millis(0),
-            can_adopt: spec
-                .role
-                .env
-                .iter()
-                .any(|one| one.name == "MASTER_PORT" && one.value.mentions(Variable::StorePort)),
+            can_adopt: spec.role.env.iter().any(|variable| {
+                variable.name == "MASTER_PORT" && variable.value.mentions(Variable::StorePort)
+            }),
         }
     }
 
-    /// Makes socket and module in the replica's directory.
+    /// Creates the socket and the Python module in the replica's directory.
     pub(crate) fn listen(&mut self, directory: &Path) -> io::Result<()> {
         self.listener = Some(module::install(directory)?);
         Ok(())
     }
 
-    /// What the main loop waits for.
+    /// Returns the descriptors for the main loop to poll.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let connections = self.connections.iter().map(|one| one.stream.as_fd());
+        let connections = self.connections.iter().map(|connection| connection.stream.as_fd());
         self.listener.iter().map(AsFd::as_fd).chain(connections)
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let own = self.trainers.deadline(self.now);
-        let own = own.and_then(|at| self.began.checked_add(Duration::from_millis(at.0)));
-        own.into_iter().chain(self.collecting.as_ref().map(|one| one.until)).min()
+        let next = self.trainers.deadline(self.now);
+        let next = next.and_then(|at| self.started.checked_add(Duration::from_millis(at.0)));
+        next.into_iter().chain(self.collecting.as_ref().map(|collection| collection.until)).min()
     }
 
-    /// Takes what has arrived, and sends the replies that are due.
+    /// Handles incoming messages and sends the replies that are due.
     pub(crate) fn poll(&mut self) {
-        self.now = self.began.elapsed().into();
+        self.now = self.started.elapsed().into();
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             if self.connections.len() < MAX_CONNECTIONS {
                 self.connections.push(Connection::new(stream));
@@ -97,26 +97,26 @@ impl Training {
         }
         for mut connection in std::mem::take(&mut self.connections) {
             for line in connection.lines() {
-                self.take(&mut connection, &line);
+                self.handle_line(&mut connection, &line);
             }
             match connection.peer {
                 _ if connection.is_open => self.connections.push(connection),
-                Peer::Process(rank) => self.trainers.left(rank, self.now),
+                Peer::Process(rank) => self.trainers.disconnect(rank, self.now),
                 _ => {}
             }
         }
         let was_pausing = self.trainers.pause_deadline().is_some();
         for (rank, reply) in self.trainers.replies(self.now) {
-            self.of(Peer::Process(rank)).for_each(|one| one.send(&reply));
+            self.connections_of(Peer::Process(rank)).for_each(|connection| connection.send(&reply));
         }
         if !was_pausing && self.trainers.pause_deadline().is_some() {
-            self.watchers().for_each(|one| one.send(&Reply::Pause));
+            self.watchers().for_each(|connection| connection.send(&Reply::Pause));
         }
         self.serve_copier();
         self.collect_stacks();
     }
 
-    /// Tells the processes of their new generation. They connect anew.
+    /// Sends the processes the environment of their new generation. They then reconnect.
     pub(crate) fn adopted(&mut self, environment: BTreeMap<String, String>) {
         let reply = Reply::Adopt { environment };
         for mut connection in self.connections.drain(..) {
@@ -127,14 +127,14 @@ impl Training {
     }
 
     fn watchers(&mut self) -> impl Iterator<Item = &mut Connection> {
-        self.connections.iter_mut().filter(|one| matches!(one.peer, Peer::Watcher(_)))
+        self.connections.iter_mut().filter(|connection| matches!(connection.peer, Peer::Watcher(_)))
     }
 
-    fn of(&mut self, peer: Peer) -> impl Iterator<Item = &mut Connection> {
-        self.connections.iter_mut().filter(move |one| one.peer == peer)
+    fn connections_of(&mut self, peer: Peer) -> impl Iterator<Item = &mut Connection> {
+        self.connections.iter_mut().filter(move |connection| connection.peer == peer)
     }
 
-    fn take(&mut self, connection: &mut Connection, line: &[u8]) {
+    fn handle_line(&mut self, connection: &mut Connection, line: &[u8]) {
         match connection.peer {
             Peer::Unknown => match connection.parse(line) {
                 Some(Opening::Hello(mut hello)) => {
@@ -146,8 +146,8 @@ impl Training {
                     }
                 }
                 Some(Opening::Watch(rank)) => connection.peer = Peer::Watcher(rank),
-                Some(Opening::Stacks {}) => connection.peer = Peer::Asker,
-                Some(Opening::Copier {}) => self.welcome_copier(connection),
+                Some(Opening::Stacks {}) => connection.peer = Peer::StackClient,
+                Some(Opening::Copier {}) => self.register_copier(connection),
                 Some(Opening::Flush {}) => connection.peer = Peer::Flusher,
                 None => {}
             },
@@ -158,48 +158,56 @@ impl Training {
                     connection.send(&reply);
                 }
             }
-            // An error would read as the next question.
+            // Parse errors are not replied to, because the watcher would take the reply for the
+            // next request.
             Peer::Watcher(rank) => {
                 if let (Ok(Frames { stack }), Some(collecting)) =
                     (serde_json::from_slice(line), &mut self.collecting)
                 {
                     collecting
                         .frames
-                        .insert(rank, stack.iter().map(|frame| short(frame)).collect());
+                        .insert(rank, stack.iter().map(|frame| sanitize_text(frame)).collect());
                 }
             }
             Peer::Copier => {
                 if let Some(report) = connection.parse(line) {
-                    self.trainers.copier_reported(report);
+                    self.trainers.apply_copier_report(report);
                 }
             }
-            Peer::Asker | Peer::Flusher => {}
+            Peer::StackClient | Peer::Flusher => {}
         }
     }
 
     fn collect_stacks(&mut self) {
-        let is_wanted =
-            self.trainers.needs_stacks(self.now) || self.of(Peer::Asker).next().is_some();
+        let is_wanted = self.trainers.needs_stacks(self.now)
+            || self.connections_of(Peer::StackClient).next().is_some();
         if is_wanted && self.collecting.is_none() {
-            self.watchers().for_each(|one| one.send(&serde_json::json!({"reply": "stack"})));
-            self.collecting =
-                Some(Collecting { until: Instant::now() + STACK_WITHIN, frames: BTreeMap::new() });
+            self.watchers()
+                .for_each(|connection| connection.send(&serde_json::json!({"reply": "stack"})));
+            self.collecting = Some(StackCollection {
+                until: Instant::now() + STACK_TIMEOUT,
+                frames: BTreeMap::new(),
+            });
         }
-        let is_over = |one: &mut Collecting| {
-            one.until <= Instant::now()
-                || self.trainers.attached().all(|rank| one.frames.contains_key(&rank))
+        let is_over = |collection: &mut StackCollection| {
+            collection.until <= Instant::now()
+                || self.trainers.connected_ranks().all(|rank| collection.frames.contains_key(&rank))
         };
-        let Some(Collecting { mut frames, .. }) = self.collecting.take_if(is_over) else { return };
+        let Some(StackCollection { mut frames, .. }) = self.collecting.take_if(is_over) else {
+            return;
+        };
         let stack =
             |process| Stack { process, frames: frames.remove(&process).unwrap_or_default() };
-        let stacks: Vec<Stack> = self.trainers.attached().map(stack).collect();
-        self.trainers.take_stacks(&stacks, self.now);
-        for mut asker in self.connections.extract_if(.., |one| one.peer == Peer::Asker) {
-            // They may be more than the socket holds.
-            if asker.stream.set_write_timeout(Some(READ_WITHIN)).is_ok() {
-                let _ = asker.stream.set_nonblocking(false);
+        let stacks: Vec<Stack> = self.trainers.connected_ranks().map(stack).collect();
+        self.trainers.set_stacks(&stacks, self.now);
+        for mut client in
+            self.connections.extract_if(.., |connection| connection.peer == Peer::StackClient)
+        {
+            // The stacks may exceed the socket buffer.
+            if client.stream.set_write_timeout(Some(STACK_WRITE_TIMEOUT)).is_ok() {
+                let _ = client.stream.set_nonblocking(false);
             }
-            asker.send(&stacks);
+            client.send(&stacks);
         }
     }
 }

@@ -1,7 +1,8 @@
-//! `muster warm PLAN ARGUMENT...`: what `python` is in a container with warm starts (`docs/adr/0024-warm-starts.md`).
+//! `muster warm PLAN ARGUMENT...`, which replaces `python` in a container with warm starts
+//! (`docs/adr/0024-warm-starts.md`).
 //!
-//! It asks a fork server for a process in its place, passes signals on to that, and ends as that does. Whatever goes wrong
-//! before the program has begun, it becomes the real Python.
+//! It requests a process from a fork server, forwards signals to it, and exits with its status. If
+//! anything fails before the program has started, it executes the real Python instead.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -25,14 +26,14 @@ use serde_json::json;
 
 use crate::log_error;
 use crate::machine::socket;
-use crate::record::{self, SHIM, ShimProcess};
+use crate::record::{self, SHIM_FILE, ShimProcess};
 
-/// The second line of the file that is called as `python`.
+/// The configuration on the second line of the `python` wrapper script.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Plan {
     /// The folder of the server's socket.
     pub folder: PathBuf,
-    /// Its name.
+    /// The name of the server's socket.
     pub socket: String,
     /// The container's layer over its environment.
     pub layer: PathBuf,
@@ -42,13 +43,13 @@ pub struct Plan {
     pub groups: Vec<PathBuf>,
 }
 
-/// What the server says.
+/// A message from the fork server.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Said {
-    /// Why there is no process.
+enum ServerMessage {
+    /// No process is available, for this reason.
     Cold(String),
-    /// The pid of a process that waits for the word to begin.
+    /// The pid of a process that waits for the signal to start.
     Ready(i32),
     Ended {
         /// The exit code, or the negative number of a signal.
@@ -73,24 +74,26 @@ fn start(words: &[OsString]) -> io::Result<ExitCode> {
     let plan: Plan = serde_json::from_str(fs::read_to_string(file)?.lines().nth(1).unwrap_or(""))?;
     let python = plan.layer.join("bin").join(file.file_name().unwrap_or_default());
     if let Some(request) = request(&plan, &python, arguments)
-        && let Ok(stream) = ask(&plan, &request)
+        && let Ok(stream) = send_request(&plan, &request)
     {
-        match hear(&stream) {
-            Ok(Said::Ready(pid)) => return follow(&plan, stream, pid),
-            Ok(Said::Cold(why)) => log_error(format_args!("muster: no warm start: {why}")),
-            Ok(Said::Ended { .. }) | Err(_) => {}
+        match read_message(&stream) {
+            Ok(ServerMessage::Ready(pid)) => return proxy(&plan, stream, pid),
+            Ok(ServerMessage::Cold(reason)) => {
+                log_error(format_args!("muster: no warm start: {reason}"))
+            }
+            Ok(ServerMessage::Ended { .. }) | Err(_) => {}
         }
     }
     Err(Command::new(python).args(arguments).exec())
 }
 
-/// What the server is asked; `None` for a call that only a fresh Python gets right.
+/// Builds the request for the server. Returns `None` if the call needs a fresh Python.
 fn request(plan: &Plan, python: &Path, arguments: &[OsString]) -> Option<String> {
-    let texts =
+    let to_utf8 =
         |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
-    let mut variables: BTreeMap<_, _> = std::env::vars_os().map(texts).collect::<Option<_>>()?;
+    let mut variables: BTreeMap<_, _> = std::env::vars_os().map(to_utf8).collect::<Option<_>>()?;
     let mut arguments: Vec<&str> =
-        arguments.iter().map(|one| one.to_str()).collect::<Option<_>>()?;
+        arguments.iter().map(|argument| argument.to_str()).collect::<Option<_>>()?;
     if arguments.first() == Some(&"-u") {
         arguments.remove(0);
         variables.insert("PYTHONUNBUFFERED".into(), "1".into());
@@ -100,7 +103,7 @@ fn request(plan: &Plan, python: &Path, arguments: &[OsString]) -> Option<String>
         ["-m" | "-c", _, ..] => true,
         [script, ..] => script.ends_with(".py") && Path::new(script).is_file(),
     };
-    // The standard three, and the one that lists them.
+    // The three standard descriptors, plus the one used for this listing.
     let is_plain = fs::read_dir("/proc/self/fd").ok()?.count() == 4
         // The streams of a fork cannot seek.
         && !Path::new("/proc/self/fd/0").is_file()
@@ -117,7 +120,7 @@ fn request(plan: &Plan, python: &Path, arguments: &[OsString]) -> Option<String>
     (is_program && is_plain).then(|| format!("{request}\n"))
 }
 
-fn ask(plan: &Plan, request: &str) -> io::Result<UnixStream> {
+fn send_request(plan: &Plan, request: &str) -> io::Result<UnixStream> {
     let mut stream = socket::connect(&plan.folder, &plan.socket)?;
     let standard = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
@@ -129,8 +132,8 @@ fn ask(plan: &Plan, request: &str) -> io::Result<UnixStream> {
     Ok(stream)
 }
 
-/// Reads one line, and nothing behind it.
-fn hear(mut stream: &UnixStream) -> io::Result<Said> {
+/// Reads one line, without reading past it.
+fn read_message(mut stream: &UnixStream) -> io::Result<ServerMessage> {
     let (mut line, mut byte) = (Vec::new(), [0]);
     while byte != *b"\n" {
         stream.read_exact(&mut byte)?;
@@ -139,12 +142,12 @@ fn hear(mut stream: &UnixStream) -> io::Result<Said> {
     Ok(serde_json::from_slice(&line)?)
 }
 
-/// Lets the program begin, and stands for it until it ends.
-fn follow(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> {
+/// Starts the program and acts as its proxy until it exits.
+fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> {
     let pid = Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidData)?;
-    let all = SigSet::all();
-    all.thread_block()?;
-    let signals = SignalFd::with_flags(&all, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+    let mask = SigSet::all();
+    mask.thread_block()?;
+    let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
     stream.write_all(b"\n")?;
     loop {
         let mut watched =
@@ -153,36 +156,37 @@ fn follow(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode>
         if !watched[0].revents().is_empty() {
             break;
         }
-        while let Some(got) = signals.read_signal()? {
-            let Some(signal) = Signal::from_named_raw(got.ssi_signo.cast_signed()) else {
+        while let Some(info) = signals.read_signal()? {
+            let Some(signal) = Signal::from_named_raw(info.ssi_signo.cast_signed()) else {
                 continue;
             };
-            let shim = record::read::<ShimProcess>(&plan.replica, SHIM).ok().flatten();
-            // The shim means all processes of a group.
-            let _ = match shim.is_some_and(|shim| shim.pid == got.ssi_pid.cast_signed()) {
+            let shim = record::read::<ShimProcess>(&plan.replica, SHIM_FILE).ok().flatten();
+            // A signal from the shim is meant for the whole process group.
+            let _ = match shim.is_some_and(|shim| shim.pid == info.ssi_pid.cast_signed()) {
                 true => kill_process_group(pid, signal),
                 false => kill_process(pid, signal),
             };
         }
     }
-    // The program dies with the process that was to tell of its end.
-    let Ok(Said::Ended { code, left }) = hear(&stream) else {
+    // If the process that reports the exit status has died, the program must die too.
+    let Ok(ServerMessage::Ended { code, left }) = read_message(&stream) else {
         let _ = kill_process_group(pid, Signal::KILL);
-        return die(Signal::KILL.as_raw());
+        return exit_by_signal(Signal::KILL.as_raw());
     };
     if left {
-        // They live as long as the connection, and the shim waits for them as long as it has this child.
+        // The orphans live as long as the connection, and the shim waits for them as long as this
+        // child exists.
         let mut holder = Command::new("/bin/sh");
         holder
             .args(["-c", "trap '' HUP INT TERM USR1 USR2; read line"])
             .stdin(OwnedFd::from(stream));
         holder.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     }
-    u8::try_from(code).map_or_else(|_| die(-code), |code| Ok(code.into()))
+    u8::try_from(code).map_or_else(|_| exit_by_signal(-code), |code| Ok(code.into()))
 }
 
-/// Ends by a signal. An exec takes away the handlers of Rust's runtime.
-fn die(signal: i32) -> io::Result<ExitCode> {
+/// Exits by a signal. The exec removes the signal handlers of Rust's runtime.
+fn exit_by_signal(signal: i32) -> io::Result<ExitCode> {
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
     SigSet::all().thread_unblock()?;
     Err(Command::new("/bin/sh")

@@ -11,10 +11,9 @@ use rustix::event::{PollFd, PollFlags};
 
 use crate::frame::{Frames, encode};
 
-/// How much may wait to be sent, in bytes.
-const OUTBOUND: usize = 128 << 10;
+/// The send buffer size above which no more output is queued.
+const MAX_OUTBOUND_BYTES: usize = 128 << 10;
 
-/// One connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     stream: UnixStream,
@@ -72,7 +71,7 @@ impl Connection {
 
     /// Whether more may be sent.
     pub(super) fn has_room(&self) -> bool {
-        self.outbound.len() < OUTBOUND
+        self.outbound.len() < MAX_OUTBOUND_BYTES
     }
 
     pub(super) fn send(&mut self, body: Body) {

@@ -1,4 +1,4 @@
-//! Why a program that a user wants to run in the replica does not start.
+//! Errors from starting an exec session.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,9 +13,9 @@ pub(crate) enum StartError {
     UnknownContainer { name: String, known: Vec<String> },
     #[error("there is no command to run")]
     NoCommand,
-    #[error("cannot make a terminal: {0}")]
+    #[error("cannot create a terminal: {0}")]
     Terminal(rustix::io::Errno),
-    #[error("cannot make {}: {source}", path.display())]
+    #[error("cannot create {}: {source}", path.display())]
     TempDir { path: PathBuf, source: io::Error },
     #[error("cannot start a monitor for it: {0}")]
     Monitor(io::Error),

@@ -15,28 +15,26 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 use super::connection::Connection;
 use super::replay::ReplayBuffer;
-use super::{WINDOW, set_nonblocking};
+use super::{WINDOW_BYTES, set_nonblocking};
 
-/// The most output in one message, in bytes.
-const CHUNK: usize = 16 << 10;
+/// The maximum output in one message.
+const MAX_CHUNK_BYTES: usize = 16 << 10;
 /// Ends the input of a terminal (Ctrl-D).
 const END_OF_TRANSMISSION: u8 = 4;
 
-/// The ends of a started program's pipes, or of its terminal.
+/// The shim's ends of a started program's pipes or terminal.
 #[derive(Debug)]
 pub(crate) enum Streams {
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
     Terminal(OwnedFd),
 }
 
-/// One program.
 #[derive(Debug)]
 pub(super) struct Program {
     pub(super) open: wire::ExecOpen,
     pub(super) pid: Option<Pid>,
     /// The connection to its client.
     pub(super) connection: Option<u64>,
-    /// Since when it has no connection.
     disconnected_since: Option<Instant>,
     hung_up: bool,
     stdin: Option<OwnedFd>,
@@ -44,9 +42,9 @@ pub(super) struct Program {
     input: VecDeque<u8>,
     input_ended: bool,
     /// How much input was written to it, in bytes.
-    taken: u64,
+    stdin_written: u64,
     /// How much of that was reported to the client.
-    taken_reported: u64,
+    stdin_reported: u64,
     stdout: ReplayBuffer,
     stderr: ReplayBuffer,
     end: Option<How>,
@@ -67,8 +65,8 @@ impl Program {
             stdin: None,
             input: VecDeque::new(),
             input_ended: false,
-            taken: 0,
-            taken_reported: 0,
+            stdin_written: 0,
+            stdin_reported: 0,
             stdout: ReplayBuffer::default(),
             stderr: ReplayBuffer::default(),
             end: None,
@@ -110,15 +108,15 @@ impl Program {
 
     /// Sends the first message on a new connection.
     pub(super) fn greet(&mut self, connection: &mut Connection) {
-        self.taken_reported = self.taken;
-        connection.send(Output::Opened(wire::ExecOpened { stdin_taken: self.taken }));
+        self.stdin_reported = self.stdin_written;
+        connection.send(Output::Opened(wire::ExecOpened { stdin_taken: self.stdin_written }));
     }
 
-    /// Its client has reconnected.
+    /// Resumes the streams after the client has reconnected.
     pub(super) fn resume(&mut self, open: &wire::ExecOpen, connection: &mut Connection) {
         self.disconnected_since = None;
         self.end_sent = false;
-        // The client sends again what was not written to the program.
+        // The client resends the input that was not written to the program.
         self.input.clear();
         self.input_ended = false;
         let received = open.received.unwrap_or_default();
@@ -130,13 +128,14 @@ impl Program {
         self.greet(connection);
     }
 
-    /// Its client has disconnected.
+    /// Records that the client has disconnected.
     pub(super) fn detached(&mut self, now: Instant) {
         self.connection = None;
         self.disconnected_since = Some(now);
     }
 
-    /// When it gets SIGHUP, or is forgotten if it has ended, because its client has not come back.
+    /// Returns the deadline for the client to reconnect. After it the program gets SIGHUP, or is
+    /// dropped if it has exited.
     pub(super) fn deadline(&self) -> Option<Instant> {
         if self.hung_up && self.end.is_none() {
             return None;
@@ -144,7 +143,7 @@ impl Program {
         self.disconnected_since?.checked_add(Duration::from_millis(self.open.linger_ms))
     }
 
-    /// Sends SIGHUP when the deadline has passed. Answers whether to keep the program.
+    /// Sends SIGHUP if the deadline has passed. Returns whether to keep the program.
     pub(super) fn check_deadline(&mut self, now: Instant) -> bool {
         if self.end.is_some() && self.end_confirmed && self.connection.is_none() {
             return false;
@@ -184,12 +183,12 @@ impl Program {
         output.chain(input)
     }
 
-    /// Handles a message of its client.
+    /// Handles a message from the client.
     pub(super) fn handle(&mut self, input: Input) -> Result<(), &'static str> {
         match input {
             Input::Open(_) => {}
             Input::Stdin(bytes) => {
-                if self.input.len() + bytes.len() > 2 * WINDOW {
+                if self.input.len() + bytes.len() > 2 * WINDOW_BYTES {
                     return Err("it sends more input than the window allows");
                 }
                 self.input.extend(bytes);
@@ -225,23 +224,23 @@ impl Program {
     /// Moves input and output as far as possible without blocking.
     pub(super) fn pump(&mut self, connection: Option<&mut Connection>) {
         self.write_input();
-        let is_last = self.end.is_some();
-        self.stdout.read(is_last);
-        self.stderr.read(is_last);
+        let has_exited = self.end.is_some();
+        self.stdout.read(has_exited);
+        self.stderr.read(has_exited);
         let Some(connection) = connection else { return };
-        if self.taken != self.taken_reported {
-            self.taken_reported = self.taken;
-            connection.send(Output::StdinTaken(self.taken));
+        if self.stdin_written != self.stdin_reported {
+            self.stdin_reported = self.stdin_written;
+            connection.send(Output::StdinTaken(self.stdin_written));
         }
         let mut progress = true;
         while progress && connection.has_room() {
             progress = false;
-            if let Some(piece) = self.stdout.next(CHUNK) {
-                connection.send(Output::Stdout(piece.into()));
+            if let Some(chunk) = self.stdout.next(MAX_CHUNK_BYTES) {
+                connection.send(Output::Stdout(chunk.into()));
                 progress = true;
             }
-            if let Some(piece) = self.stderr.next(CHUNK) {
-                connection.send(Output::Stderr(piece.into()));
+            if let Some(chunk) = self.stderr.next(MAX_CHUNK_BYTES) {
+                connection.send(Output::Stderr(chunk.into()));
                 progress = true;
             }
         }
@@ -270,7 +269,7 @@ impl Program {
             match written {
                 Ok(length) => {
                     self.input.drain(..length);
-                    self.taken += length as u64;
+                    self.stdin_written += length as u64;
                 }
                 Err(Errno::AGAIN) => return,
                 Err(Errno::INTR) => {}
@@ -288,8 +287,8 @@ impl Program {
     }
 }
 
-/// A terminal's size for the kernel.
+/// Converts a terminal size to the kernel's representation.
 pub(crate) fn window_size(size: wire::TerminalSize) -> Winsize {
-    let short = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
-    Winsize { ws_row: short(size.rows), ws_col: short(size.columns), ws_xpixel: 0, ws_ypixel: 0 }
+    let clamp = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
+    Winsize { ws_row: clamp(size.rows), ws_col: clamp(size.columns), ws_xpixel: 0, ws_ypixel: 0 }
 }

@@ -1,21 +1,21 @@
-//! The output of a program, unconfirmed until its client has received it, so that it can be sent again on a new connection.
+//! Buffers the output of a program until the client confirms it, so that it can be resent on a new
+//! connection.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use rustix::io::Errno;
 
-use super::WINDOW;
+use super::WINDOW_BYTES;
 
-/// How much is read at once.
-const CHUNK: usize = 32 << 10;
+const READ_CHUNK_BYTES: usize = 32 << 10;
 
 /// One stream of a program's output. Offsets count bytes from the beginning of the stream.
 #[derive(Debug, Default)]
 pub(super) struct ReplayBuffer {
     /// The pipe or terminal; none once it has ended.
     source: Option<OwnedFd>,
-    /// What the client has not confirmed.
+    /// The bytes that the client has not confirmed.
     unconfirmed: VecDeque<u8>,
     /// The offset of the first unconfirmed byte.
     start: u64,
@@ -28,34 +28,34 @@ impl ReplayBuffer {
         self.source = Some(source);
     }
 
-    /// What to wait for; nothing while the buffer is full.
+    /// Returns the descriptor to poll, or `None` while the buffer is full.
     pub(super) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         self.source
             .as_ref()
-            .filter(|_| self.unconfirmed.len() < WINDOW)
+            .filter(|_| self.unconfirmed.len() < WINDOW_BYTES)
             .map(|source| source.as_fd())
     }
 
-    /// Reads as much as there is room for. `is_last` when the program has ended: output that comes later is from
-    /// processes that it left behind.
-    pub(super) fn read(&mut self, is_last: bool) {
-        let mut chunk = [0; CHUNK];
+    /// Reads as much as fits. If `has_exited`, the stream ends once it is drained: later output
+    /// would come from the program's orphans.
+    pub(super) fn read(&mut self, has_exited: bool) {
+        let mut chunk = [0; READ_CHUNK_BYTES];
         while let Some(source) = &self.source {
-            let room = WINDOW.saturating_sub(self.unconfirmed.len()).min(CHUNK);
+            let room = WINDOW_BYTES.saturating_sub(self.unconfirmed.len()).min(READ_CHUNK_BYTES);
             if room == 0 {
                 return;
             }
             match rustix::io::read(source, &mut chunk[..room]) {
                 Ok(length @ 1..) => self.unconfirmed.extend(&chunk[..length]),
                 Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) if !is_last => return,
-                // A terminal whose other end is closed says EIO.
+                Err(Errno::AGAIN) if !has_exited => return,
+                // Reading a terminal whose other end is closed returns EIO.
                 _ => self.source = None,
             }
         }
     }
 
-    /// Discards the output, and all that is to come.
+    /// Discards the buffered output and closes the stream.
     pub(super) fn close(&mut self) {
         self.source = None;
         self.start += self.unconfirmed.len() as u64;
@@ -63,7 +63,7 @@ impl ReplayBuffer {
         self.sent = self.start;
     }
 
-    /// The client has received everything up to this offset.
+    /// Drops the output that the client has confirmed, up to the offset `upto`.
     pub(super) fn received(&mut self, upto: u64) {
         let count = usize::try_from(upto.saturating_sub(self.start)).unwrap_or(usize::MAX);
         let count = count.min(self.unconfirmed.len());
@@ -72,18 +72,18 @@ impl ReplayBuffer {
         self.sent = self.sent.max(self.start);
     }
 
-    /// A new connection, whose client has received everything up to this offset.
+    /// Rewinds for a new connection, whose client has received everything up to the offset `upto`.
     pub(super) fn resume(&mut self, upto: u64) {
         self.received(upto);
         self.sent = self.start;
     }
 
-    /// The next piece to send.
+    /// Returns the next chunk to send.
     pub(super) fn next(&mut self, limit: usize) -> Option<Vec<u8>> {
         let from = usize::try_from(self.sent - self.start).unwrap_or(usize::MAX);
-        let piece: Vec<u8> = self.unconfirmed.iter().skip(from).take(limit).copied().collect();
-        self.sent += piece.len() as u64;
-        (!piece.is_empty()).then_some(piece)
+        let chunk: Vec<u8> = self.unconfirmed.iter().skip(from).take(limit).copied().collect();
+        self.sent += chunk.len() as u64;
+        (!chunk.is_empty()).then_some(chunk)
     }
 
     /// Whether everything was sent and the stream has ended.
@@ -132,12 +132,12 @@ mod tests {
             written += write.write(&[1; 4096]).unwrap_or(0);
             output.read(false);
         }
-        assert_eq!(output.unconfirmed.len(), WINDOW);
+        assert_eq!(output.unconfirmed.len(), WINDOW_BYTES);
         drop(write);
         let mut received = 0;
         loop {
-            while let Some(piece) = output.next(1000) {
-                received += piece.len();
+            while let Some(chunk) = output.next(1000) {
+                received += chunk.len();
             }
             if output.is_over() {
                 break;

@@ -7,7 +7,7 @@
 //!   which still can kill a whole group at once (`cgroup.kill`, Linux 5.14);
 //! * **legacy** (v1 only): the freezer stops a group while its members are killed.
 //!
-//! Where no group can be made, replicas run without limits, and the agent reports it. In every tree the groups lie at
+//! Where no group can be created, replicas run without limits, and the agent reports it. In every tree the groups are at
 //! `<parent>/muster/<agent>/<replica>/<container>`, so that several agents can share a machine. See
 //! `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/` of Linux.
 
@@ -20,19 +20,19 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-pub use groups::{Groups, Join, Limits, PERIOD, oom_kills};
+pub use groups::{CPU_PERIOD_MICROS, Groups, Join, Limits, oom_kills};
 
-/// Where an agent makes control groups.
+/// Configures where an agent creates control groups.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Options {
-    /// Make none.
+    /// Do not create control groups.
     pub disabled: bool,
     /// The parent group, as a path from the root of each tree. `None`: the root if it is writable, else the agent's own
     /// group.
     pub parent: Option<PathBuf>,
 }
 
-/// What one tree can be used for.
+/// The capabilities of one cgroup hierarchy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum TreeKind {
     /// The v2 tree.
@@ -59,7 +59,7 @@ struct Tree {
     dir: PathBuf,
 }
 
-/// The file that counts the out-of-memory kills in the control group of a process.
+/// Returns the file that counts the out-of-memory kills in the control group of a process.
 #[must_use]
 pub fn memory_events(pid: i32) -> Option<PathBuf> {
     let mounts = mounts::of(pid);
@@ -76,19 +76,19 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Finds the usable trees and makes the agent's directories in them. `agent` is a name that no other agent of the
-    /// machine has.
+    /// Finds the usable trees and creates the agent's directories in them. `agent` must be unique
+    /// on the host.
     #[must_use]
     pub fn open(options: &Options, agent: &str) -> Self {
         if options.disabled {
             return Self::default();
         }
         let mounts = mounts::read();
-        let below = |mount: &mounts::Mount| place(mount, options, agent);
+        let agent_dir = |mount: &mounts::Mount| create_agent_dir(mount, options, agent);
         let mut trees = Vec::new();
         let (mut cpu, mut memory, mut kill) = (false, false, false);
-        if let Some(dir) = mounts.iter().find(|mount| mount.is_v2()).and_then(below) {
-            (cpu, memory) = (has(&dir, "cpu"), has(&dir, "memory"));
+        if let Some(dir) = mounts.iter().find(|mount| mount.is_v2()).and_then(agent_dir) {
+            (cpu, memory) = (enable_controller(&dir, "cpu"), enable_controller(&dir, "memory"));
             kill = dir.join("cgroup.kill").exists();
             let kind = TreeKind::Unified { cpu, memory, kill };
             trees.push(Tree { kind, dir });
@@ -99,36 +99,36 @@ impl Cgroups {
             (!kill, "freezer", TreeKind::Freezer),
         ] {
             let v1 = mounts.iter().find(|mount| mount.controls(name));
-            if let Some(dir) = v1.filter(|_| missing).and_then(below) {
+            if let Some(dir) = v1.filter(|_| missing).and_then(agent_dir) {
                 trees.push(Tree { kind, dir });
             }
         }
         Self { trees }
     }
 
-    /// Which limits are not enforced, if any.
+    /// Returns a warning if CPU or memory limits are not enforced.
     #[must_use]
     pub fn missing_limits(&self) -> Option<String> {
         let any = |wanted: fn(TreeKind) -> bool| self.trees.iter().any(|tree| wanted(tree.kind));
         let cpu = any(|kind| matches!(kind, TreeKind::Cpu | TreeKind::Unified { cpu: true, .. }));
         let memory =
             any(|kind| matches!(kind, TreeKind::Memory | TreeKind::Unified { memory: true, .. }));
-        let what = match (cpu, memory) {
+        let subject = match (cpu, memory) {
             (true, true) => return None,
             (true, false) => "memory limits are",
             (false, true) => "cpu limits are",
             (false, false) => "cpu and memory limits are",
         };
         Some(format!(
-            "{what} not enforced on this node: its agent cannot write control groups; run it as root, or under \
+            "{subject} not enforced on this node: its agent cannot write control groups; run it as root, or under \
              systemd with Delegate=yes"
         ))
     }
 
-    /// Makes the groups of a replica, one for each container's limits.
+    /// Creates the groups of a replica, one for each container.
     ///
     /// # Errors
-    /// When the kernel refuses one. None is left then.
+    /// Fails if the kernel rejects a group. Any groups already created are removed.
     pub fn create(&self, replica: &str, containers: &[Limits]) -> io::Result<Groups> {
         let groups = self.named(replica);
         match groups.make(containers) {
@@ -140,14 +140,14 @@ impl Cgroups {
         }
     }
 
-    /// The groups of a replica, whether they exist or not.
+    /// Returns the groups of a replica, whether they exist or not.
     #[must_use]
     pub fn named(&self, replica: &str) -> Groups {
         let tree = |tree: &Tree| Tree { kind: tree.kind, dir: tree.dir.join(replica) };
         Groups::new(self.trees.iter().map(tree).collect())
     }
 
-    /// Removes the agent's directories, but for those with groups of replicas.
+    /// Removes the agent's directories, except those that contain groups of replicas.
     pub fn remove_unused(&self) {
         for tree in &self.trees {
             let _ = fs::remove_dir(&tree.dir);
@@ -170,17 +170,17 @@ impl Cgroups {
 }
 
 /// Whether a controller is enabled in a v2 directory, and can be enabled for its children.
-fn has(dir: &Path, controller: &str) -> bool {
-    lists(&dir.join("cgroup.controllers"), controller)
-        && (lists(&dir.join("cgroup.subtree_control"), controller)
+fn enable_controller(dir: &Path, controller: &str) -> bool {
+    file_contains_word(&dir.join("cgroup.controllers"), controller)
+        && (file_contains_word(&dir.join("cgroup.subtree_control"), controller)
             || fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}")).is_ok())
 }
 
-fn lists(file: &Path, word: &str) -> bool {
-    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|one| one == word))
+fn file_contains_word(file: &Path, word: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|entry| entry == word))
 }
 
-/// The directories in a directory.
+/// Returns the subdirectories of a directory.
 fn children(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
@@ -189,18 +189,19 @@ fn children(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// All directories below a directory, the innermost first. Programs may make groups below their own.
-fn below(dir: &Path) -> Vec<PathBuf> {
+/// Returns all directories below `dir`, innermost first. Programs may create groups below their
+/// own.
+fn descendants(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for child in children(dir) {
-        found.extend(below(&child));
+        found.extend(descendants(&child));
         found.push(child);
     }
     found
 }
 
-/// The agent's directory in a tree, made; `None` where that is not possible.
-fn place(mount: &mounts::Mount, options: &Options, agent: &str) -> Option<PathBuf> {
+/// Creates the agent's directory in a tree. Returns `None` if that is not possible.
+fn create_agent_dir(mount: &mounts::Mount, options: &Options, agent: &str) -> Option<PathBuf> {
     let candidates = match &options.parent {
         Some(parent) => vec![mount.point.join(parent.strip_prefix("/").unwrap_or(parent))],
         None => vec![mount.point.clone(), delegated(mount.own())],
@@ -211,7 +212,7 @@ fn place(mount: &mounts::Mount, options: &Options, agent: &str) -> Option<PathBu
             continue;
         }
         if mount.is_v2() {
-            enable(&mount.point, &dir);
+            enable_from_root(&mount.point, &dir);
         }
         return Some(dir);
     }
@@ -224,80 +225,83 @@ fn may_join(dir: &Path) -> bool {
     fs::OpenOptions::new().write(true).open(procs).is_ok()
 }
 
-/// Enables the controllers from the root down to `dir`, as far as that is allowed.
+/// Enables the controllers from the root down to `dir`, as far as permitted.
 ///
-/// A v2 group cannot have both members and controllers for its children. If the agent itself is such a member, it moves to a
-/// group beside.
-fn enable(root: &Path, dir: &Path) {
+/// A v2 group cannot both have members and enable controllers for its children. If the agent is
+/// such a member, it moves into a leaf group.
+fn enable_from_root(root: &Path, dir: &Path) {
     let mut parents: Vec<&Path> =
-        dir.ancestors().skip(1).take_while(|one| one.starts_with(root)).collect();
+        dir.ancestors().skip(1).take_while(|ancestor| ancestor.starts_with(root)).collect();
     parents.reverse();
     for parent in parents {
         for controller in ["cpu", "memory"] {
             let control = parent.join("cgroup.subtree_control");
-            if lists(&control, controller) || !lists(&parent.join("cgroup.controllers"), controller)
+            if file_contains_word(&control, controller)
+                || !file_contains_word(&parent.join("cgroup.controllers"), controller)
             {
                 continue;
             }
             let enable = || fs::write(&control, format!("+{controller}"));
             let busy = |error: &io::Error| error.raw_os_error() == Some(nix::libc::EBUSY);
-            if enable().is_err_and(|error| busy(&error)) && move_aside(parent).is_ok() {
+            if enable().is_err_and(|error| busy(&error)) && move_to_leaf_group(parent).is_ok() {
                 let _ = enable();
             }
         }
     }
 }
 
-/// The name of the group that has only the agent itself; the systemd units name it, too (`DelegateSubgroup`).
-const AGENT: &str = "muster-agent";
+/// The leaf group that contains only the agent. The systemd units use the same name
+/// (`DelegateSubgroup`).
+const AGENT_GROUP: &str = "muster-agent";
 
-/// The group that an agent may divide: above its own if that is only for itself. A group with members cannot have
-/// controllers for groups below, and systemd could not start a new agent in one that has them.
+/// Returns the group that the agent may subdivide: the parent of its own group if that is
+/// [`AGENT_GROUP`]. A group with members cannot enable controllers for its children, and systemd
+/// could not start a new agent in a group that does.
 fn delegated(own: PathBuf) -> PathBuf {
     match own.parent() {
-        Some(parent) if own.ends_with(AGENT) => parent.to_owned(),
+        Some(parent) if own.ends_with(AGENT_GROUP) => parent.to_owned(),
         _ => own,
     }
 }
 
-fn move_aside(parent: &Path) -> io::Result<()> {
+fn move_to_leaf_group(parent: &Path) -> io::Result<()> {
     let own = std::process::id().to_string();
-    if !lists(&parent.join("cgroup.procs"), &own) {
+    if !file_contains_word(&parent.join("cgroup.procs"), &own) {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let beside = parent.join(AGENT);
-    fs::create_dir_all(&beside)?;
-    fs::write(beside.join("cgroup.procs"), own)
+    let leaf = parent.join(AGENT_GROUP);
+    fs::create_dir_all(&leaf)?;
+    fs::write(leaf.join("cgroup.procs"), own)
 }
 
-/// The CPU quota of the agent's own group or of any above it, in thousandths of a core.
+/// Returns the smallest CPU quota of the agent's group and its ancestors, in millicores.
 #[must_use]
 pub fn own_cpu_quota() -> Option<u64> {
     let v2 = |dir: &Path| {
         let text = fs::read_to_string(dir.join("cpu.max")).ok()?;
         let (quota, period) = text.trim().split_once(' ')?;
-        share(quota.parse().ok()?, period.parse().ok()?)
+        millicores(quota.parse().ok()?, period.parse().ok()?)
     };
     let v1 = |dir: &Path| {
-        let quota: i64 = number(&dir.join("cpu.cfs_quota_us"))?;
-        share(u64::try_from(quota).ok()?, number(&dir.join("cpu.cfs_period_us"))?)
+        let quota: i64 = read_number(&dir.join("cpu.cfs_quota_us"))?;
+        millicores(u64::try_from(quota).ok()?, read_number(&dir.join("cpu.cfs_period_us"))?)
     };
-    smallest("cpu", v2, v1)
+    smallest_limit("cpu", v2, v1)
 }
 
-fn share(quota: u64, period: u64) -> Option<u64> {
+fn millicores(quota: u64, period: u64) -> Option<u64> {
     quota.saturating_mul(1000).checked_div(period)
 }
 
-/// The memory limit of the agent's own group or of any above it, in bytes.
+/// Returns the smallest memory limit of the agent's group and its ancestors, in bytes.
 #[must_use]
 pub fn own_memory_limit() -> Option<u64> {
-    let v2 = |dir: &Path| number(&dir.join("memory.max"));
-    let v1 = |dir: &Path| number(&dir.join("memory.limit_in_bytes"));
-    smallest("memory", v2, v1)
+    let v2 = |dir: &Path| read_number(&dir.join("memory.max"));
+    let v1 = |dir: &Path| read_number(&dir.join("memory.limit_in_bytes"));
+    smallest_limit("memory", v2, v1)
 }
 
-fn smallest(
+fn smallest_limit(
     controller: &str,
     v2: impl Fn(&Path) -> Option<u64>,
     v1: impl Fn(&Path) -> Option<u64>,
@@ -315,7 +319,7 @@ fn smallest(
     found.into_iter().min()
 }
 
-fn number<T: std::str::FromStr>(file: &Path) -> Option<T> {
+fn read_number<T: std::str::FromStr>(file: &Path) -> Option<T> {
     fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 

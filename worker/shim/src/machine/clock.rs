@@ -1,4 +1,5 @@
-//! The clock of leases. It continues while the machine is suspended, and all processes of the machine see the same.
+//! The clock for leases. It keeps running while the host is suspended, and is shared by all
+//! processes.
 
 use muster_model::Millis;
 use rustix::time::{ClockId, clock_gettime};

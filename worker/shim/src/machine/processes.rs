@@ -12,18 +12,18 @@ use muster_agent_core::launch::MARKER_VARIABLE;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-/// What `/proc/PID/stat` says.
+/// The relevant fields of `/proc/PID/stat`.
 struct Stat {
     state: char,
     parent: i32,
-    /// The process for which it watches over a warm start.
+    /// For the watcher of a warm start, the pid of the client process that it serves.
     client: Option<i32>,
     group: i32,
-    /// In clock ticks since the machine started.
+    /// The start time in clock ticks since boot.
     started: u64,
-    /// The processor time that it and its children that are gone have used, in clock ticks.
-    used: u64,
-    /// Its pages in memory.
+    /// The CPU time of the process and its reaped children, in clock ticks.
+    cpu_ticks: u64,
+    /// The resident set size in pages.
     resident: u64,
 }
 
@@ -33,26 +33,26 @@ fn stat(pid: i32) -> Option<Stat> {
     // The second field is the program's name in parentheses, which may itself contain anything.
     let (name, rest) = text.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let number = |place: usize| fields.get(place)?.parse::<u64>().ok();
+    let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
     Some(Stat {
         state: fields.first()?.chars().next()?,
         parent: fields.get(1)?.parse().ok()?,
         client: name.split_once("(warm:").and_then(|(_, pid)| pid.parse().ok()),
         group: fields.get(2)?.parse().ok()?,
         started: number(19)?,
-        used: (11..15).filter_map(number).sum(),
+        cpu_ticks: (11..15).filter_map(number).sum(),
         resident: number(21)?,
     })
 }
 
-/// When a process was started, in clock ticks since the machine was; `None` if there is no such process, or only its
-/// zombie.
+/// Returns the start time of a process in clock ticks since boot, or `None` if it does not exist or
+/// is a zombie.
 #[must_use]
 pub fn start_ticks(pid: i32) -> Option<u64> {
     stat(pid).filter(|stat| stat.state != 'Z').map(|stat| stat.started)
 }
 
-fn all() -> impl Iterator<Item = i32> {
+fn pids() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
@@ -60,11 +60,9 @@ fn all() -> impl Iterator<Item = i32> {
 /// A process of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Process {
-    /// Its pid.
     pub pid: Pid,
     /// The pid of its parent.
     pub parent: i32,
-    /// Its process group.
     pub group: i32,
 }
 
@@ -72,61 +70,64 @@ pub struct Process {
 #[must_use]
 pub fn descendants(ancestor: i32) -> Vec<Process> {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
-    for pid in all().filter_map(Pid::from_raw) {
+    for pid in pids().filter_map(Pid::from_raw) {
         if let Some(stat) = stat(pid.as_raw_pid()).filter(|stat| stat.state != 'Z') {
             let process = Process { pid, parent: stat.parent, group: stat.group };
             children.entry(stat.parent).or_default().push(process);
         }
     }
     let mut found = Vec::new();
-    let mut open = vec![ancestor];
-    while let Some(parent) = open.pop() {
+    let mut pending = vec![ancestor];
+    while let Some(parent) = pending.pop() {
         for child in children.remove(&parent).unwrap_or_default() {
             found.push(child);
-            open.push(child.pid.as_raw_pid());
+            pending.push(child.pid.as_raw_pid());
         }
     }
     found
 }
 
-/// What processes use together.
+/// The combined resource usage of several processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Used {
+pub struct ProcessUsage {
     /// Processor time.
     pub cpu: Duration,
-    /// Memory in bytes. What several processes share counts for each of them.
+    /// Memory in bytes. Shared pages are counted once for each process.
     pub memory: u64,
 }
 
-/// What each of these processes uses, with all its descendants.
+/// Returns the resource usage of each of `ancestors`, including its descendants.
 #[must_use]
-pub fn used(ancestors: &[i32]) -> Vec<Used> {
-    let all: BTreeMap<i32, Stat> = all().filter_map(|pid| Some((pid, stat(pid)?))).collect();
+pub fn usage(ancestors: &[i32]) -> Vec<ProcessUsage> {
+    let stats: BTreeMap<i32, Stat> = pids().filter_map(|pid| Some((pid, stat(pid)?))).collect();
     let mut sums = vec![(0, 0); ancestors.len()];
-    for (pid, stat) in all.iter().filter(|(_, stat)| stat.client.is_none()) {
+    for (pid, stat) in stats.iter().filter(|(_, stat)| stat.client.is_none()) {
         let mut next = Some(*pid);
-        // A process can only have moved to an older one meanwhile, but pids are reused.
-        for _ in 0..all.len() {
+        // The walk is bounded, because pid reuse during the scan could form a cycle.
+        for _ in 0..stats.len() {
             let Some(pid) = next else { break };
-            if let Some(place) = ancestors.iter().position(|ancestor| *ancestor == pid) {
-                sums[place].0 += stat.used;
-                sums[place].1 += stat.resident;
+            if let Some(index) = ancestors.iter().position(|ancestor| *ancestor == pid) {
+                sums[index].0 += stat.cpu_ticks;
+                sums[index].1 += stat.resident;
                 break;
             }
-            next = all.get(&pid).map(|stat| stat.client.unwrap_or(stat.parent));
+            next = stats.get(&pid).map(|stat| stat.client.unwrap_or(stat.parent));
         }
     }
     let page = page_size() as u64;
-    sums.into_iter().map(|(ticks, pages)| Used { cpu: time(ticks), memory: pages * page }).collect()
+    sums.into_iter()
+        .map(|(ticks, pages)| ProcessUsage { cpu: ticks_to_duration(ticks), memory: pages * page })
+        .collect()
 }
 
-/// The time of so many clock ticks.
+/// Converts clock ticks to a duration.
 #[must_use]
-pub fn time(ticks: u64) -> Duration {
+pub fn ticks_to_duration(ticks: u64) -> Duration {
     Duration::from_millis(ticks * 1000 / clock_ticks_per_second().max(1))
 }
 
-/// The pids of those that read from a pipe what another of them prints.
+/// Returns the pids of the processes whose standard input is a pipe that another of them writes its
+/// output to.
 #[must_use]
 pub fn readers(processes: &[Process]) -> BTreeSet<i32> {
     let pipe = |process: &Process, descriptor: u8| -> Option<PathBuf> {
@@ -135,27 +136,30 @@ pub fn readers(processes: &[Process]) -> BTreeSet<i32> {
             .ok()
             .filter(|target| target.as_os_str().as_encoded_bytes().starts_with(b"pipe:"))
     };
-    let written: BTreeSet<PathBuf> =
-        processes.iter().flat_map(|one| [pipe(one, 1), pipe(one, 2)]).flatten().collect();
-    let reads = |one: &&Process| pipe(one, 0).is_some_and(|input| written.contains(&input));
-    processes.iter().filter(reads).map(|one| one.pid.as_raw_pid()).collect()
+    let written: BTreeSet<PathBuf> = processes
+        .iter()
+        .flat_map(|process| [pipe(process, 1), pipe(process, 2)])
+        .flatten()
+        .collect();
+    let reads = |process: &&Process| pipe(process, 0).is_some_and(|input| written.contains(&input));
+    processes.iter().filter(reads).map(|process| process.pid.as_raw_pid()).collect()
 }
 
-/// Sends SIGKILL to every process with the marker in its environment, and answers how many there were.
+/// Sends SIGKILL to every process with the marker in its environment, and returns their number.
 ///
-/// The pidfd is opened before the environment is read, so that the signal can only reach the process that was examined.
-/// Zombies have no environment and are not counted. Neither has a process during an exec: only two results of 0, some time
-/// apart, mean that none is left.
+/// The pidfd is opened before the environment is read, so the signal can only reach the process
+/// that was examined. Zombies have no environment and are not counted. Neither is a process during
+/// an exec, so only two results of 0, some time apart, mean that none is left.
 pub fn kill_marked(marker: &str) -> usize {
     let wanted = format!("{MARKER_VARIABLE}={marker}");
     let mut count = 0;
-    for pid in all().filter_map(Pid::from_raw) {
-        let Ok(held) = pidfd_open(pid, PidfdFlags::empty()) else {
+    for pid in pids().filter_map(Pid::from_raw) {
+        let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else {
             continue;
         };
-        if carries(pid.as_raw_pid(), wanted.as_bytes()) {
+        if has_environment_entry(pid.as_raw_pid(), wanted.as_bytes()) {
             count += 1;
-            let _ = pidfd_send_signal(&held, Signal::KILL);
+            let _ = pidfd_send_signal(&pidfd, Signal::KILL);
         }
     }
     count
@@ -165,25 +169,26 @@ pub fn kill_marked(marker: &str) -> usize {
 #[must_use]
 pub fn is_user_of(marker: &str, user: u32) -> bool {
     let wanted = format!("{MARKER_VARIABLE}={marker}");
-    let is_theirs = |pid| fs::metadata(format!("/proc/{pid}")).is_ok_and(|one| one.uid() == user);
-    all().any(|pid| is_theirs(pid) && carries(pid, wanted.as_bytes()))
+    let is_theirs =
+        |pid| fs::metadata(format!("/proc/{pid}")).is_ok_and(|metadata| metadata.uid() == user);
+    pids().any(|pid| is_theirs(pid) && has_environment_entry(pid, wanted.as_bytes()))
 }
 
-/// Kills the process with this pid, if it is still the one that was started then.
-pub fn kill_exactly(pid: i32, started: u64) {
-    let Some(held) = Pid::from_raw(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
+/// Kills the process `pid` if its start time is still `started`.
+pub fn kill_if_started_at(pid: i32, started: u64) {
+    let Some(pidfd) = Pid::from_raw(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
     else {
         return;
     };
     if start_ticks(pid) == Some(started) {
-        let _ = pidfd_send_signal(&held, Signal::KILL);
+        let _ = pidfd_send_signal(&pidfd, Signal::KILL);
     }
 }
 
-fn carries(pid: i32, wanted: &[u8]) -> bool {
+fn has_environment_entry(pid: i32, wanted: &[u8]) -> bool {
     // Only processes of other users are unreadable.
     fs::read(format!("/proc/{pid}/environ"))
-        .is_ok_and(|environment| environment.split(|byte| *byte == 0).any(|one| one == wanted))
+        .is_ok_and(|environment| environment.split(|byte| *byte == 0).any(|entry| entry == wanted))
 }
 
 #[cfg(test)]
@@ -235,9 +240,9 @@ mod tests {
         std::io::Read::read_exact(child.stdout.as_mut().expect("a pipe"), &mut line)
             .expect("it says that it has worked");
         let pid = i32::try_from(child.id()).expect("pids are small");
-        let all = used(&[pid, -1]);
-        assert!(all[0].cpu > Duration::ZERO && all[0].memory > 0, "{all:?}");
-        assert_eq!(all[1], Used::default());
+        let usage = usage(&[pid, -1]);
+        assert!(usage[0].cpu > Duration::ZERO && usage[0].memory > 0, "{usage:?}");
+        assert_eq!(usage[1], ProcessUsage::default());
         drop(child.stdin.take());
         child.wait().expect("it ends");
     }
@@ -256,10 +261,10 @@ mod tests {
             found = descendants(pid);
         }
         assert!(found.len() >= 2, "{found:?}");
-        // The shell may still be starting some: until there are none.
+        // The shell may still be starting processes, so repeat until there are none.
         while !found.is_empty() {
-            for one in found {
-                let _ = rustix::process::kill_process(one.pid, Signal::KILL);
+            for process in found {
+                let _ = rustix::process::kill_process(process.pid, Signal::KILL);
             }
             found = descendants(pid);
         }

@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 
-/// 128 random bits, as hexadecimal digits.
+/// Returns 128 random bits as hexadecimal digits.
 ///
 /// # Errors
-/// When `/dev/urandom` cannot be read.
+/// Fails if `/dev/urandom` cannot be read.
 pub fn hexadecimal() -> io::Result<String> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;

@@ -8,13 +8,13 @@ use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, openat};
 
-/// Makes a socket.
+/// Binds a socket named `name` in `directory`.
 ///
 /// # Errors
 /// As for bind(2).
 pub fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
     let directory = open(directory)?;
-    UnixListener::bind(through(&directory, name))
+    UnixListener::bind(short_path(&directory, name))
 }
 
 /// Connects to a socket.
@@ -23,7 +23,7 @@ pub fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
 /// As for connect(2).
 pub fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
     let directory = open(directory)?;
-    UnixStream::connect(through(&directory, name))
+    UnixStream::connect(short_path(&directory, name))
 }
 
 fn open(directory: &Path) -> io::Result<OwnedFd> {
@@ -31,6 +31,6 @@ fn open(directory: &Path) -> io::Result<OwnedFd> {
     Ok(openat(CWD, directory, flags, Mode::empty())?)
 }
 
-fn through(directory: &OwnedFd, name: &str) -> String {
+fn short_path(directory: &OwnedFd, name: &str) -> String {
     format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())
 }

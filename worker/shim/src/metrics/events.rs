@@ -7,9 +7,9 @@ use prost::Message;
 
 use super::text::seconds;
 
-/// The bytes of a record before and behind its data.
-const HEAD: usize = 12;
-const TAIL: usize = 4;
+/// The size of a record's length and its checksum.
+const HEADER_BYTES: usize = 12;
+const FOOTER_BYTES: usize = 4;
 
 /// The value of a tag.
 pub(super) struct Scalar {
@@ -18,7 +18,7 @@ pub(super) struct Scalar {
     pub(super) value: f64,
 }
 
-/// The part of `tensorflow.Event` that scalars need.
+/// The fields of `tensorflow.Event` that are needed for scalars.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Event {
     #[prost(double, tag = "1")]
@@ -56,24 +56,25 @@ pub(super) struct Tensor {
     pub(super) double_val: Vec<f64>,
 }
 
-const FLOAT: i32 = 1;
-const DOUBLE: i32 = 2;
+const DT_FLOAT: i32 = 1;
+const DT_DOUBLE: i32 = 2;
 
-/// The scalars of all whole records, and how many bytes those have. What cannot be read is passed over.
+/// Returns the scalars of all complete records and the number of bytes consumed. Undecodable
+/// records are skipped.
 pub(super) fn read(bytes: &[u8]) -> (Vec<Scalar>, usize) {
     let mut scalars = Vec::new();
     let mut at = 0;
-    while let Some(head) = bytes.get(at..at + HEAD) {
+    while let Some(head) = bytes.get(at..at + HEADER_BYTES) {
         let length = u64::from_le_bytes(head[..8].try_into().expect("eight bytes"));
-        let begin = at + HEAD;
+        let begin = at + HEADER_BYTES;
         let end = usize::try_from(length).ok().and_then(|length| begin.checked_add(length));
         let Some((data, end)) = end.and_then(|end| Some((bytes.get(begin..end)?, end))) else {
             break;
         };
-        if bytes.len() < end + TAIL {
+        if bytes.len() < end + FOOTER_BYTES {
             break;
         }
-        at = end + TAIL;
+        at = end + FOOTER_BYTES;
         if let Ok(Event { wall_time, summary: Some(summary) }) = Event::decode(data) {
             let values = summary.value.into_iter();
             scalars.extend(values.filter_map(|value| {
@@ -89,11 +90,11 @@ impl Tensor {
     fn scalar(&self) -> Option<f64> {
         let content = &self.tensor_content[..];
         match self.dtype {
-            FLOAT => match content.try_into() {
+            DT_FLOAT => match content.try_into() {
                 Ok(bytes) => Some(widen(f32::from_le_bytes(bytes))),
                 Err(_) => self.float_val.first().copied().map(widen),
             },
-            DOUBLE => match content.try_into() {
+            DT_DOUBLE => match content.try_into() {
                 Ok(bytes) => Some(f64::from_le_bytes(bytes)),
                 Err(_) => self.double_val.first().copied(),
             },
@@ -102,24 +103,24 @@ impl Tensor {
     }
 }
 
-/// The number with the same digits: 0.1 stays 0.1.
+/// Converts to `f64` by decimal representation, so that 0.1 stays 0.1.
 fn widen(number: f32) -> f64 {
     number.to_string().parse().unwrap_or_else(|_| f64::from(number))
 }
 
-/// The metric that a tag in a folder is. `train/loss` is the tag `loss` in a folder `train`, or a tag of this name; as with
-/// Katib, a tag may have more behind the name.
+/// Returns the metric name for a tag in `folder`. `train/loss` matches a tag of that name, or the
+/// tag `loss` in a folder `train`. As in Katib, the name only has to be a prefix of the tag.
 pub(super) fn name_of(wanted: &[String], folder: &str, tag: &str) -> Option<String> {
     if let Some(name) = wanted.iter().find(|name| *name == tag) {
         return Some(name.clone());
     }
-    let fits = |name: &&String| match name.rsplit_once('/') {
-        Some((place, name)) => {
-            let is_there = folder.strip_suffix(place);
+    let matches = |name: &&String| match name.rsplit_once('/') {
+        Some((directory, name)) => {
+            let parent = folder.strip_suffix(directory);
             tag.starts_with(name)
-                && is_there.is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
+                && parent.is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
         }
         None => tag.starts_with(&***name),
     };
-    wanted.iter().filter(fits).max_by_key(|name| name.len()).cloned()
+    wanted.iter().filter(matches).max_by_key(|name| name.len()).cloned()
 }

@@ -1,22 +1,21 @@
-//! The last lines that a program has written: mostly they say why it has failed.
+//! The last lines of a program's output, which usually explain why it failed.
 
 use std::collections::VecDeque;
 
-/// How many are kept, and how much of each.
-const LINES: usize = 12;
-const LENGTH: usize = 400;
+const MAX_LINES: usize = 12;
+const MAX_LINE_BYTES: usize = 400;
 
 #[derive(Debug, Default)]
 pub(super) struct LastLines(VecDeque<String>);
 
 impl LastLines {
     pub(super) fn push(&mut self, line: &[u8]) {
-        let line = String::from_utf8_lossy(&line[..line.len().min(LENGTH)]);
+        let line = String::from_utf8_lossy(&line[..line.len().min(MAX_LINE_BYTES)]);
         let line = line.trim_end();
         if line.is_empty() {
             return;
         }
-        if self.0.len() == LINES {
+        if self.0.len() == MAX_LINES {
             self.0.pop_front();
         }
         self.0.push_back(line.to_owned());

@@ -21,8 +21,8 @@ fn metrics(names: &[&str], filters: &[&str]) -> Metrics {
 fn read(names: &[&str], filters: &[&str], lines: &[&str]) -> Vec<String> {
     let mut metrics = metrics(names, filters);
     lines.iter().for_each(|line| metrics.line(NOW, line.as_bytes()));
-    let all = metrics.all();
-    all.iter().map(|metric| format!("{}={}", metric.name, metric.latest.value)).collect()
+    let collected = metrics.all();
+    collected.iter().map(|metric| format!("{}={}", metric.name, metric.latest.value)).collect()
 }
 
 #[test]
@@ -81,17 +81,17 @@ fn json_has_numbers_and_texts() {
     ] {
         metrics.json_line(NOW, line.as_bytes());
     }
-    let all = metrics.take_changed().expect("values have come");
-    assert_eq!((&*all[0].latest.value, all[0].latest.at), ("0.25", Timestamp(3_250)));
-    assert_eq!((all[0].latest.number, &*all[1].latest.value), (2, "1"));
+    let collected = metrics.take_changed().expect("values have come");
+    assert_eq!((&*collected[0].latest.value, collected[0].latest.at), ("0.25", Timestamp(3_250)));
+    assert_eq!((collected[0].latest.number, &*collected[1].latest.value), (2, "1"));
     assert_eq!(metrics.take_changed(), None);
 }
 
 #[test]
 fn prometheus_text_is_read_with_and_without_labels() {
     let mut metrics = metrics(&["loss", "steps_total"], &[]);
-    let answer = "# HELP loss The loss\n# TYPE loss gauge\nloss 0.5\nsteps_total{a=\"} 7\"} 12 1395066363000\n";
-    metrics.prometheus(NOW, answer);
+    let response = "# HELP loss The loss\n# TYPE loss gauge\nloss 0.5\nsteps_total{a=\"} 7\"} 12 1395066363000\n";
+    metrics.prometheus(NOW, response);
     let values: Vec<_> = metrics.all().into_iter().map(|metric| metric.latest.value).collect();
     assert_eq!(values, ["0.5", "12"]);
 }
@@ -111,16 +111,16 @@ fn event_files_are_read_as_far_as_they_are_whole() {
         float_val: Vec::new(),
         double_val: Vec::new(),
     };
-    let of_keras = Value { tag: "epoch_accuracy".into(), simple_value: None, tensor: Some(tensor) };
-    let bytes = [record(plain), record(of_keras)].concat();
+    let keras = Value { tag: "epoch_accuracy".into(), simple_value: None, tensor: Some(tensor) };
+    let bytes = [record(plain), record(keras)].concat();
     let first = record(Value { tag: "loss".into(), simple_value: Some(0.1), tensor: None }).len();
 
     let mut metrics = metrics(&["loss", "validation/epoch_accuracy"], &[]);
     assert_eq!(metrics.events("/logs/validation", &bytes[..bytes.len() - 1]), first);
     assert_eq!(metrics.events("/logs/validation", &bytes[first..]), bytes.len() - first);
-    let all = metrics.all();
-    assert_eq!((&*all[0].latest.value, all[0].latest.at), ("0.1", Timestamp(2_500)));
-    assert_eq!(all[1].latest.value, "0.7");
+    let collected = metrics.all();
+    assert_eq!((&*collected[0].latest.value, collected[0].latest.at), ("0.1", Timestamp(2_500)));
+    assert_eq!(collected[1].latest.value, "0.7");
     assert_eq!(metrics.events("/logs", &[0xff; 64]), 0);
     assert_eq!(events::name_of(&["train/loss".into()], "/logs/retrain", "loss"), None);
 }

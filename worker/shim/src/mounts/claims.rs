@@ -9,9 +9,9 @@ use rustix::fs::statfs;
 use crate::failure::Failure;
 use crate::record::Launch;
 
-/// File systems that other machines can mount, too, by their numbers (`linux/magic.h` and `statfs(2)`; those of Lustre,
-/// GPFS and BeeGFS are their own). FUSE is among them: most cluster file systems come that way.
-const SHARED: [u32; 13] = [
+/// The magic numbers of network file systems (`linux/magic.h` and `statfs(2)`; Lustre, GPFS and
+/// BeeGFS define their own). FUSE is included because most cluster file systems use it.
+const SHARED_FILE_SYSTEMS: [u32; 13] = [
     0x6969,      // NFS
     0x0102_1997, // 9p
     0x517B,      // SMB
@@ -27,25 +27,26 @@ const SHARED: [u32; 13] = [
     0x6573_5546, // FUSE
 ];
 
-/// The directory of a claim, made if it is missing, and a notice if it may not be shared.
+/// Returns the directory of a claim, creating it if necessary, and a notice if it may not be
+/// shared.
 pub(super) fn directory(
     launch: &Launch,
     claim: &str,
 ) -> Result<(PathBuf, Option<String>), Failure> {
     let (root, node) = (&launch.claims, &launch.node.name);
-    // A missing root is a file system that is not mounted. Making the directory would hide that.
+    // A missing root suggests an unmounted file system. Creating the directory would hide that.
     if !root.is_dir() {
-        return Err(Failure::passing(format!(
+        return Err(Failure::transient(format!(
             "PersistentVolumeClaim {claim} would be a directory in {}, which does not exist on node {node}; mount it, or \
              start the agent with another --claims-dir",
             root.display()
         )));
     }
     let path = root.join(launch.spec.job.namespace.as_str()).join(claim);
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-    made.map_err(|error| {
-        Failure::passing(format!(
-            "cannot make the directory {} of PersistentVolumeClaim {claim} on node {node}: {error}",
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+    created.map_err(|error| {
+        Failure::transient(format!(
+            "cannot create the directory {} of PersistentVolumeClaim {claim} on node {node}: {error}",
             path.display()
         ))
     })?;
@@ -61,5 +62,5 @@ pub(super) fn directory(
 
 fn is_shared(path: &Path) -> bool {
     // The numbers have 32 bits, in a field whose width and sign differ between machines.
-    statfs(path).is_ok_and(|found| SHARED.contains(&(found.f_type as u32)))
+    statfs(path).is_ok_and(|found| SHARED_FILE_SYSTEMS.contains(&(found.f_type as u32)))
 }

@@ -1,6 +1,7 @@
-//! Puts the GPUs of other jobs out of reach: their device files are mounted so that they cannot be opened.
+//! Hides the GPUs of other jobs by remounting their device files so that they cannot be opened.
 //!
-//! All GPUs of the gang on this node stay open, because NCCL reaches its peers' memory through them.
+//! All GPUs of the gang on this node stay accessible, because NCCL reaches its peers' memory
+//! through them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,25 +11,26 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 
 use super::{Namespaces, table};
-use crate::record::{self, LAUNCH, Launch};
+use crate::record::{self, LAUNCH_FILE, Launch};
 
 impl Namespaces {
-    /// To be called when all replicas of the gang are prepared. CUDA counts only the cards that it can open, so `launch` gets
-    /// new names for them. Answers whether it could be done.
+    /// Blocks access to the GPUs of other jobs, and returns whether that was possible. Must be
+    /// called after all replicas of the gang are prepared. CUDA numbers only the cards that it can
+    /// open, so their names in `launch` are updated.
     pub(crate) fn close_other_gpus(
         &self,
         launch: &mut Launch,
         directory: &Path,
     ) -> io::Result<bool> {
         let first = launch.spec.role.pod.init_containers.len();
-        // An engine does it by itself.
+        // Container engines isolate GPUs themselves.
         let containers = (first..launch.containers.len())
             .filter(|index| launch.containers[*index].engine.is_none());
         if containers.clone().any(|index| self.of(index).is_none()) {
             return Ok(false);
         }
-        let ours = of_gang(launch, directory)?;
-        let cards: BTreeSet<_> = ours.iter().filter_map(|gpu| launch.cards.get(gpu)).collect();
+        let gpus = gang_gpus(launch, directory)?;
+        let cards: BTreeSet<_> = gpus.iter().filter_map(|gpu| launch.cards.get(gpu)).collect();
         let open: Vec<u32> = cards.iter().map(|card| card.minor).collect();
         for index in containers {
             self.within(index, || close_all_but(&open))??;
@@ -40,14 +42,14 @@ impl Namespaces {
     }
 }
 
-fn of_gang(launch: &Launch, directory: &Path) -> io::Result<Vec<u32>> {
+fn gang_gpus(launch: &Launch, directory: &Path) -> io::Result<Vec<u32>> {
     let mut gpus = Vec::new();
     for entry in fs::read_dir(directory.parent().unwrap_or(directory))?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(&launch.spec.job_uid.0)
-            && let Some(other) = record::read::<Launch>(&entry.path(), LAUNCH)?
+            && let Some(other) = record::read::<Launch>(&entry.path(), LAUNCH_FILE)?
             && other.spec.id.job == launch.spec.id.job
-            // A survivor has an older fence.
-            && (other.spec.fence == launch.spec.fence || !entry.path().join(record::EXIT).exists())
+            // A replica that survived an earlier generation has an older fence.
+            && (other.spec.fence == launch.spec.fence || !entry.path().join(record::EXIT_FILE).exists())
         {
             gpus.extend(other.gpus());
         }
@@ -59,7 +61,7 @@ fn close_all_but(open: &[u32]) -> io::Result<()> {
     for path in fs::read_dir("/dev")?.flatten().map(|entry| entry.path()) {
         let minor = path.to_str().and_then(|path| path.strip_prefix("/dev/nvidia")?.parse().ok());
         if minor.is_some_and(|minor| !open.contains(&minor)) {
-            // The file itself stays: the driver's libraries would make a missing one anew.
+            // The file must stay, because the driver's libraries would recreate a missing one.
             mount(Some(&path), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
             table::restrict(&path, MsFlags::MS_NODEV)?;
         }

@@ -1,8 +1,8 @@
-//! An image as the root file system of a container.
+//! Mounts an image as the root file system of a container.
 //!
-//! The layers lie below a directory of the replica's own, into which the container writes (overlayfs). Of the machine it sees
-//! devices, processes, the network's configuration, the replica's directory, the directory that the job was submitted from,
-//! and what its volumes show.
+//! The layers are combined by overlayfs with a writable directory of the replica. From the host,
+//! the container sees devices, processes, the network configuration, the replica's directory, the
+//! submit directory and its volumes.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,72 +11,82 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 
-use super::table::{self, Bind, Table};
+use super::table::{self, Bind, MountTable};
 use crate::failure::Failure;
 use crate::monitor;
 use crate::record::ImagePlan;
 
-/// What every container sees of the machine, besides its processes.
-const SYSTEM: [&str; 2] = ["/dev", "/sys"];
-/// Files of the machine that tell about its network.
-const NETWORK: [&str; 3] = ["/etc/resolv.conf", "/etc/hostname", "/etc/hosts"];
+/// Host directories that every container sees, in addition to `/proc`.
+const SYSTEM_DIRS: [&str; 2] = ["/dev", "/sys"];
+/// The host's network configuration.
+const NETWORK_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hostname", "/etc/hosts"];
 
-/// Something of the machine, opened before the root is replaced.
-struct Shown {
+/// A host path to mount, opened before the root is replaced.
+struct HostMount {
     source: OwnedFd,
     target: PathBuf,
     read_only: bool,
 }
 
-impl Shown {
+impl HostMount {
     fn open(source: &Path, target: &Path, read_only: bool) -> Result<Self, Failure> {
-        let source = table::hold(source).map_err(|error| {
-            Failure::passing(format!("{} cannot be opened: {error}", source.display()))
+        let source = table::open_path(source).map_err(|error| {
+            Failure::transient(format!("{} cannot be opened: {error}", source.display()))
         })?;
         Ok(Self { source, target: target.to_owned(), read_only })
     }
 }
 
-/// Replaces the root of this thread's namespace by an image. `directory` is the replica's, and `backing` one below it for what
-/// the container writes. Answers the table for further mounts: all mount points may be made.
+/// Replaces the root of this thread's namespace with an image. `directory` is the replica's
+/// directory, and `backing` a subdirectory for the container's writes. Returns the table for
+/// further mounts, in which any mount point may be created.
 pub(super) fn enter(
     image: &ImagePlan,
     binds: &[monitor::Bind],
     directory: &Path,
     backing: &Path,
-) -> Result<Table, Failure> {
-    let mut shown = vec![Shown::open(directory, directory, false)?];
+) -> Result<MountTable, Failure> {
+    let mut host_mounts = vec![HostMount::open(directory, directory, false)?];
     let submitted = image.submit_dir.as_deref().filter(|folder| folder.is_dir());
-    let submitted = submitted.map(|folder| Shown::open(folder, folder, false)).transpose()?;
-    for path in SYSTEM.into_iter().chain(NETWORK).filter(|path| Path::new(path).exists()) {
-        shown.push(Shown::open(path.as_ref(), path.as_ref(), NETWORK.contains(&path))?);
+    let submitted = submitted.map(|folder| HostMount::open(folder, folder, false)).transpose()?;
+    for path in SYSTEM_DIRS.into_iter().chain(NETWORK_FILES).filter(|path| Path::new(path).exists())
+    {
+        host_mounts.push(HostMount::open(
+            path.as_ref(),
+            path.as_ref(),
+            NETWORK_FILES.contains(&path),
+        )?);
     }
     for bind in binds {
-        shown.push(Shown::open(bind.source.as_ref(), bind.target.as_ref(), bind.read_only)?);
+        host_mounts.push(HostMount::open(
+            bind.source.as_ref(),
+            bind.target.as_ref(),
+            bind.read_only,
+        )?);
     }
     let root = backing.join("root");
     overlay(image, &root, backing)?;
-    let replaced = show_processes(&root).and_then(|()| Table::in_new_root(&root, backing));
+    let replaced = mount_proc(&root).and_then(|()| MountTable::in_new_root(&root, backing));
     let mut table = replaced.map_err(|error| {
-        Failure::passing(format!("the image cannot become the container's root: {error}"))
+        Failure::transient(format!("the image cannot become the container's root: {error}"))
     })?;
     for volume in &image.volumes {
-        // One that cannot be made is missed by whoever needs it.
+        // If this fails, the program that needs the directory reports it.
         let _ = fs::create_dir_all(Path::new("/").join(volume));
     }
-    // The image's own folders stay as they are.
-    shown.extend(submitted.filter(|one| !one.target.exists()));
-    for one in &shown {
-        // Such as one to a file of systemd's, which is not in the image.
-        if fs::read_link(&one.target).is_ok() && !one.target.exists() {
-            let _ = fs::remove_file(&one.target);
+    // The submit directory must not hide a directory of the image.
+    host_mounts.extend(submitted.filter(|host_mount| !host_mount.target.exists()));
+    for host_mount in &host_mounts {
+        // Remove a dangling link, such as one to a systemd file that is not in the image.
+        if fs::read_link(&host_mount.target).is_ok() && !host_mount.target.exists() {
+            let _ = fs::remove_file(&host_mount.target);
         }
-        let bind = Bind { source: &one.source, own: false, read_only: one.read_only };
-        table.bind(&one.target, &bind).map_err(|failure| Failure {
-            why: format!(
+        let bind = Bind { source: &host_mount.source, own: false, read_only: host_mount.read_only };
+        table.bind(&host_mount.target, &bind).map_err(|failure| Failure {
+            reason: format!(
                 "{} cannot be mounted in the image: {}",
-                one.target.display(),
-                failure.why
+                host_mount.target.display(),
+                failure.reason
             ),
             ..failure
         })?;
@@ -84,8 +94,8 @@ pub(super) fn enter(
     Ok(table)
 }
 
-/// Mounts name what they show by `/proc`, so it must be there first.
-fn show_processes(root: &Path) -> io::Result<()> {
+/// Mounts `/proc`. This must come first, because bind mounts refer to their sources through it.
+fn mount_proc(root: &Path) -> io::Result<()> {
     let target = root.join("proc");
     if !fs::symlink_metadata(&target).is_ok_and(|found| found.is_dir()) {
         let _ = fs::remove_file(&target);
@@ -97,13 +107,15 @@ fn show_processes(root: &Path) -> io::Result<()> {
 
 /// Mounts the layers at `root`, with directories for changes in `backing`.
 fn overlay(image: &ImagePlan, root: &Path, backing: &Path) -> Result<(), Failure> {
-    let failed =
-        |what: &str, error: &dyn std::fmt::Display| Failure::passing(format!("{what}: {error}"));
+    let failed = |context: &str, error: &dyn std::fmt::Display| {
+        Failure::transient(format!("{context}: {error}"))
+    };
     let (upper, work, empty) = (backing.join("upper"), backing.join("work"), backing.join("empty"));
     for folder in [root, &upper, &work, &empty] {
-        fs::create_dir_all(folder).map_err(|error| failed("cannot make a directory", &error))?;
+        fs::create_dir_all(folder).map_err(|error| failed("cannot create a directory", &error))?;
     }
-    // By their descriptors, because the kernel takes no more than a page of options, in which paths may have no colons.
+    // Pass the layers by descriptor: the kernel accepts only one page of options, and no colons in
+    // paths.
     let open =
         |path: &PathBuf| File::open(path).map_err(|error| failed("a layer is missing", &error));
     let layers: Vec<File> = image.layers.iter().rev().map(open).collect::<Result<_, _>>()?;
@@ -124,14 +136,15 @@ fn overlay(image: &ImagePlan, root: &Path, backing: &Path) -> Result<(), Failure
         mount(kind, root, kind, MsFlags::empty(), Some(options.as_str())).map_err(io::Error::from)
     };
     let Err(first) = attempt() else { return Ok(()) };
-    // Some file systems cannot hold the changes, such as the one that the agent's own container has: memory can.
+    // Some file systems cannot be an upper layer, such as the overlay of the agent's own container.
+    // A tmpfs can.
     let flags = MsFlags::empty();
     let in_memory = mount(Some("muster"), backing, Some("tmpfs"), flags, Some("mode=700"));
-    let again = in_memory.map_err(io::Error::from).and_then(|()| {
+    let retried = in_memory.map_err(io::Error::from).and_then(|()| {
         [root, &upper, &work].into_iter().try_for_each(fs::create_dir_all)?;
         attempt()
     });
-    again.map_err(|_| {
+    retried.map_err(|_| {
         failed("the kernel cannot mount the image with overlayfs; name a container engine with --engine", &first)
     })
 }

@@ -1,4 +1,4 @@
-//! Mount points: finds the existing one, or what is missing of it.
+//! Resolves a mount point, or determines which part of its path is missing.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 pub(super) struct Missing {
     /// The innermost existing directory, without links.
     pub(super) parent: PathBuf,
-    /// What is missing below it; not empty.
+    /// The missing components below `parent`. Never empty.
     rest: PathBuf,
 }
 
@@ -21,20 +21,25 @@ impl Missing {
         self.parent.join(&self.rest)
     }
 
-    /// Makes it: the last part as a directory or as an empty file. Calls `made` for each new directory.
-    pub(super) fn make(&self, directory: bool, mut made: impl FnMut(&Path)) -> io::Result<PathBuf> {
-        let mut at = self.parent.clone();
+    /// Creates the mount point as a directory or an empty file. Calls `on_created` for each new
+    /// directory.
+    pub(super) fn create(
+        &self,
+        directory: bool,
+        mut on_created: impl FnMut(&Path),
+    ) -> io::Result<PathBuf> {
+        let mut path = self.parent.clone();
         let count = self.rest.components().count();
         for (index, part) in self.rest.components().enumerate() {
-            at.push(part);
+            path.push(part);
             if index + 1 < count || directory {
-                fs::create_dir(&at)?;
-                made(&at);
+                fs::create_dir(&path)?;
+                on_created(&path);
             } else {
-                fs::File::create(&at)?;
+                fs::File::create(&path)?;
             }
         }
-        Ok(at)
+        Ok(path)
     }
 }
 
@@ -77,11 +82,11 @@ pub(super) fn find(path: &Path, directory: bool) -> Result<Result<PathBuf, Missi
             };
         }
         if !is_directory {
-            return Err(Failure::permanent(format!("{} is no directory", real.display())));
+            return Err(Failure::permanent(format!("{} is not a directory", real.display())));
         }
         return Ok(Err(Missing { parent: real, rest: rest.to_owned() }));
     }
-    Err(Failure::passing("the root directory cannot be read"))
+    Err(Failure::transient("the root directory cannot be read"))
 }
 
 #[cfg(test)]
@@ -115,8 +120,8 @@ mod tests {
         }
 
         let gap = Missing { parent: root.join("a"), rest: "c/d".into() };
-        let mut made = Vec::new();
-        gap.make(true, |one| made.push(one.to_owned())).unwrap();
-        assert_eq!(made, [root.join("a/c"), root.join("a/c/d")]);
+        let mut created = Vec::new();
+        gap.create(true, |path| created.push(path.to_owned())).unwrap();
+        assert_eq!(created, [root.join("a/c"), root.join("a/c/d")]);
     }
 }

@@ -8,19 +8,19 @@ use std::path::{Component, Path};
 
 use muster_agent_core::launch::ProjectedFile;
 
-/// Writes the files below `root`, which is made.
+/// Creates `root` and writes the files below it.
 pub(super) fn write(root: &Path, files: &BTreeMap<String, ProjectedFile>) -> io::Result<()> {
-    let make = |path: &Path| DirBuilder::new().recursive(true).mode(0o755).create(path);
-    make(root)?;
+    let create = |path: &Path| DirBuilder::new().recursive(true).mode(0o755).create(path);
+    create(root)?;
     for (path, file) in files {
-        let within = Path::new(path);
-        let is_plain = within.components().all(|part| matches!(part, Component::Normal(_)));
-        if !is_plain || within.file_name().is_none() {
-            let why = format!("{path:?} is not the relative path of a file");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        let relative = Path::new(path);
+        let is_plain = relative.components().all(|part| matches!(part, Component::Normal(_)));
+        if !is_plain || relative.file_name().is_none() {
+            let reason = format!("{path:?} is not the relative path of a file");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
-        let path = root.join(within);
-        path.parent().map_or(Ok(()), make)?;
+        let path = root.join(relative);
+        path.parent().map_or(Ok(()), create)?;
         let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         new.write_all(&file.content)?;
         fs::set_permissions(&path, Permissions::from_mode(file.mode & 0o777))?;

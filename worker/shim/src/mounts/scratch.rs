@@ -1,8 +1,9 @@
-//! Directories that each container has for itself, and that processes would share: `/tmp`, `/dev/shm` and `/workspace`.
+//! Private copies of the directories that host processes would otherwise share: `/tmp`, `/dev/shm`
+//! and `/workspace`.
 //!
-//! What the manifest, the agent or the job's environment names below `/tmp` or `/dev/shm` stays visible: working
-//! directories, data, caches, sockets. Ranks of a gang keep the machine's `/dev/shm`, because NCCL and gloo use it between
-//! the replicas on one node.
+//! Paths below `/tmp` or `/dev/shm` that the manifest, the agent or the job's environment mention
+//! stay visible, such as working directories, data, caches and sockets. Ranks of a gang keep the
+//! host's `/dev/shm`, because NCCL and gloo use it between the replicas on one node.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -14,96 +15,106 @@ use std::path::{Path, PathBuf};
 use muster_model::VolumeSource;
 use nix::mount::{MsFlags, mount};
 
-use super::table::{Bind, Table};
+use super::table::{Bind, MountTable};
 use crate::failure::Failure;
 use crate::record::Launch;
 use crate::termination_log;
 
-const TEMPORARY: &str = "/tmp";
+const TMP_DIR: &str = "/tmp";
 const SHARED_MEMORY: &str = "/dev/shm";
 /// The working directory of many images.
-const WORKSPACE: &str = "/workspace";
+const WORKSPACE_DIR: &str = "/workspace";
 
-/// By these CUDA finds its multi-process service, and programs a display, without that anybody names them.
-const ALWAYS: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
+/// Paths that programs use implicitly: CUDA's multi-process service and the X11 display.
+const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
 
-/// What is mounted; see the module.
+/// The private directories to mount for a replica.
 #[derive(Debug)]
 pub(crate) struct Scratch {
-    /// Everything that is known of the replica, as text.
-    names: String,
+    /// The replica's launch record as text, which is searched for paths that must stay visible.
+    launch_text: String,
     has_own_tmp: bool,
     has_own_memory: bool,
     pub(super) needs_workspace: bool,
-    /// The replica's own file for [`termination_log::USUAL`], if it mentions that.
+    /// The replica's own file for [`termination_log::DEFAULT_PATH`], if the replica mentions that
+    /// path.
     termination_log: Option<PathBuf>,
 }
 
 impl Scratch {
-    /// `directory` is the replica's.
+    /// `directory` is the replica's directory.
     pub(crate) fn of(launch: &Launch, directory: &Path) -> Self {
         let text = serde_json::to_string(launch).unwrap_or_default();
-        let names = format!("{text} {}/ {}", directory.display(), ALWAYS.join(" "));
+        let launch_text = format!("{text} {}/ {}", directory.display(), ALWAYS_VISIBLE.join(" "));
         let pod = &launch.spec.role.pod;
-        let shows = |place: &str| {
+        let is_host_mounted = |directory: &str| {
             pod.volumes.iter().any(|volume| match &volume.source {
-                VolumeSource::HostPath { path, .. } => Path::new(place).starts_with(path),
+                VolumeSource::HostPath { path, .. } => Path::new(directory).starts_with(path),
                 _ => false,
             })
         };
         let mut mounts = pod.init_containers.iter().chain(&pod.containers).flat_map(|c| &c.mounts);
-        let is_mounted = mounts.any(|mount| Path::new(&mount.path).starts_with(WORKSPACE));
+        let is_mounted = mounts.any(|mount| Path::new(&mount.path).starts_with(WORKSPACE_DIR));
         Self {
-            has_own_tmp: !shows(TEMPORARY),
-            has_own_memory: launch.spec.gang_size == 1 && !shows(SHARED_MEMORY),
+            has_own_tmp: !is_host_mounted(TMP_DIR),
+            has_own_memory: launch.spec.gang_size == 1 && !is_host_mounted(SHARED_MEMORY),
             needs_workspace: !is_mounted
-                && names.contains(WORKSPACE)
-                && !Path::new(WORKSPACE).exists(),
-            termination_log: names
-                .contains(termination_log::USUAL)
-                .then(|| termination_log::make(directory).ok())
+                && launch_text.contains(WORKSPACE_DIR)
+                && !Path::new(WORKSPACE_DIR).exists(),
+            termination_log: launch_text
+                .contains(termination_log::DEFAULT_PATH)
+                .then(|| termination_log::create(directory).ok())
                 .flatten(),
-            names,
+            launch_text,
         }
     }
 
-    /// Mounts them in the namespace of this thread. `folder` is a directory for them, `backing` one for new mount points.
+    /// Mounts the directories in this thread's namespace. `folder` holds their contents, and
+    /// `backing` holds new mount points.
     pub(super) fn mount(&self, folder: &Path, backing: &Path) -> Result<(), Failure> {
-        let mut table = Table::new(backing)?;
-        // The empty mount point is made on the machine: in a covered `/dev`, no terminal could be opened.
-        let usual = Path::new(termination_log::USUAL);
+        let mut table = MountTable::new(backing)?;
+        // The empty mount point is created on the host, because no terminal could be opened in a
+        // covered `/dev`.
+        let log_path = Path::new(termination_log::DEFAULT_PATH);
         if let Some(own) = &self.termination_log
-            && (File::create_new(usual).is_ok() || usual.exists())
+            && (File::create_new(log_path).is_ok() || log_path.exists())
         {
             let source = &open(own).map_err(|error| failed(own, &error))?;
-            table.bind(usual, &Bind { source, own: true, read_only: false })?;
+            table.bind(log_path, &Bind { source, own: true, read_only: false })?;
         }
         if self.has_own_tmp {
-            self.cover(TEMPORARY, &folder.join("tmp"), &mut table)?;
+            self.cover(TMP_DIR, &folder.join("tmp"), &mut table)?;
         }
         if self.needs_workspace {
-            let own = make(&folder.join("workspace"), 0o777)?;
-            table
-                .bind(Path::new(WORKSPACE), &Bind { source: &own, own: true, read_only: false })?;
+            let own = create(&folder.join("workspace"), 0o777)?;
+            table.bind(
+                Path::new(WORKSPACE_DIR),
+                &Bind { source: &own, own: true, read_only: false },
+            )?;
         }
-        // That the replica has its own view of a directory is the purpose here.
+        // The notices are dropped: a private view of these directories is intended.
         table.finish()?;
-        if self.has_own_memory && named_below(SHARED_MEMORY, &self.names).is_empty() {
+        if self.has_own_memory && mentioned_entries(SHARED_MEMORY, &self.launch_text).is_empty() {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(Some("muster"), SHARED_MEMORY, Some("tmpfs"), flags, Some("mode=1777"))
-                .map_err(|error| Failure::passing(format!("{SHARED_MEMORY}: {error}")))?;
+                .map_err(|error| Failure::transient(format!("{SHARED_MEMORY}: {error}")))?;
         }
         Ok(())
     }
 
-    /// Replaces a directory, except for what is named below it.
-    fn cover(&self, place: &str, with: &Path, table: &mut Table) -> Result<(), Failure> {
+    /// Replaces a directory, but keeps the entries that the replica mentions.
+    fn cover(
+        &self,
+        directory: &str,
+        replacement: &Path,
+        table: &mut MountTable,
+    ) -> Result<(), Failure> {
         let mut visible = Vec::new();
-        for path in named_below(place, &self.names) {
+        for path in mentioned_entries(directory, &self.launch_text) {
             visible.push((open(&path).map_err(|error| failed(&path, &error))?, path));
         }
-        let own = make(with, 0o1777)?;
-        table.bind(Path::new(place), &Bind { source: &own, own: true, read_only: false })?;
+        let own = create(replacement, 0o1777)?;
+        table.bind(Path::new(directory), &Bind { source: &own, own: true, read_only: false })?;
         for (source, path) in &visible {
             table.bind(path, &Bind { source, own: false, read_only: false })?;
         }
@@ -111,11 +122,11 @@ impl Scratch {
     }
 }
 
-fn make(directory: &Path, mode: u32) -> Result<OwnedFd, Failure> {
-    let made = fs::create_dir_all(directory)
+fn create(directory: &Path, mode: u32) -> Result<OwnedFd, Failure> {
+    let created = fs::create_dir_all(directory)
         .and_then(|()| fs::set_permissions(directory, Permissions::from_mode(mode)))
         .and_then(|()| open(directory));
-    made.map_err(|error| failed(directory, &error))
+    created.map_err(|error| failed(directory, &error))
 }
 
 fn open(path: &Path) -> io::Result<OwnedFd> {
@@ -125,16 +136,17 @@ fn open(path: &Path) -> io::Result<OwnedFd> {
 }
 
 fn failed(path: &Path, error: &io::Error) -> Failure {
-    Failure::passing(format!("{}: {error}", path.display()))
+    Failure::transient(format!("{}: {error}", path.display()))
 }
 
-/// The entries of a directory that exist and that a text names.
-fn named_below(place: &str, text: &str) -> BTreeSet<PathBuf> {
-    let prefix = format!("{place}/");
+/// Returns the existing entries of `directory` that `text` mentions.
+fn mentioned_entries(directory: &str, text: &str) -> BTreeSet<PathBuf> {
+    let prefix = format!("{directory}/");
     let starts = text.match_indices(&prefix).map(|(at, _)| &text[at + prefix.len()..]);
     let ends = |c: char| c.is_whitespace() || "/\"'`:;,=()<>|&*?${}[]\\".contains(c);
     let names = starts.filter_map(|rest| rest.split(ends).next()).filter(|name| !name.is_empty());
-    let paths = names.filter(|name| !matches!(*name, "." | "..")).map(|n| Path::new(place).join(n));
+    let paths =
+        names.filter(|name| !matches!(*name, "." | "..")).map(|n| Path::new(directory).join(n));
     paths.filter(|path| path.exists()).collect()
 }
 
@@ -152,7 +164,7 @@ mod tests {
         let text = format!(
             r#"["--data={root}/data/train.csv","PATH=/bin:{root}/cache:{root}/gone","{root}","{root}/../x"]"#
         );
-        let found = named_below(root, &text);
+        let found = mentioned_entries(root, &text);
         assert_eq!(found, ["cache", "data"].map(|name| folder.path().join(name)).into());
     }
 }

@@ -12,20 +12,20 @@ use rustix::io::Errno;
 pub(super) enum Error {
     /// The path, or a link in it, leads out of the volume.
     Escapes,
-    /// A path cannot be opened or made.
+    /// A path cannot be opened or created.
     Open(PathBuf, io::Error),
 }
 
-/// Opens `sub_path` below `root`. Missing directories are made if `may_make` allows it.
-pub(super) fn open(root: &Path, sub_path: &str, may_make: bool) -> Result<OwnedFd, Error> {
+/// Opens `sub_path` below `root`. Missing directories are created if `may_create` is set.
+pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<OwnedFd, Error> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let failed = |path: &Path, errno: Errno| match errno {
         Errno::XDEV | Errno::LOOP => Error::Escapes,
         errno => Error::Open(root.join(path), errno.into()),
     };
-    let mut at =
+    let mut current =
         open_path(root, flags, Mode::empty()).map_err(|errno| failed(Path::new(""), errno))?;
-    let top = at.try_clone().map_err(|error| Error::Open(root.into(), error))?;
+    let top = current.try_clone().map_err(|error| Error::Open(root.into(), error))?;
     let mut walked = PathBuf::new();
     for component in Path::new(sub_path).components() {
         let name = match component {
@@ -34,7 +34,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_make: bool) -> Result<OwnedF
             _ => return Err(Error::Escapes),
         };
         walked.push(name);
-        // From the root each time, so that a link may point anywhere in the volume.
+        // Resolve from the root each time, so that a link may point anywhere in the volume.
         let step = || {
             openat2(
                 &top,
@@ -44,9 +44,9 @@ pub(super) fn open(root: &Path, sub_path: &str, may_make: bool) -> Result<OwnedF
                 ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
             )
         };
-        at = match step() {
-            Err(Errno::NOENT) if may_make => {
-                mkdirat(&at, name, Mode::from_raw_mode(0o755))
+        current = match step() {
+            Err(Errno::NOENT) if may_create => {
+                mkdirat(&current, name, Mode::from_raw_mode(0o755))
                     .map_err(|errno| failed(&walked, errno))?;
                 step()
             }
@@ -54,7 +54,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_make: bool) -> Result<OwnedF
         }
         .map_err(|errno| failed(&walked, errno))?;
     }
-    Ok(at)
+    Ok(current)
 }
 
 /// Whether an opened path is a directory.

@@ -1,7 +1,8 @@
-//! Makes the mounts of one namespace.
+//! Creates the mounts of one namespace.
 //!
-//! A mount point that does not exist cannot simply be made: it would appear on the machine. So the innermost existing
-//! directory is covered, in the namespace only, by a new one with the same entries and room for the mount point.
+//! A missing mount point cannot simply be created, because it would appear on the host. Instead the
+//! innermost existing directory is covered, in the namespace only, by a new directory with the same
+//! entries plus the mount point.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -18,10 +19,10 @@ use super::point::{self, Missing};
 use super::source;
 use crate::failure::Failure;
 
-/// The most entries of a directory that can be covered.
+/// Directories with more entries are not covered.
 const MAX_ENTRIES: usize = 10_000;
 
-/// The mode bits of directories such as `/tmp`: everybody may make files, and only delete their own.
+/// The mode bits of directories such as `/tmp`: world-writable and sticky.
 const STICKY_FOR_ALL: u32 = 0o1002;
 
 /// One volume to mount.
@@ -33,29 +34,29 @@ pub(super) struct Bind<'a> {
 }
 
 /// The mounts of one namespace.
-pub(super) struct Table {
-    /// The directory with the new directories that cover others.
+pub(super) struct MountTable {
+    /// The parent of the directories that cover others.
     backing: OwnedFd,
     backing_path: PathBuf,
     covers: usize,
-    /// Directories in which mount points may be made.
+    /// Directories in which mount points may be created.
     open: BTreeSet<PathBuf>,
-    /// Mounted volumes: the path, and whether mount points may be made anywhere below.
+    /// The path of each mounted volume, and whether mount points may be created anywhere below it.
     bound: Vec<(PathBuf, bool)>,
-    /// Paths that become read-only in the end.
+    /// Paths that [`Self::finish`] makes read-only.
     read_only: Vec<PathBuf>,
     /// The machine's root, once it was covered.
     old_root: Option<OwnedFd>,
     notices: Vec<String>,
 }
 
-impl Table {
-    /// `backing` is the directory for new directories that cover others; it is made.
+impl MountTable {
+    /// Creates `backing`, the parent of the directories that cover others.
     pub(super) fn new(backing: &Path) -> Result<Self, Failure> {
-        let made = fs::create_dir_all(backing).and_then(|()| Ok(hold(backing)?));
+        let created = fs::create_dir_all(backing).and_then(|()| Ok(open_path(backing)?));
         Ok(Self {
-            backing: made.map_err(|error| {
-                Failure::passing(format!("cannot make {}: {error}", backing.display()))
+            backing: created.map_err(|error| {
+                Failure::transient(format!("cannot create {}: {error}", backing.display()))
             })?,
             backing_path: backing.to_owned(),
             covers: 0,
@@ -67,76 +68,77 @@ impl Table {
         })
     }
 
-    /// Replaces the root of this thread's namespace by the mount at `root`, in which all mount points may be made.
+    /// Replaces the root of this thread's namespace by the mount at `root`, in which all mount points may be created.
     pub(super) fn in_new_root(root: &Path, backing: &Path) -> io::Result<Self> {
-        let mut table = Self::new(backing).map_err(|failure| io::Error::other(failure.why))?;
-        let old = hold(Path::new("/"))?;
-        fchdir(hold(root)?)?;
+        let mut table = Self::new(backing).map_err(|failure| io::Error::other(failure.reason))?;
+        let old = open_path(Path::new("/"))?;
+        fchdir(open_path(root)?)?;
         pivot_root(".", ".")?;
         table.old_root = Some(old);
         table.bound.push((PathBuf::from("/"), true));
         Ok(table)
     }
 
-    /// Makes the root read-only in the end.
-    pub(super) fn close_root(&mut self) {
+    /// Marks the root to be made read-only by [`Self::finish`].
+    pub(super) fn make_root_read_only(&mut self) {
         self.read_only.push(PathBuf::from("/"));
     }
 
-    /// Mounts a volume at a path, which is made if it is missing.
+    /// Mounts a volume at `path`, creating the mount point if necessary.
     pub(super) fn bind(&mut self, path: &Path, bind: &Bind<'_>) -> Result<(), Failure> {
         let directory = source::is_directory(bind.source);
         let target = match point::find(path, directory)? {
             Ok(target) => target,
-            Err(missing) => self.make(&missing, directory)?,
+            Err(missing) => self.create(&missing, directory)?,
         };
-        bind_fd(bind.source, &target).map_err(|error| Failure::passing(error.to_string()))?;
+        bind_fd(bind.source, &target).map_err(|error| Failure::transient(error.to_string()))?;
         if bind.read_only {
             self.read_only.push(target.clone());
         }
-        // The mount point was made for this volume, which now hides it.
+        // The mount point was created for this volume, which now hides it.
         self.open.remove(&target);
         self.bound.push((target, bind.own && directory));
         Ok(())
     }
 
-    /// Makes a mount point that is missing.
-    fn make(&mut self, missing: &Missing, directory: bool) -> Result<PathBuf, Failure> {
+    /// Creates a missing mount point.
+    fn create(&mut self, missing: &Missing, directory: bool) -> Result<PathBuf, Failure> {
         if !self.is_open(&missing.parent) {
             let covered = match missing.parent.parent() {
                 None => self.cover_root(),
                 Some(_) => self.cover(&missing.parent, missing),
             };
             covered.map_err(|error| {
-                Failure::passing(format!(
-                    "{} does not exist on this node, and cannot be made for this replica only: {error}; create it",
+                Failure::transient(format!(
+                    "{} does not exist on this node, and cannot be created for this replica only: {error}; create it",
                     missing.path().display()
                 ))
             })?;
         }
-        let made = missing.make(directory, |made| {
-            self.open.insert(made.to_owned());
+        let created = missing.create(directory, |created| {
+            self.open.insert(created.to_owned());
         });
-        made.map_err(|error| Failure::passing(format!("cannot make the mount point: {error}")))
+        created
+            .map_err(|error| Failure::transient(format!("cannot create the mount point: {error}")))
     }
 
-    /// Whether mount points may be made in a directory without changing the machine.
+    /// Whether mount points can be created in a directory without changing the host.
     fn is_open(&self, directory: &Path) -> bool {
         let within = self.bound.iter().filter(|(path, _)| directory.starts_with(path));
         let innermost = within.max_by_key(|(path, _)| path.components().count());
         self.open.contains(directory) || innermost.is_some_and(|(_, open)| *open)
     }
 
-    /// Makes a directory to cover another with the same mode, and opens it.
+    /// Creates and opens a covering directory with the same mode as `like`.
     fn new_cover(&mut self, like: BorrowedFd<'_>) -> nix::Result<OwnedFd> {
         let name = self.covers.to_string();
         self.covers += 1;
         let mode = Mode::from_raw_mode(rustix::fs::fstat(like).map_err(errno)?.st_mode & 0o7777);
         mkdirat(&self.backing, &name, Mode::RWXU).map_err(errno)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let made = openat(&self.backing, &name, flags, Mode::empty()).map_err(errno)?;
-        rustix::fs::fchmod(&made, mode).map_err(errno)?;
-        Ok(made)
+        let created = openat(&self.backing, &name, flags, Mode::empty()).map_err(errno)?;
+        rustix::fs::fchmod(&created, mode).map_err(errno)?;
+        Ok(created)
     }
 
     /// Covers a directory with one that has the same entries and room for mount points.
@@ -144,24 +146,24 @@ impl Table {
     /// The entries are bind mounts, so writes to them reach the machine. New files directly in the directory would be lost:
     /// it becomes read-only, except for directories like `/tmp`, whose files are temporary.
     fn cover(&mut self, directory: &Path, missing: &Missing) -> nix::Result<()> {
-        let below = hold(directory)?;
+        let original = open_path(directory)?;
         let names = names(directory)?;
-        let fresh = self.new_cover(borrow(&below))?;
+        let fresh = self.new_cover(borrow(&original))?;
         bind_fd(&fresh, directory)?;
         for name in names {
-            copy_entry(&below, &fresh, &name, directory)?;
+            copy_entry(&original, &fresh, &name, directory)?;
         }
         self.open.insert(directory.to_owned());
-        let mode = rustix::fs::fstat(&below).map_err(errno)?.st_mode;
+        let mode = rustix::fs::fstat(&original).map_err(errno)?.st_mode;
         let (shown, wanted) = (directory.display(), missing.path());
         let effect = if mode & STICKY_FOR_ALL == STICKY_FOR_ALL {
-            "files that the replica makes there are deleted with it"
+            "files that the replica creates there are deleted with it"
         } else {
             self.read_only.push(directory.to_owned());
-            "the replica cannot make files directly in it"
+            "the replica cannot create files directly in it"
         };
         self.notices.push(format!(
-            "{} does not exist on this node and was made for this replica only, which therefore has its own view of \
+            "{} does not exist on this node and was created for this replica only, which therefore has its own view of \
              {shown}: {effect}; create {} on the node to avoid this",
             wanted.display(),
             wanted.display()
@@ -171,17 +173,19 @@ impl Table {
 
     /// Replaces the root of the namespace by one that has the same entries and room for mount points.
     fn cover_root(&mut self) -> nix::Result<()> {
-        let root = hold(Path::new("/"))?;
+        let root = open_path(Path::new("/"))?;
         let fresh = self.new_cover(borrow(&root))?;
         let stage = self.backing_path.join((self.covers - 1).to_string());
         bind_fd(&fresh, &stage)?;
-        let inside = hold(&stage)?;
+        let inside = open_path(&stage)?;
         let mut names = names(Path::new("/"))?;
-        // The entry with the stage in it comes first: mounted later, it would include everything that is mounted on the
-        // stage by then.
+        // Mount the entry that contains the staging directory first. Later it would recursively
+        // include everything that is mounted on the staging directory by then.
         let stage_in_root = stage.strip_prefix("/").unwrap_or(&stage);
         let first = stage_in_root.components().next();
-        names.sort_by_key(|name| Some(name.as_os_str()) != first.map(|one| one.as_os_str()));
+        names.sort_by_key(|name| {
+            Some(name.as_os_str()) != first.map(|component| component.as_os_str())
+        });
         for (index, name) in names.iter().enumerate() {
             copy_entry(&root, &inside, name, &stage)?;
             if index == 0 {
@@ -197,16 +201,17 @@ impl Table {
         Ok(())
     }
 
-    /// Makes the read-only paths read-only, and unmounts the machine's root if it was replaced. Answers notices.
+    /// Applies the read-only flags and unmounts the host's root if it was replaced. Returns the
+    /// notices.
     pub(super) fn finish(self) -> Result<Vec<String>, Failure> {
         for path in &self.read_only {
             restrict(path, MsFlags::MS_RDONLY).map_err(|error| {
-                Failure::passing(format!("cannot make {} read-only: {error}", path.display()))
+                Failure::transient(format!("cannot make {} read-only: {error}", path.display()))
             })?;
         }
         if let Some(root) = &self.old_root {
             fchdir(root).and_then(|()| umount2(".", MntFlags::MNT_DETACH)).map_err(|error| {
-                Failure::passing(format!("cannot unmount the old root: {error}"))
+                Failure::transient(format!("cannot unmount the old root: {error}"))
             })?;
         }
         Ok(self.notices)
@@ -221,7 +226,7 @@ fn borrow(fd: &OwnedFd) -> BorrowedFd<'_> {
     std::os::fd::AsFd::as_fd(fd)
 }
 
-pub(super) fn hold(path: &Path) -> nix::Result<OwnedFd> {
+pub(super) fn open_path(path: &Path) -> nix::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     openat(CWD, path, flags, Mode::empty()).map_err(errno)
 }
@@ -240,17 +245,17 @@ fn names(directory: &Path) -> nix::Result<Vec<std::ffi::OsString>> {
     Ok(names)
 }
 
-/// Copies an entry of the directory `below` to the directory `fresh`, which is mounted at `at`: a link as it is, anything
-/// else as a bind mount.
-fn copy_entry(below: &OwnedFd, fresh: &OwnedFd, name: &OsStr, at: &Path) -> nix::Result<()> {
-    let stat = match rustix::fs::statat(below, name, AtFlags::SYMLINK_NOFOLLOW) {
+/// Copies an entry of the directory `original` to `fresh`, which is mounted at `at`. A link is
+/// recreated, and anything else is bind-mounted.
+fn copy_entry(original: &OwnedFd, fresh: &OwnedFd, name: &OsStr, at: &Path) -> nix::Result<()> {
+    let stat = match rustix::fs::statat(original, name, AtFlags::SYMLINK_NOFOLLOW) {
         // It was deleted meanwhile.
         Err(rustix::io::Errno::NOENT) => return Ok(()),
         other => other.map_err(errno)?,
     };
     let kind = rustix::fs::FileType::from_raw_mode(stat.st_mode);
     if kind.is_symlink() {
-        let target = rustix::fs::readlinkat(below, name, Vec::new()).map_err(errno)?;
+        let target = rustix::fs::readlinkat(original, name, Vec::new()).map_err(errno)?;
         return symlinkat(target, fresh, name).map_err(errno);
     }
     if kind.is_dir() {
@@ -260,7 +265,7 @@ fn copy_entry(below: &OwnedFd, fresh: &OwnedFd, name: &OsStr, at: &Path) -> nix:
         openat(fresh, name, flags, Mode::RUSR).map_err(errno)?;
     }
     let flags = OFlags::PATH | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-    let source = match openat(below, name, flags, Mode::empty()) {
+    let source = match openat(original, name, flags, Mode::empty()) {
         Err(rustix::io::Errno::NOENT) => return Ok(()),
         other => other.map_err(errno)?,
     };
@@ -273,11 +278,12 @@ fn bind_fd(source: &OwnedFd, target: &Path) -> nix::Result<()> {
     mount(Some(path.as_str()), target, None::<&str>, flags, None::<&str>)
 }
 
-/// A remount must repeat the flags of the mount: in a user namespace it cannot remove any.
-pub(super) fn restrict(path: &Path, by: MsFlags) -> nix::Result<()> {
-    let have = rustix::fs::statvfs(path).map_err(errno)?.f_flag;
-    let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | by;
-    for (had, flag) in [
+/// Remounts `path` with additional flags. The existing flags are repeated, because a user namespace
+/// may not remove any.
+pub(super) fn restrict(path: &Path, extra_flags: MsFlags) -> nix::Result<()> {
+    let current_flags = rustix::fs::statvfs(path).map_err(errno)?.f_flag;
+    let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | extra_flags;
+    for (existing, flag) in [
         (StatVfsMountFlags::NOSUID, MsFlags::MS_NOSUID),
         (StatVfsMountFlags::NODEV, MsFlags::MS_NODEV),
         (StatVfsMountFlags::NOEXEC, MsFlags::MS_NOEXEC),
@@ -285,7 +291,7 @@ pub(super) fn restrict(path: &Path, by: MsFlags) -> nix::Result<()> {
         (StatVfsMountFlags::NODIRATIME, MsFlags::MS_NODIRATIME),
         (StatVfsMountFlags::RELATIME, MsFlags::MS_RELATIME),
     ] {
-        if have.contains(had) {
+        if current_flags.contains(existing) {
             flags |= flag;
         }
     }

@@ -19,7 +19,7 @@ use super::{Need, claims, projected, source};
 use crate::failure::Failure;
 use crate::record::Launch;
 
-/// Where programs share memory. The machine has a tmpfs there that works in place of a volume in memory.
+/// The host has a tmpfs here, which can substitute for a memory volume.
 const SHARED_MEMORY: &str = "/dev/shm";
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Volumes {
     read_only: BTreeSet<String>,
 }
 
-/// Where a volume lies.
+/// The location of a volume.
 #[derive(Debug)]
 enum Root {
     /// A directory of the replica.
@@ -47,24 +47,24 @@ enum Root {
 }
 
 impl Volumes {
-    /// Makes the volumes' directories below `directory`, and checks the paths of the machine or makes them.
-    pub(super) fn make(
+    /// Creates the volumes' directories below `directory`, and checks or creates their host paths.
+    pub(super) fn create(
         launch: &Launch,
         directory: &Path,
         notices: &mut Vec<String>,
     ) -> Result<Self, Failure> {
-        let mut made = Self::default();
+        let mut volumes = Self::default();
         for (index, volume) in launch.spec.role.pod.volumes.iter().enumerate() {
             let root = match &volume.source {
                 VolumeSource::EmptyDir { memory, size_limit } => {
-                    // The name of a volume comes from outside and is never part of a path.
+                    // Volume names are untrusted input, so they are never used in paths.
                     let at = directory.join(index.to_string());
-                    let made = DirBuilder::new().recursive(true).create(&at);
-                    // Whoever the containers run as may write there, whatever the agent's umask says.
+                    let created = DirBuilder::new().recursive(true).create(&at);
+                    // Any container user may write here, regardless of the agent's umask.
                     let open = || fs::set_permissions(&at, Permissions::from_mode(0o777));
-                    made.and_then(|()| open()).map_err(|error| {
-                        Failure::passing(format!(
-                            "cannot make volume {}: {}: {error}",
+                    created.and_then(|()| open()).map_err(|error| {
+                        Failure::transient(format!(
+                            "cannot create volume {}: {}: {error}",
                             volume.name,
                             at.display()
                         ))
@@ -82,23 +82,23 @@ impl Volumes {
                     let files = projected_files(volume, &launch.spec, &launch.node)?;
                     let at = directory.join(index.to_string());
                     projected::write(&at, &files.unwrap_or_default()).map_err(|error| {
-                        Failure::passing(format!("cannot make volume {}: {error}", volume.name))
+                        Failure::transient(format!("cannot create volume {}: {error}", volume.name))
                     })?;
-                    made.read_only.insert(volume.name.clone());
+                    volumes.read_only.insert(volume.name.clone());
                     Root::Files(at)
                 }
                 VolumeSource::Claim { name, read_only, .. } => {
                     let (path, notice) = claims::directory(launch, name)?;
                     notices.extend(notice);
                     if *read_only {
-                        made.read_only.insert(volume.name.clone());
+                        volumes.read_only.insert(volume.name.clone());
                     }
                     Root::Host(path)
                 }
             };
-            made.roots.insert(volume.name.clone(), root);
+            volumes.roots.insert(volume.name.clone(), root);
         }
-        Ok(made)
+        Ok(volumes)
     }
 
     fn root(&self, mount: &VolumeMount) -> Result<&Root, Failure> {
@@ -110,12 +110,13 @@ impl Volumes {
         })
     }
 
-    /// Where a path of a container is on the machine, if it lies in this mount and on a disk.
-    pub(crate) fn outside(&self, mount: &VolumeMount, path: &str) -> Option<PathBuf> {
+    /// Returns the host path for a container path, if it is inside this mount and the volume is on
+    /// disk.
+    pub(crate) fn host_path(&self, mount: &VolumeMount, path: &str) -> Option<PathBuf> {
         let (Root::Disk(root) | Root::Host(root)) = self.root(mount).ok()? else { return None };
         let root = fs::canonicalize(root.join(&mount.sub_path)).ok()?;
         let path = root.join(Path::new(path).strip_prefix(&mount.path).ok()?);
-        // A link of the container's must not show it the files of the machine.
+        // A link created by the container must not expose host files.
         Some(fs::canonicalize(path).ok().filter(|real| real.starts_with(&root)).unwrap_or_default())
     }
 
@@ -141,7 +142,7 @@ impl Volumes {
         })
     }
 
-    /// Whether the volume belongs to the replica, so that mount points may be made in it.
+    /// Whether the volume belongs to the replica, so that mount points may be created in it.
     pub(super) fn is_own(&self, mount: &VolumeMount) -> bool {
         !matches!(self.roots.get(&mount.volume), Some(Root::Host(_)))
     }
@@ -159,8 +160,8 @@ impl Volumes {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(Some("muster"), at, Some("tmpfs"), flags, Some(options.as_str())).map_err(
                 |error| {
-                    Failure::passing(format!(
-                        "cannot make the memory of volume {name} ({options}): {error}"
+                    Failure::transient(format!(
+                        "cannot create the memory of volume {name} ({options}): {error}"
                     ))
                 },
             )?;
@@ -176,13 +177,15 @@ impl Volumes {
             | Root::Files(path)
             | Root::Host(path) => path,
         };
-        let may_make = match self.root(mount)? {
+        let may_create = match self.root(mount)? {
             Root::Disk(_) | Root::Memory { .. } => true,
             // A missing file is a mistake in the manifest, unless the whole object is optional and missing.
-            Root::Files(path) => fs::read_dir(path).is_ok_and(|mut all| all.next().is_none()),
+            Root::Files(path) => {
+                fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+            }
             Root::Host(_) => !self.is_read_only(mount),
         };
-        source::open(root, &mount.sub_path, may_make).map_err(|error| {
+        source::open(root, &mount.sub_path, may_create).map_err(|error| {
             Failure::permanent(match error {
                 source::Error::Escapes => format!(
                     "subPath {:?} of volume {} leads out of the volume",
@@ -196,11 +199,11 @@ impl Volumes {
     }
 }
 
-/// Checks the type of a hostPath, and makes the path if the type says so.
+/// Checks the type of a hostPath, and creates the path if the type requests it.
 fn check_host(name: &str, path: &Path, kind: HostPathKind) -> Result<(), Failure> {
-    let fail = |what: String| {
+    let fail = |problem: String| {
         let path = path.display();
-        Err(Failure::permanent(format!("volume {name}: hostPath {path} {what}")))
+        Err(Failure::permanent(format!("volume {name}: hostPath {path} {problem}")))
     };
     let missing = |advice: &str| {
         let cause = StartFailure::HostPathMissing {
@@ -210,36 +213,36 @@ fn check_host(name: &str, path: &Path, kind: HostPathKind) -> Result<(), Failure
         fail(format!("does not exist on this node{advice}"))
             .map_err(|failure| Failure { cause: Some(cause), ..failure })
     };
-    let make = |made: io::Result<()>| match made {
+    let create = |created: io::Result<()>| match created {
         Ok(()) => Ok(()),
-        Err(error) => fail(format!("cannot be made: {error}")),
+        Err(error) => fail(format!("cannot be created: {error}")),
     };
     match (fs::metadata(path), kind) {
-        (Ok(found), HostPathKind::Directory | HostPathKind::DirectoryOrCreate)
-            if !found.is_dir() =>
+        (Ok(metadata), HostPathKind::Directory | HostPathKind::DirectoryOrCreate)
+            if !metadata.is_dir() =>
         {
-            fail("is no directory".into())
+            fail("is not a directory".into())
         }
-        (Ok(found), HostPathKind::File | HostPathKind::FileOrCreate) if !found.is_file() => {
-            fail("is no file".into())
+        (Ok(metadata), HostPathKind::File | HostPathKind::FileOrCreate) if !metadata.is_file() => {
+            fail("is not a file".into())
         }
-        (Ok(found), HostPathKind::Socket) if !found.file_type().is_socket() => {
-            fail("is no socket".into())
+        (Ok(metadata), HostPathKind::Socket) if !metadata.file_type().is_socket() => {
+            fail("is not a socket".into())
         }
-        (Ok(found), HostPathKind::CharDevice) if !found.file_type().is_char_device() => {
-            fail("is no character device".into())
+        (Ok(metadata), HostPathKind::CharDevice) if !metadata.file_type().is_char_device() => {
+            fail("is not a character device".into())
         }
-        (Ok(found), HostPathKind::BlockDevice) if !found.file_type().is_block_device() => {
-            fail("is no block device".into())
+        (Ok(metadata), HostPathKind::BlockDevice) if !metadata.file_type().is_block_device() => {
+            fail("is not a block device".into())
         }
         (Ok(_), _) => Ok(()),
         (Err(error), _) if error.kind() != io::ErrorKind::NotFound => {
-            fail(format!("cannot be looked at: {error}"))
+            fail(format!("cannot be inspected: {error}"))
         }
         (Err(_), HostPathKind::DirectoryOrCreate) => {
-            make(DirBuilder::new().recursive(true).mode(0o755).create(path))
+            create(DirBuilder::new().recursive(true).mode(0o755).create(path))
         }
-        (Err(_), HostPathKind::FileOrCreate) => make(
+        (Err(_), HostPathKind::FileOrCreate) => create(
             OpenOptions::new()
                 .write(true)
                 .create(true)

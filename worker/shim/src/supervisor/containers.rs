@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde::Serialize;
 
 use super::Supervisor;
-use crate::children::{Ended, Role};
+use crate::children::{ExitedChild, Role};
 use crate::exec::StartError;
 use crate::failure::Failure;
 use crate::hosts;
@@ -19,9 +19,9 @@ use crate::log_error;
 use crate::machine::cgroup::{Join, Limits};
 use crate::monitor::{self, Bind, ContainerTask, ExecTask, NewContainer};
 use crate::program::{ProcessContext, inputs};
-use crate::record::{self, CONTAINERS, EnginePlan, FILES, HOSTS, TRAINING};
+use crate::record::{self, CONTAINERS_DIR, EnginePlan, FILES_DIR, HOSTS_FILE, TRAINING_DIR};
 use crate::remote_shell::RemoteShell;
-use crate::spawn::{self, Input, Start, Started};
+use crate::spawn::{self, Input, SpawnOptions, Started};
 use crate::{termination_log, training};
 
 /// A monitor among the shim's children.
@@ -34,7 +34,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    /// The signal by which it kills its container.
+    /// Returns the signal that makes the monitor kill its container.
     pub(super) fn kill_signal(&self) -> Option<Signal> {
         (!self.is_removal).then_some(Signal::INT)
     }
@@ -53,7 +53,7 @@ impl Supervisor {
         let file = format!("{index}-{}", process.local_rank);
         let started = self.start_monitor(&file, &task, Input::Nothing).map_err(|error| {
             let name = &self.container(index).spec.name;
-            Failure::passing(format!("cannot start the monitor of container {name}: {error}"))
+            Failure::transient(format!("cannot start the monitor of container {name}: {error}"))
         })?;
         let monitor = Monitor { file, is_removal: false };
         self.monitors.insert(started.pid.as_raw_pid(), monitor);
@@ -76,30 +76,32 @@ impl Supervisor {
         let spec = container.spec;
         // The files of the job's kind are mounted at their own paths.
         let mut environment = launch::compose(&inputs(&self.launch, container, process, ""))?;
-        let (command, args) = launch::words(spec, &environment)?;
+        let (command, args) = launch::command_and_args(spec, &environment)?;
         let (mut binds, memory) =
             self.namespaces.volumes().for_engine(&self.launch.spec.role.pod, spec)?;
         if process.opened.is_some() {
             binds.extend(self.launch.spec.role.files.iter().map(|file| Bind {
-                source: text(&self.directory.join(FILES).join(file.path.trim_start_matches('/'))),
+                source: path_to_string(
+                    &self.directory.join(FILES_DIR).join(file.path.trim_start_matches('/')),
+                ),
                 target: file.path.clone(),
                 read_only: true,
             }));
             let shell = self.remote_shell()?;
             binds.extend(shell.binds);
             for (name, value) in shell.variables {
-                environment.retain(|(known, _)| known != name);
+                environment.retain(|(existing, _)| existing != name);
                 environment.push((name.to_owned(), value));
             }
         }
-        training::announce(&mut environment, container.plan, &self.directory.join(TRAINING));
-        hosts::announce(&mut environment, &self.launch, true);
+        training::announce(&mut environment, container.plan, &self.directory.join(TRAINING_DIR));
+        hosts::set_hostname(&mut environment, &self.launch, true);
         if spec.name == self.launch.spec.role.pod.main_container().name {
-            let file = termination_log::make(&self.directory).map_err(|error| {
-                Failure::passing(format!("cannot make the termination log: {error}"))
+            let file = termination_log::create(&self.directory).map_err(|error| {
+                Failure::transient(format!("cannot create the termination log: {error}"))
             })?;
             let target = termination_log::path(&self.launch).to_owned();
-            binds.push(Bind { source: text(&file), target, read_only: false });
+            binds.push(Bind { source: path_to_string(&file), target, read_only: false });
         }
         binds.push(training::bind(&self.directory));
         binds.extend(self.launch.reports.iter().map(|reports| Bind {
@@ -107,12 +109,13 @@ impl Supervisor {
             target: reports.folder.clone(),
             read_only: true,
         }));
-        if !spec.mounts.iter().any(|mount| mount.path == hosts::PATH) {
-            let own = self.directory.join(HOSTS);
+        if !spec.mounts.iter().any(|mount| mount.path == hosts::HOSTS_PATH) {
+            let replica_hosts = self.directory.join(HOSTS_FILE);
             // The machine's own file must not be changed.
-            let read_only = !own.exists();
-            let source = if read_only { hosts::PATH.into() } else { text(&own) };
-            binds.push(Bind { source, target: hosts::PATH.into(), read_only });
+            let read_only = !replica_hosts.exists();
+            let source =
+                if read_only { hosts::HOSTS_PATH.into() } else { path_to_string(&replica_hosts) };
+            binds.push(Bind { source, target: hosts::HOSTS_PATH.into(), read_only });
         }
         let replica = self.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let job = &self.launch.spec.job;
@@ -142,24 +145,33 @@ impl Supervisor {
         })
     }
 
-    /// What `mpirun` needs in a container to start its daemons in other replicas.
-    /// Only kinds with files need it, commands that name `MUSTER_BINARY`, and programs that upload checkpoints.
+    /// Prepares `muster rsh` for containers. It is needed only by job kinds with files (for
+    /// `mpirun`), by commands that mention `MUSTER_BINARY`, and by programs that upload
+    /// checkpoints.
     pub(super) fn remote_shell(&self) -> Result<RemoteShell, Failure> {
         let role = &self.launch.spec.role;
-        let is_named =
-            role.pod.main_container().command.iter().any(|word| word.contains(crate::BINARY));
-        let uploads =
-            role.pod.main_container().env.iter().any(|one| one.name == "MUSTER_CHECKPOINT_UPLOAD");
+        let is_named = role
+            .pod
+            .main_container()
+            .command
+            .iter()
+            .any(|word| word.contains(crate::BINARY_VARIABLE));
+        let uploads = role
+            .pod
+            .main_container()
+            .env
+            .iter()
+            .any(|variable| variable.name == "MUSTER_CHECKPOINT_UPLOAD");
         if role.files.is_empty() && !is_named && !uploads {
             return Ok(RemoteShell::default());
         }
         let prepared = RemoteShell::prepare(&self.launch.node.agent, &self.directory);
         prepared.map_err(|error| {
-            Failure::passing(format!("cannot prepare the remote shell for containers: {error}"))
+            Failure::transient(format!("cannot prepare the remote shell for containers: {error}"))
         })
     }
 
-    /// Runs a program that a user wants to run in a container.
+    /// Starts an exec session in an engine container.
     pub(super) fn run_in_container(
         &mut self,
         index: usize,
@@ -175,32 +187,33 @@ impl Supervisor {
             tty: open.tty,
         };
         self.container_execs += 1;
-        let file = format!("{}{}", monitor::EXEC, self.container_execs);
+        let file = format!("{}{}", monitor::EXEC_TASK_PREFIX, self.container_execs);
         self.start_monitor(&file, &task, input).map_err(StartError::Monitor)
     }
 
-    /// The monitor is this program, called as the shim was, but with the file of its task.
+    /// Starts a monitor by re-executing this binary with the task file in place of the replica's
+    /// directory.
     fn start_monitor<T: Serialize>(
         &self,
         file: &str,
         task: &T,
         input: Input<'_>,
     ) -> io::Result<Started> {
-        let folder = self.directory.join(CONTAINERS);
+        let folder = self.directory.join(CONTAINERS_DIR);
         fs::create_dir_all(&folder)?;
-        let _ = fs::remove_file(folder.join(monitor::outcome(file)));
+        let _ = fs::remove_file(folder.join(monitor::exit_file(file)));
         record::write(&folder, file, task)?;
         let mut argv: Vec<String> = std::env::args().collect();
         argv.pop();
-        argv.push(text(&folder.join(file)));
-        let started = spawn::spawn(&Start {
+        argv.push(path_to_string(&folder.join(file)));
+        let started = spawn::spawn(&SpawnOptions {
             program: Path::new("/proc/self/exe"),
             argv: &argv,
             environment: &[],
             directory: "/",
             user: None,
             namespace: None,
-            processes: None,
+            pid_namespace: None,
             // The container's limits do not apply to its monitor.
             join: &Join::default(),
             input,
@@ -210,11 +223,11 @@ impl Supervisor {
 
     /// Replaces the exit status of a monitor by that of its container. A container whose monitor was killed may still run:
     /// it is removed.
-    pub(super) fn container_outcome(&mut self, mut ended: Ended) -> Ended {
+    pub(super) fn container_outcome(&mut self, mut ended: ExitedChild) -> ExitedChild {
         let Some(monitor) = self.monitors.remove(&ended.pid.as_raw_pid()) else { return ended };
         let file = monitor.file;
-        let folder = self.directory.join(CONTAINERS);
-        match record::read::<ExitStatus>(&folder, &monitor::outcome(&file)) {
+        let folder = self.directory.join(CONTAINERS_DIR);
+        match record::read::<ExitStatus>(&folder, &monitor::exit_file(&file)) {
             Ok(Some(ExitStatus::StartFailed { why, permanent, cause })) => {
                 let name = &self.container(ended.container).spec.name;
                 let why = format!("container {name} cannot be started: {why}");
@@ -230,7 +243,7 @@ impl Supervisor {
     }
 
     fn remove_container(&mut self, file: String, index: usize) {
-        let folder = self.directory.join(CONTAINERS);
+        let folder = self.directory.join(CONTAINERS_DIR);
         let task = record::read::<ContainerTask>(&folder, &file).and_then(|task| {
             task.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "its task is gone"))
         });
@@ -249,6 +262,6 @@ impl Supervisor {
     }
 }
 
-fn text(path: &Path) -> String {
+fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -1,4 +1,4 @@
-//! Probes of the containers: when they are due, what is tried, and what follows.
+//! Runs the containers' probes and acts on their results.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -12,23 +12,23 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::containers::Monitor;
 use super::{Phase, Supervisor};
-use crate::children::{Ended, Role};
+use crate::children::{ExitedChild, Role};
 use crate::collector::wall_clock;
 use crate::events::Event;
 use crate::machine::clock::since_boot;
 use crate::probe;
 use crate::program::{Container, ProcessContext};
-use crate::record::WORK;
+use crate::record::WORK_DIR;
 use crate::spawn::Input;
 
-/// The most output of a failed command that a message quotes, in bytes.
-const MAX_QUOTED: u64 = 200;
+/// How much output of a failed command an error message quotes.
+const MAX_QUOTED_BYTES: u64 = 200;
 
 /// The state of all probes.
 #[derive(Debug, Default)]
 pub(super) struct Probing {
     health: BTreeMap<usize, Health>,
-    /// Commands that run, by pid.
+    /// The running probe commands, by pid.
     commands: BTreeMap<i32, Command>,
     /// Unhealthy containers that got SIGTERM, and when they get SIGKILL.
     terminating: Vec<(usize, Instant)>,
@@ -46,14 +46,14 @@ struct Command {
 }
 
 impl Probing {
-    /// When something is to be done next.
+    /// Returns when the next probe, timeout or kill is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let now = (Instant::now(), since_boot());
         let at = |at: Millis| now.0 + Duration::from_millis(at.0.saturating_sub(now.1.0));
-        let due = self.health.values().filter_map(Health::next).min().map(at);
-        let running = self.commands.values().filter(|one| !one.overdue);
+        let due = self.health.values().filter_map(Health::next_due).min().map(at);
+        let running = self.commands.values().filter(|command| !command.overdue);
         let terminating = self.terminating.iter().map(|(_, at)| *at);
-        running.map(|one| one.until).chain(terminating).chain(due).min()
+        running.map(|command| command.until).chain(terminating).chain(due).min()
     }
 }
 
@@ -64,11 +64,12 @@ impl Supervisor {
         let now = since_boot();
         let containers = (pod.init_containers.len()..).zip(&pod.containers);
         let probed = containers.filter(|(_, container)| !container.probes.is_empty());
-        self.probing.health =
-            probed.map(|(index, one)| (index, Health::new(one.probes.clone(), now))).collect();
+        self.probing.health = probed
+            .map(|(index, container)| (index, Health::new(container.probes.clone(), now)))
+            .collect();
     }
 
-    /// Starts the probes that are due, and kills what has taken too long.
+    /// Starts the probes that are due, and kills probe commands and containers that have timed out.
     pub(super) fn run_probes(&mut self) {
         if !matches!(self.phase, Phase::Running) {
             self.probing = Probing::default();
@@ -101,7 +102,7 @@ impl Supervisor {
             .collect();
         for (container, kind) in due {
             if let Err(error) = self.start_probe(container, kind) {
-                self.probed(container, kind, Err(error));
+                self.handle_probe_result(container, kind, Err(error));
             }
         }
     }
@@ -110,36 +111,44 @@ impl Supervisor {
         let probe = self.container(container).spec.probes.get(kind).cloned();
         let Some(probe) = probe else { return Ok(()) };
         let events = self.events.sender();
-        let tell = move |result| events.send(Event::Probed { container, kind, result });
+        let send_result = move |result| events.send(Event::Probed { container, kind, result });
         let network = self.network;
-        let own = self.launch.node.address.clone();
+        let node_address = self.launch.node.address.clone();
         let timeout = Duration::from_millis(probe.timeout.0);
         let until = Instant::now() + timeout;
-        let begun = match probe.check {
+        let spawned = match probe.check {
             Check::Exec { command } => match &self.launch.containers[container].engine {
                 Some(engine) => {
                     let name = self.name_in_engine(container, 0);
                     let engine = engine.socket.clone();
-                    probe::begin(move || {
+                    probe::spawn_thread(move || {
                         let result = network.run_in_container(&engine, &name, &command, timeout);
-                        tell(result.map_err(probe::Error::Network));
+                        send_result(result.map_err(probe::Error::Network));
                     })
                 }
                 None => return self.start_command(container, kind, &command, probe.timeout),
             },
-            Check::Tcp { host, port } => probe::begin(move || {
-                tell(probe::tcp(&host.unwrap_or(own), port, until));
+            Check::Tcp { host, port } => probe::spawn_thread(move || {
+                send_result(probe::tcp(&host.unwrap_or(node_address), port, until));
             }),
-            Check::Http { host, port, path, headers } => probe::begin(move || {
-                tell(probe::http(&host.unwrap_or(own), port, &path, &headers, until));
+            Check::Http { host, port, path, headers } => probe::spawn_thread(move || {
+                send_result(probe::http(
+                    &host.unwrap_or(node_address),
+                    port,
+                    &path,
+                    &headers,
+                    until,
+                ));
             }),
-            Check::Grpc { port, service } => probe::begin(move || {
-                tell(
-                    network.check_grpc(&own, port, &service, until).map_err(probe::Error::Network),
+            Check::Grpc { port, service } => probe::spawn_thread(move || {
+                send_result(
+                    network
+                        .check_grpc(&node_address, port, &service, until)
+                        .map_err(probe::Error::Network),
                 );
             }),
         };
-        Ok(begun?)
+        Ok(spawned?)
     }
 
     fn start_command(
@@ -151,7 +160,7 @@ impl Supervisor {
     ) -> Result<(), probe::Error> {
         let container = self.container(index);
         let mut spec = container.spec.clone();
-        // The command of a probe has no variables.
+        // Variables are not expanded in a probe's command.
         spec.command = command.iter().map(|word| word.replace('$', "$$")).collect();
         spec.args.clear();
         let process = ProcessContext { opened: self.opened.as_ref(), local_rank: 0 };
@@ -159,7 +168,7 @@ impl Supervisor {
             &self.launch,
             Container { spec: &spec, ..container },
             &self.namespaces,
-            &self.directory.join(WORK),
+            &self.directory.join(WORK_DIR),
             process,
         )?;
         let started = self.spawn(index, &program, Input::Nothing).map_err(|(_, error)| error)?;
@@ -171,10 +180,10 @@ impl Supervisor {
         Ok(())
     }
 
-    /// The command of a probe has ended.
-    pub(super) fn command_ended(&mut self, ended: &Ended) {
+    /// Handles the exit of a probe command.
+    pub(super) fn command_ended(&mut self, ended: &ExitedChild) {
         let Some(command) = self.probing.commands.remove(&ended.pid.as_raw_pid()) else { return };
-        // Also what it left behind.
+        // Kill any processes that it left behind.
         kill_group(ended.pid.as_raw_pid());
         let result = match &ended.status {
             _ if command.overdue => Err(probe::Error::Timeout),
@@ -184,25 +193,27 @@ impl Supervisor {
                 last_line: last_output_line(command.output),
             }),
         };
-        self.probed(command.container, command.kind, result);
+        self.handle_probe_result(command.container, command.kind, result);
     }
 
     /// Handles the events of other threads.
     pub(super) fn handle_events(&mut self) {
         for event in self.events.take() {
             match event {
-                Event::Probed { container, kind, result } => self.probed(container, kind, result),
+                Event::Probed { container, kind, result } => {
+                    self.handle_probe_result(container, kind, result)
+                }
                 Event::Progress(status) => self.progress.put(status),
                 Event::Pushed(values) => {
                     if let Some(collector) = &mut self.metrics {
-                        for one in values {
-                            collector.metrics.push(&one.name, one.at, &one.value);
+                        for sample in values {
+                            collector.metrics.push(&sample.name, sample.at, &sample.value);
                         }
                     }
                 }
-                Event::Scraped(answer) => {
+                Event::Scraped(response) => {
                     if let Some(collector) = &mut self.metrics {
-                        collector.metrics.prometheus(wall_clock(), &answer);
+                        collector.metrics.prometheus(wall_clock(), &response);
                     }
                 }
             }
@@ -217,25 +228,34 @@ impl Supervisor {
         }
     }
 
-    fn probed(&mut self, container: usize, kind: ProbeKind, result: Result<(), probe::Error>) {
+    fn handle_probe_result(
+        &mut self,
+        container: usize,
+        kind: ProbeKind,
+        result: Result<(), probe::Error>,
+    ) {
         // A container that was killed, or has ended, is not probed any more.
         let Some(health) = self.probing.health.get_mut(&container) else { return };
-        let outcome = health.told(kind, result.is_ok());
+        let outcome = health.record(kind, result.is_ok());
         match (outcome, result) {
-            (Outcome::Kill(row), Err(why)) => {
-                let times = if row == 1 { "once".into() } else { format!("{row} times in a row") };
+            (Outcome::Kill(failures), Err(reason)) => {
+                let times = if failures == 1 {
+                    "once".into()
+                } else {
+                    format!("{failures} times in a row")
+                };
                 self.kill_unhealthy(
                     container,
                     kind,
-                    format!("its {kind} probe failed {times} ({why})"),
+                    format!("its {kind} probe failed {times} ({reason})"),
                 );
             }
-            (Outcome::Readiness, Err(why)) => {
+            (Outcome::ReadinessChanged, Err(reason)) => {
                 let name = &self.container(container).spec.name;
-                let text = format!("container {name} is not ready any more: {why}");
+                let text = format!("container {name} is not ready any more: {reason}");
                 self.control.notice(text);
             }
-            (Outcome::AsBefore, _) | (_, Ok(())) => {}
+            (Outcome::Unchanged, _) | (_, Ok(())) => {}
         }
         let ready = self.probing.health.values().all(Health::is_ready);
         if ready != self.probing.ready {
@@ -244,18 +264,19 @@ impl Supervisor {
         }
     }
 
-    /// Ends a container that is unhealthy. Without its main container a replica has failed.
-    fn kill_unhealthy(&mut self, container: usize, kind: ProbeKind, why: String) {
+    /// Terminates an unhealthy container. If it is the main container, the replica fails.
+    fn kill_unhealthy(&mut self, container: usize, kind: ProbeKind, reason: String) {
         let pod = &self.launch.spec.role.pod;
         let is_main = container == pod.init_containers.len() + pod.main;
         let spec = self.container(container).spec;
-        let own = spec.probes.get(kind).and_then(|probe| probe.termination_grace);
-        let grace = own.unwrap_or(pod.termination_grace);
-        let text = format!("container {} is killed: {why}", spec.name);
+        let probe_grace = spec.probes.get(kind).and_then(|probe| probe.termination_grace);
+        let grace = probe_grace.unwrap_or(pod.termination_grace);
+        let text = format!("container {} is killed: {reason}", spec.name);
         self.control.notice(text);
         self.probing.health.remove(&container);
         if is_main {
-            self.exit_status = self.exit_status.take().or(Some(ExitStatus::Unhealthy { why }));
+            self.exit_status =
+                self.exit_status.take().or(Some(ExitStatus::Unhealthy { why: reason }));
             self.terminate(|role| role == Role::Main, grace);
         } else {
             self.children.signal(container, |_| Some(Signal::TERM));
@@ -277,7 +298,7 @@ fn last_output_line(output: [OwnedFd; 2]) -> Option<String> {
         // Another process may still hold the other end.
         fcntl_setfl(&stream, OFlags::NONBLOCK).ok()?;
         let mut text = Vec::new();
-        let _ = std::fs::File::from(stream).take(MAX_QUOTED).read_to_end(&mut text);
+        let _ = std::fs::File::from(stream).take(MAX_QUOTED_BYTES).read_to_end(&mut text);
         let text = String::from_utf8_lossy(&text);
         probe::last_line(&text).map(str::to_owned)
     })

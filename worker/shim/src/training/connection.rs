@@ -1,17 +1,16 @@
-//! One connection to the training socket: lines of JSON from a program that may send anything.
+//! One connection to the training socket. It carries lines of JSON from an untrusted program.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
-use muster_agent_core::training::{Hello, Reply, short};
+use muster_agent_core::training::{Hello, Reply, sanitize_text};
 use muster_model::ProcessRank;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The longest line, in bytes.
-const LONGEST: usize = 64 << 10;
+const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// The first line says what a connection is for.
+/// The first line of a connection, which declares its purpose.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Opening {
@@ -22,25 +21,25 @@ pub(super) enum Opening {
     Flush {},
 }
 
-/// The answer of a [`Peer::Watcher`].
+/// The reply of a [`Peer::Watcher`].
 #[derive(Debug, Deserialize)]
 pub(super) struct Frames {
     pub(super) stack: Vec<String>,
 }
 
-/// Who is at the other end.
+/// The kind of client on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Peer {
     Unknown,
     /// A training process.
     Process(ProcessRank),
-    /// The thread of one that tells its stack.
+    /// The thread of a training process that reports its stack.
     Watcher(ProcessRank),
-    /// Somebody who waits for all stacks.
-    Asker,
+    /// A client that waits for the stacks of all processes.
+    StackClient,
     /// `muster copier`.
     Copier,
-    /// Somebody who waits until nothing is left to upload.
+    /// A client that waits until all uploads have finished.
     Flusher,
 }
 
@@ -58,7 +57,8 @@ impl Connection {
         Self { stream, peer: Peer::Unknown, is_open, received: Vec::new() }
     }
 
-    /// Reads once, so that a program that never stops sending holds nothing up. Answers the lines that are complete.
+    /// Returns the complete lines. Reads only once, so that a program that never stops sending
+    /// cannot block the shim.
     pub(super) fn lines(&mut self) -> Vec<Vec<u8>> {
         let mut chunk = [0; 8192];
         match self.stream.read(&mut chunk) {
@@ -74,22 +74,22 @@ impl Connection {
         while let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
             lines.push(self.received.drain(..=end).collect());
         }
-        if self.received.len() > LONGEST {
-            self.send(&Reply::Error { why: format!("a line has at most {LONGEST} bytes") });
+        if self.received.len() > MAX_LINE_BYTES {
+            self.send(&Reply::Error { why: format!("a line has at most {MAX_LINE_BYTES} bytes") });
             self.is_open = false;
         }
         lines
     }
 
-    /// Reads a line, or tells the program what is wrong with it.
+    /// Parses a line, or replies with the parse error.
     pub(super) fn parse<T: DeserializeOwned>(&mut self, line: &[u8]) -> Option<T> {
-        let wrong = |error| Reply::Error {
-            why: short(&format!("this is no line of the training protocol: {error}")),
+        let error_reply = |error| Reply::Error {
+            why: sanitize_text(&format!("this is not a message of the training protocol: {error}")),
         };
-        serde_json::from_slice(line).map_err(|error| self.send(&wrong(error))).ok()
+        serde_json::from_slice(line).map_err(|error| self.send(&error_reply(error))).ok()
     }
 
-    /// A program that does not read its replies loses its connection.
+    /// Sends a message. A program that does not read its replies loses its connection.
     pub(super) fn send(&mut self, message: &impl Serialize) {
         let mut line = serde_json::to_vec(message).expect("messages have only strings as keys");
         line.push(b'\n');
@@ -114,8 +114,8 @@ mod tests {
             let (mut program, shim) = UnixStream::pair().unwrap();
             let mut connection = Connection::new(shim);
             let mut lines = Vec::new();
-            for piece in bytes.chunks(1 + below(40)) {
-                program.write_all(piece).unwrap();
+            for chunk in bytes.chunks(1 + below(40)) {
+                program.write_all(chunk).unwrap();
                 lines.extend(connection.lines());
             }
             assert_eq!(lines, bytes.split_inclusive(|byte| *byte == b'\n').collect::<Vec<_>>());

@@ -1,5 +1,5 @@
-//! The control groups of one replica. The agent makes them with their limits, the shim puts processes into them, and both
-//! kill and remove them.
+//! The control groups of one replica. The agent creates them with their limits, the shim adds
+//! processes to them, and either may kill and remove them.
 
 use std::fs;
 use std::io;
@@ -9,22 +9,22 @@ use muster_model::{ContainerSpec, ResourceName};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use super::{Tree, TreeKind, below};
+use super::{Tree, TreeKind, descendants};
 
 /// The period of a CPU quota, in microseconds; the kernel's default.
-pub const PERIOD: u64 = 100_000;
+pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
 /// The smallest quota that the kernel accepts, in microseconds.
-const SMALLEST_QUOTA: u64 = 1000;
+const MIN_CPU_QUOTA_MICROS: u64 = 1000;
 
-/// What a container may use.
+/// The resource limits of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Limits {
-    /// Thousandths of cores that it is guaranteed; 0 for none.
+    /// Guaranteed CPU in millicores, or 0 for none.
     pub cpu_request: u64,
-    /// Thousandths of cores that it may use; 0 for no limit.
+    /// The CPU limit in millicores, or 0 for no limit.
     pub cpu_limit: u64,
-    /// Bytes that it may use; 0 for no limit.
+    /// The memory limit in bytes, or 0 for no limit.
     pub memory_limit: u64,
 }
 
@@ -39,9 +39,9 @@ impl Limits {
         }
     }
 
-    /// Whether a group in this tree is needed. Joining one of v1 makes the kernel wait for every processor, so there is one
-    /// only if something is limited. Therefore v1 does not tell that a program without a memory limit was killed because the
-    /// whole machine ran out of memory.
+    /// Whether a group is needed in this tree. Joining a v1 group makes the kernel synchronize with
+    /// every CPU, so one is created only to enforce a limit. As a result, v1 cannot report that a
+    /// program without a memory limit was killed because the host ran out of memory.
     fn needs_group(self, kind: TreeKind) -> bool {
         match kind {
             TreeKind::Unified { .. } | TreeKind::Freezer => true,
@@ -62,15 +62,15 @@ impl Limits {
         (self.cpu_request * 1024 / 1000).clamp(2, 262_144)
     }
 
-    /// The v2 weight, 1 ..= 10000, on the line that systemd and Kubernetes use.
+    /// The v2 weight, 1 ..= 10000, by the linear conversion that systemd and Kubernetes use.
     pub(super) fn weight(self) -> u64 {
         1 + (self.shares() - 2) * 9999 / 262_142
     }
 
-    /// The cpu quota in microseconds, of a period of [`PERIOD`].
+    /// The cpu quota in microseconds, of a period of [`CPU_PERIOD_MICROS`].
     #[must_use]
     pub fn quota(self) -> u64 {
-        (self.cpu_limit * PERIOD / 1000).max(SMALLEST_QUOTA)
+        (self.cpu_limit * CPU_PERIOD_MICROS / 1000).max(MIN_CPU_QUOTA_MICROS)
     }
 }
 
@@ -98,22 +98,22 @@ impl Groups {
         for tree in &self.trees {
             create(&tree.dir)?;
             if let TreeKind::Unified { cpu, memory, .. } = tree.kind {
-                for (on, controller) in [(cpu, "+cpu"), (memory, "+memory")] {
-                    if on {
+                for (enabled, controller) in [(cpu, "+cpu"), (memory, "+memory")] {
+                    if enabled {
                         write(&tree.dir.join("cgroup.subtree_control"), controller)?;
                     }
                 }
             }
-            let cpu_request = containers.iter().map(|one| one.cpu_request).sum();
+            let cpu_request = containers.iter().map(|limits| limits.cpu_request).sum();
             let sum = Limits { cpu_request, ..Limits::default() };
-            limit(tree.kind, &tree.dir, sum)?;
+            apply_limits(tree.kind, &tree.dir, sum)?;
             for (index, limits) in containers.iter().enumerate() {
                 if !limits.needs_group(tree.kind) {
                     continue;
                 }
-                let dir = container(&tree.dir, index);
+                let dir = container_dir(&tree.dir, index);
                 create(&dir)?;
-                limit(tree.kind, &dir, *limits)?;
+                apply_limits(tree.kind, &dir, *limits)?;
             }
         }
         Ok(())
@@ -124,7 +124,7 @@ impl Groups {
     pub fn join(&self, index: usize) -> Join {
         let mut join = Join::default();
         for tree in &self.trees {
-            let dir = container(&tree.dir, index);
+            let dir = container_dir(&tree.dir, index);
             match tree.kind {
                 TreeKind::Unified { .. } => join.unified = Some(dir),
                 // There is no group if nothing is limited.
@@ -135,11 +135,11 @@ impl Groups {
         join
     }
 
-    /// How many processes of a container the kernel has killed because memory ran out.
+    /// Returns how many processes of a container the OOM killer has killed.
     #[must_use]
     pub fn oom_kills(&self, index: usize) -> u64 {
         let count = |tree: &Tree| {
-            let dir = container(&tree.dir, index);
+            let dir = container_dir(&tree.dir, index);
             let file = match tree.kind {
                 TreeKind::Unified { memory: true, .. } => dir.join("memory.events"),
                 TreeKind::Memory => dir.join("memory.oom_control"),
@@ -169,7 +169,7 @@ impl Groups {
     pub fn kill_container(&self, index: usize) {
         for tree in &self.trees {
             if let TreeKind::Unified { kill: true, .. } = tree.kind {
-                let _ = fs::write(container(&tree.dir, index).join("cgroup.kill"), "1");
+                let _ = fs::write(container_dir(&tree.dir, index).join("cgroup.kill"), "1");
             }
         }
     }
@@ -180,11 +180,11 @@ impl Groups {
         self.trees.iter().all(|tree| members(&tree.dir).is_empty())
     }
 
-    /// Removes the groups, and answers whether they are gone. A group with members stays.
+    /// Removes the groups and returns whether they are gone. A group with members is not removed.
     pub fn remove(&self) -> bool {
         let mut gone = true;
         for tree in &self.trees {
-            for group in below(&tree.dir) {
+            for group in descendants(&tree.dir) {
                 let _ = fs::remove_dir(group);
             }
             gone &= match fs::remove_dir(&tree.dir) {
@@ -196,33 +196,33 @@ impl Groups {
     }
 }
 
-/// The number of kills in `memory.events` or `memory.oom_control`.
+/// Parses the OOM kill count from `memory.events` or `memory.oom_control`.
 #[must_use]
 pub fn oom_kills(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
     line?.trim().parse().ok()
 }
 
-fn container(replica: &Path, index: usize) -> PathBuf {
+fn container_dir(replica: &Path, index: usize) -> PathBuf {
     replica.join(format!("c{index}"))
 }
 
 fn create(dir: &Path) -> io::Result<()> {
     match fs::create_dir(dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(named(dir, &error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(with_path(dir, &error)),
         _ => Ok(()),
     }
 }
 
 fn write(file: &Path, value: &str) -> io::Result<()> {
-    fs::write(file, value).map_err(|error| named(file, &error))
+    fs::write(file, value).map_err(|error| with_path(file, &error))
 }
 
-fn named(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-fn limit(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
+fn apply_limits(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
     let set = |file: &str, value: &str| write(&dir.join(file), value);
     let (cpu_v2, memory_v2) = match kind {
         TreeKind::Unified { cpu, memory, .. } => (cpu, memory),
@@ -237,9 +237,9 @@ fn limit(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
     }
     if limits.cpu_limit > 0 {
         if cpu_v2 {
-            set("cpu.max", &format!("{} {PERIOD}", limits.quota()))?;
+            set("cpu.max", &format!("{} {CPU_PERIOD_MICROS}", limits.quota()))?;
         } else if kind == TreeKind::Cpu {
-            set("cpu.cfs_period_us", &PERIOD.to_string())?;
+            set("cpu.cfs_period_us", &CPU_PERIOD_MICROS.to_string())?;
             set("cpu.cfs_quota_us", &limits.quota().to_string())?;
         }
     }
@@ -249,7 +249,7 @@ fn limit(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
         if memory_v2 {
             set("memory.max", &bytes)?;
             let _ = set("memory.swap.max", "0");
-            // A rank that lost one of its processes would wait for it.
+            // A rank that lost only one of its processes would hang waiting for it.
             let _ = set("memory.oom.group", "1");
         } else if kind == TreeKind::Memory {
             set("memory.limit_in_bytes", &bytes)?;
@@ -262,7 +262,7 @@ fn limit(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
 /// The members of a group and of the groups below it.
 fn members(dir: &Path) -> Vec<Pid> {
     let mut found = Vec::new();
-    for group in below(dir).into_iter().chain([dir.to_owned()]) {
+    for group in descendants(dir).into_iter().chain([dir.to_owned()]) {
         let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
         let pids = text.lines().filter_map(|line| line.parse().ok());
         found.extend(pids.filter_map(Pid::from_raw));
@@ -279,7 +279,7 @@ fn kill_members(dir: &Path) {
 /// Kills the members while they are frozen, so that none can fork. `freeze` and `thaw` are what is written to `file`.
 fn kill_frozen(dir: &Path, file: &str, freeze: &str, thaw: &str) {
     // On some kernels the v1 freezer does not include the groups below.
-    let groups: Vec<PathBuf> = below(dir).into_iter().chain([dir.to_owned()]).collect();
+    let groups: Vec<PathBuf> = descendants(dir).into_iter().chain([dir.to_owned()]).collect();
     for group in &groups {
         let _ = fs::write(group.join(file), freeze);
     }
@@ -292,18 +292,18 @@ fn kill_frozen(dir: &Path, file: &str, freeze: &str, thaw: &str) {
 /// The limits in the kernel, for tests: memory in bytes and CPU quota in microseconds.
 #[cfg(test)]
 pub(super) fn effective(groups: &Groups, index: usize) -> (Option<u64>, Option<u64>) {
-    use super::number;
+    use super::read_number;
     let (mut bytes, mut quota) = (None, None);
     for tree in &groups.trees {
-        let dir = container(&tree.dir, index);
+        let dir = container_dir(&tree.dir, index);
         bytes = bytes
-            .or_else(|| number(&dir.join("memory.max")))
-            .or_else(|| number(&dir.join("memory.limit_in_bytes")));
+            .or_else(|| read_number(&dir.join("memory.max")))
+            .or_else(|| read_number(&dir.join("memory.limit_in_bytes")));
         let v2 = || {
             let text = fs::read_to_string(dir.join("cpu.max")).ok()?;
             text.split(' ').next()?.parse().ok()
         };
-        quota = quota.or_else(v2).or_else(|| number(&dir.join("cpu.cfs_quota_us")));
+        quota = quota.or_else(v2).or_else(|| read_number(&dir.join("cpu.cfs_quota_us")));
     }
     (bytes, quota)
 }

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 /// One mounted tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mount {
-    /// Its mount point.
     pub(super) point: PathBuf,
     /// The v1 controllers in it; none for v2.
     controllers: Vec<String>,
@@ -20,7 +19,7 @@ impl Mount {
     }
 
     pub(super) fn controls(&self, controller: &str) -> bool {
-        self.controllers.iter().any(|one| one == controller)
+        self.controllers.iter().any(|name| name == controller)
     }
 
     /// The directory of this process's group. In a container the group may lie outside of the mounted part of the tree;
@@ -31,12 +30,12 @@ impl Mount {
     }
 }
 
-/// All trees of this machine.
+/// Returns all cgroup trees of the host.
 pub(super) fn read() -> Vec<Mount> {
     of(std::process::id())
 }
 
-/// All trees of this machine, with the groups of another process.
+/// Returns all cgroup trees of the host, with the groups of the process `pid`.
 pub(super) fn of(pid: impl std::fmt::Display) -> Vec<Mount> {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let own = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
@@ -49,11 +48,11 @@ fn parse(mounts: &str, own: &str) -> Vec<Mount> {
         let line = own.lines().find_map(|line| {
             let mut fields = line.splitn(3, ':');
             let (_, names, path) = (fields.next()?, fields.next()?, fields.next()?);
-            let fits = match controllers.first() {
+            let matches = match controllers.first() {
                 None => names.is_empty(),
                 Some(first) => names.split(',').any(|name| name == first),
             };
-            fits.then(|| PathBuf::from(path))
+            matches.then(|| PathBuf::from(path))
         });
         line.unwrap_or_else(|| PathBuf::from("/"))
     };
@@ -67,14 +66,14 @@ fn parse(mounts: &str, own: &str) -> Vec<Mount> {
             "cgroup2" => Vec::new(),
             "cgroup" => {
                 let known = ["cpu", "memory", "freezer"];
-                let all = options.split(',').filter(|one| known.contains(one));
-                all.map(str::to_owned).collect()
+                let enabled = options.split(',').filter(|option| known.contains(option));
+                enabled.map(str::to_owned).collect()
             }
             _ => continue,
         };
         let named_only = kind == "cgroup" && controllers.is_empty();
-        let again = found.iter().any(|have| have.controllers == controllers);
-        if named_only || again {
+        let is_duplicate = found.iter().any(|mount| mount.controllers == controllers);
+        if named_only || is_duplicate {
             continue;
         }
         found.push(Mount { point: PathBuf::from(point), own: own_path(&controllers), controllers });

@@ -10,8 +10,8 @@ use super::*;
 fn cgroups(agent: &str) -> Option<Cgroups> {
     let name = format!("test-{agent}-{}", std::process::id());
     let cgroups = Cgroups::open(&Options::default(), &name);
-    if let Some(why) = cgroups.missing_limits() {
-        skip!(Machine, "{why}");
+    if let Some(reason) = cgroups.missing_limits() {
+        skip!(Machine, "{reason}");
         return None;
     }
     Some(cgroups)

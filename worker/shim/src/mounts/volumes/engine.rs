@@ -11,20 +11,20 @@ use super::{Root, SHARED_MEMORY, Volumes};
 use crate::Failure;
 use crate::monitor::Bind;
 
-/// Paths at which a container has a tmpfs of its own, with its size in bytes.
-type Memory = Vec<(String, Option<u64>)>;
+/// The path and size limit in bytes of each private tmpfs.
+type TmpfsMounts = Vec<(String, Option<u64>)>;
 
 impl Volumes {
-    /// What the engine mounts in a container: paths of the machine, and tmpfs.
+    /// Returns the bind mounts and tmpfs mounts for the engine to set up in a container.
     pub(crate) fn for_engine(
         &self,
         pod: &PodSpec,
         container: &ContainerSpec,
-    ) -> Result<(Vec<Bind>, Memory), Failure> {
+    ) -> Result<(Vec<Bind>, TmpfsMounts), Failure> {
         let (mut binds, mut memory) = (Vec::new(), Vec::new());
         for mount in &container.mounts {
             match self.root(mount)? {
-                // All containers have the machine's there.
+                // All containers share the host's `/dev/shm`.
                 Root::Memory { .. } if mount.path == SHARED_MEMORY => continue,
                 Root::Memory { limit, .. } if is_only_user(pod, mount) => {
                     memory.push((mount.path.clone(), *limit));
@@ -47,8 +47,8 @@ impl Volumes {
 
     /// The path of a mount's source. Links are followed within the volume only.
     fn path(&self, mount: &VolumeMount) -> Result<String, Failure> {
-        let held = self.open(mount)?;
-        let path = fs::read_link(format!("/proc/self/fd/{}", held.as_raw_fd()));
+        let source = self.open(mount)?;
+        let path = fs::read_link(format!("/proc/self/fd/{}", source.as_raw_fd()));
         let path = path.and_then(|path| {
             let text = path.into_os_string().into_string().ok().filter(|path| !path.contains(':'));
             text.ok_or_else(|| {
@@ -65,7 +65,10 @@ impl Volumes {
 
 /// Whether no other container mounts the volume.
 fn is_only_user(pod: &PodSpec, mount: &VolumeMount) -> bool {
-    let all = pod.init_containers.iter().chain(&pod.containers);
-    all.flat_map(|container| &container.mounts).filter(|other| other.volume == mount.volume).count()
+    let containers = pod.init_containers.iter().chain(&pod.containers);
+    containers
+        .flat_map(|container| &container.mounts)
+        .filter(|other| other.volume == mount.volume)
+        .count()
         < 2
 }

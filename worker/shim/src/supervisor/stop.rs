@@ -1,4 +1,4 @@
-//! Ends the replica, from the first process that ends to the exit status on disk.
+//! Terminates the replica, from the first process exit to the exit status on disk.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -8,23 +8,23 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, kill_process_group};
 
 use super::{Phase, Supervisor};
-use crate::children::{Ended, Role};
+use crate::children::{ExitedChild, Role};
 use crate::failure::Failure;
 use crate::log_error;
 use crate::protocol::Stage;
-use crate::record::{self, EXIT, ExitRecord, MOUNTS};
+use crate::record::{self, EXIT_FILE, ExitRecord, MOUNTS_DIR};
 use crate::termination_log;
 
-/// How often writing the exit status is tried again.
-const WRITE_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
+/// How often a failed write of the exit status is retried.
+const WRITE_RETRY_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
 
 impl Supervisor {
-    pub(super) fn ended(&mut self, ended: &Ended) {
+    pub(super) fn handle_exit(&mut self, ended: &ExitedChild) {
         match ended.role {
             Role::Init => self.init_ended(ended),
             Role::Main => self.main_ended(ended),
             Role::Probe => self.command_ended(ended),
-            Role::Side if self.phase == Phase::Running => {
+            Role::Sidecar if self.phase == Phase::Running => {
                 let name = &self.container(ended.container).spec.name;
                 let text = format!(
                     "container {name} has ended ({}) before the main container",
@@ -32,60 +32,62 @@ impl Supervisor {
                 );
                 self.control.notice(text);
             }
-            Role::Side | Role::Removal => {}
+            Role::Sidecar | Role::Removal => {}
             Role::Exec => self.execs.ended(ended.pid, &ended.status),
         }
     }
 
-    pub(super) fn nothing_started(&self) -> bool {
-        [Role::Init, Role::Main, Role::Side].into_iter().all(|role| !self.children.any(role))
+    pub(super) fn all_started_exited(&self) -> bool {
+        [Role::Init, Role::Main, Role::Sidecar].into_iter().all(|role| !self.children.any(role))
     }
 
-    fn init_ended(&mut self, ended: &Ended) {
+    fn init_ended(&mut self, ended: &ExitedChild) {
         if !matches!(self.phase, Phase::Preparing { .. }) {
             return;
         }
-        // Processes that it left behind end with it, as far as they can be told from those of other containers.
+        // Kill its remaining processes, as far as they can be distinguished from those of other
+        // containers.
         let _ = kill_process_group(ended.pid, Signal::KILL);
         self.launch.groups.kill_container(ended.container);
         if ended.status.is_success() {
             return self.next_init();
         }
-        let status = self.out_of_memory(ended);
+        let status = self.classify_exit(ended);
         let name = &self.container(ended.container).spec.name;
         let text = format!("init container {name} has failed: {status}; its output is in the log");
         self.control.notice(text);
-        // The program failed by itself, as the main container may: this is no failed start.
+        // The program itself failed, as a main container can, so this is not a start failure.
         let status = status.of_init_container(&self.container(ended.container).spec.name);
         self.exit_status = self.exit_status.take().or(Some(status));
         self.kill();
     }
 
-    fn main_ended(&mut self, ended: &Ended) {
+    fn main_ended(&mut self, ended: &ExitedChild) {
         let failed = !ended.status.is_success();
-        let left = self.children.any(Role::Main);
-        if self.exit_status.is_none() && (failed || !left) {
-            self.exit_status = Some(self.out_of_memory(ended));
+        let any_running = self.children.any(Role::Main);
+        if self.exit_status.is_none() && (failed || !any_running) {
+            self.exit_status = Some(self.classify_exit(ended));
         }
         if !matches!(self.phase, Phase::Running | Phase::Stopping) {
             return;
         }
         let grace = self.launch.spec.role.pod.termination_grace;
-        if left && self.exit_status.is_some() {
+        if any_running && self.exit_status.is_some() {
             self.terminate(|role| role == Role::Main, grace);
-        } else if !left && self.children.any(Role::Side) {
-            self.terminate(|role| role == Role::Side, grace);
-        } else if !left {
-            self.end_rest();
+        } else if !any_running && self.children.any(Role::Sidecar) {
+            self.terminate(|role| role == Role::Sidecar, grace);
+        } else if !any_running {
+            self.terminate_orphans();
         }
     }
 
-    /// All that was started has ended, and may have left processes behind: a shell ends at once, and not the program that it
-    /// runs. After an order to stop they have the rest of the grace period, too.
-    pub(super) fn end_rest(&mut self) {
-        if self.stopped_first && self.deadline.is_some() {
+    /// Handles the orphans that remain after all started processes have exited. A shell exits on
+    /// SIGTERM at once, but the program that it runs may not. After a stop order, orphans get the
+    /// rest of the grace period.
+    pub(super) fn terminate_orphans(&mut self) {
+        if self.stop_requested && self.deadline.is_some() {
             self.phase = Phase::Stopping;
-            self.children.terminate_rest();
+            self.children.terminate_orphans();
         } else {
             self.kill();
         }
@@ -103,8 +105,9 @@ impl Supervisor {
         self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
     }
 
-    /// The exit status of a process, with out of memory told from other uses of SIGKILL by its control group.
-    fn out_of_memory(&mut self, ended: &Ended) -> ExitStatus {
+    /// Returns the exit status of a process, using its control group to distinguish an OOM kill
+    /// from other SIGKILLs.
+    fn classify_exit(&mut self, ended: &ExitedChild) -> ExitStatus {
         let status = ended.status.clone();
         if status.is_success() || self.killed {
             return status;
@@ -132,16 +135,16 @@ impl Supervisor {
             Phase::Killing { .. } | Phase::Exited => {}
             Phase::Preparing { .. } | Phase::Ready => {
                 self.exit_status = Some(ExitStatus::NeverStarted);
-                self.stopped_first = true;
+                self.stop_requested = true;
                 self.phase = Phase::Stopping;
                 self.children.terminate(|_| true);
                 self.kill_after(grace);
-                if self.nothing_started() {
+                if self.all_started_exited() {
                     self.kill();
                 }
             }
             Phase::Running => {
-                self.stopped_first = true;
+                self.stop_requested = true;
                 self.phase = Phase::Stopping;
                 self.children.terminate(|_| true);
                 self.kill_after(grace);
@@ -149,7 +152,7 @@ impl Supervisor {
             // The others get SIGTERM, too, and the grace period may become shorter.
             Phase::Stopping => {
                 if self.exit_status.is_none() {
-                    self.stopped_first = true;
+                    self.stop_requested = true;
                 }
                 self.children.terminate(|_| true);
                 self.kill_after(grace);
@@ -173,13 +176,14 @@ impl Supervisor {
         self.reap();
     }
 
-    /// Nothing is left: writes and reports how the replica ended.
+    /// Writes and reports the exit status once no process is left.
     pub(super) fn finish(&mut self) {
         if self.phase == Phase::Exited {
             return;
         }
         self.phase = Phase::Exited;
-        // Accepts an agent that has just connected, so that it gets all reports. Orders come too late.
+        // Accept an agent that has just connected, so that it gets all reports. Its orders no
+        // longer apply.
         self.control.read();
         self.handle_events();
         self.send_progress(true);
@@ -188,7 +192,7 @@ impl Supervisor {
         if let Some(notice) = self.output.finish(metrics) {
             self.control.notice(notice);
         }
-        let metrics = self.finish_measuring();
+        let metrics = self.finish_metrics();
         let outputs = self.collect_outputs();
         self.execs.finish();
         if let Some(store) = self.store.take() {
@@ -196,20 +200,21 @@ impl Supervisor {
         }
         // Only a main process that hangs in the kernel has no status.
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
-        let has_failed = !status.is_success() && !self.stopped_first;
+        let has_failed = !status.is_success() && !self.stop_requested;
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or(self.output.exception.take().filter(|_| has_failed));
-        let exit = Exit { status, after_stop: self.stopped_first, message };
+        let exit = Exit { status, after_stop: self.stop_requested, message };
         let record = ExitRecord { exit: exit.clone(), metrics, outputs };
-        let mut written = record::write(&self.directory, EXIT, &record);
+        let mut written = record::write(&self.directory, EXIT_FILE, &record);
         self.control.stage(Stage::Exited(exit.clone()));
         if let Err(error) = &written {
             log_error(format_args!("cannot write how the replica ended ({exit:?}): {error}"));
         }
-        // On a full disk only the shim knows it. It stays, and reports it to every agent that connects.
+        // If the disk is full, only the shim knows the status. It keeps running and reports it to
+        // every agent that connects.
         if written.is_err() {
-            // Perhaps the replica's own files have filled it.
-            let _ = fs::remove_dir_all(self.directory.join(MOUNTS));
+            // The replica's own files may have filled the disk.
+            let _ = fs::remove_dir_all(self.directory.join(MOUNTS_DIR));
         }
         while written.is_err() && self.directory.exists() {
             let mut watched: Vec<PollFd<'_>> = self
@@ -218,10 +223,10 @@ impl Supervisor {
                 .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
                 .collect();
             // Returns early when an agent connects, which gets its report at once.
-            let _ = poll(&mut watched, Some(&WRITE_INTERVAL));
+            let _ = poll(&mut watched, Some(&WRITE_RETRY_INTERVAL));
             drop(watched);
             self.control.read();
-            written = record::write(&self.directory, EXIT, &record);
+            written = record::write(&self.directory, EXIT_FILE, &record);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A replica that is ordered to stop while a checkpoint is asked for gets SIGTERM later, so that it can save first.
-//! SIGKILL comes at the end of the grace period as always.
+//! Defers SIGTERM for a replica that is stopped while a checkpoint is requested, so that it can
+//! save first. SIGKILL still follows at the end of the grace period.
 
 use std::time::{Duration, Instant};
 
@@ -7,22 +7,24 @@ use muster_model::Millis;
 
 use super::{Phase, Supervisor};
 
-/// How long processes have after their last checkpoint to tidy its folder and to end by themselves.
-const AFTER_SAVING: Duration = Duration::from_secs(2);
+/// How long processes get after their last checkpoint to clean up its directory and exit on their
+/// own.
+const EXIT_DELAY_AFTER_SAVE: Duration = Duration::from_secs(2);
 
 impl Supervisor {
     pub(super) fn save_and_stop(&mut self, grace: Millis) {
         self.training.trainers.stop();
-        let saves = self.phase == Phase::Running && self.training.trainers.is_asked_to_save();
+        let saves = self.phase == Phase::Running && self.training.trainers.is_save_requested();
         if !saves && self.terminate_at.is_none() {
             return self.stop(grace);
         }
-        self.stopped_first |= self.exit_status.is_none();
+        self.stop_requested |= self.exit_status.is_none();
         if saves {
             self.phase = Phase::Stopping;
         }
         self.kill_after(grace);
-        // The other half is for a program that does not reach its next step, and handles SIGTERM.
+        // The second half of the grace period is left for a program that does not reach its next
+        // step but handles SIGTERM.
         self.terminate_within(Duration::from_millis(grace.0 / 2));
     }
 
@@ -31,10 +33,11 @@ impl Supervisor {
         self.terminate_at = Some(self.terminate_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// When the SIGTERM that was put off is due. It does not interrupt the checkpoint that it waits for, nor its upload.
+    /// Returns when the deferred SIGTERM is due. It never interrupts the awaited checkpoint or its
+    /// upload.
     pub(super) fn termination_due(&self) -> Option<Instant> {
         let trainers = &self.training.trainers;
-        let is_busy = if trainers.is_asked_to_save() {
+        let is_busy = if trainers.is_save_requested() {
             trainers.is_saving()
         } else {
             trainers.is_uploading()
@@ -50,8 +53,8 @@ impl Supervisor {
         if let Some(report) = self.training.trainers.report() {
             self.control.training(report);
         }
-        if self.terminate_at.is_some() && !self.training.trainers.is_asked_to_save() {
-            self.terminate_within(AFTER_SAVING);
+        if self.terminate_at.is_some() && !self.training.trainers.is_save_requested() {
+            self.terminate_within(EXIT_DELAY_AFTER_SAVE);
         }
         if self.termination_due().is_some_and(|at| at <= Instant::now()) {
             self.terminate_at = None;
@@ -59,13 +62,13 @@ impl Supervisor {
         }
     }
 
-    /// The last report, before the replica's end is told.
+    /// Sends the final training report, which precedes the exit report.
     pub(super) fn finish_training(&mut self) {
         self.training.poll();
         if let Some(status) =
-            self.exit_status.as_ref().filter(|one| !one.is_success() && !self.stopped_first)
+            self.exit_status.as_ref().filter(|status| !status.is_success() && !self.stop_requested)
         {
-            self.training.trainers.failed(status.to_string());
+            self.training.trainers.record_failure(status.to_string());
         }
         self.serve_training();
     }

@@ -5,17 +5,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 
 use super::{Phase, Supervisor};
-use crate::signals::named;
+use crate::signals::parse_signal;
 
-/// A signal that is due some time.
-pub(super) struct Early {
+/// A scheduled signal.
+pub(super) struct EarlySignal {
     signal: Signal,
     pub(super) at: Instant,
 }
 
 impl Supervisor {
-    /// Finds out when the signal is due. Nothing is sent if that is over: the program could not handle it yet.
-    pub(super) fn plan_early_signal(&mut self) {
+    /// Schedules the signal. If its time has already passed it is skipped, because the program
+    /// could not handle it yet.
+    pub(super) fn schedule_early_signal(&mut self) {
         let spec = &self.launch.spec;
         let Some(ends) = spec.ends else { return };
         match spec.role.pod.options().signal() {
@@ -24,19 +25,22 @@ impl Supervisor {
                 let due = Duration::from_millis(ends.0.saturating_sub(early.before.0));
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let at = due.checked_sub(now).and_then(|left| Instant::now().checked_add(left));
-                self.early = named(early.name).zip(at).map(|(signal, at)| Early { signal, at });
+                self.early_signal =
+                    parse_signal(early.name).zip(at).map(|(signal, at)| EarlySignal { signal, at });
             }
             Err(error) => self.control.notice(error.to_string()),
         }
     }
 
     pub(super) fn send_early_signal(&mut self) {
-        let Some(early) = self.early.take_if(|early| Instant::now() >= early.at) else { return };
+        let Some(early) = self.early_signal.take_if(|early| Instant::now() >= early.at) else {
+            return;
+        };
         if self.phase != Phase::Running {
             return;
         }
         let pod = &self.launch.spec.role.pod;
-        // The monitor of a container that an engine runs would end by it.
+        // The signal would kill the monitor of an engine container.
         self.children.signal(pod.init_containers.len() + pod.main, |pid| {
             (!self.monitors.contains_key(&pid)).then_some(early.signal)
         });

@@ -1,4 +1,4 @@
-//! What the replica's program measures.
+//! Collects and reports the replica's metrics and step outputs.
 
 use std::time::{Duration, Instant};
 
@@ -10,29 +10,28 @@ use crate::events::Event;
 use crate::image::User;
 use crate::probe;
 
-/// How long the program's endpoint may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Supervisor {
-    pub(super) fn begin_measuring(&mut self) {
+    pub(super) fn start_metrics(&mut self) {
         let Some(spec) = self.launch.spec.metrics.clone() else { return };
         match Collector::new(&spec) {
             Ok(collector) => self.metrics = Some(collector),
-            Err(why) => self.control.notice(format!("metrics are not read: {why}")),
+            Err(reason) => self.control.notice(format!("metrics are not read: {reason}")),
         }
         if spec.source == MetricsSource::Pushed {
             let events = self.events.sender();
-            let take = Box::new(move |values| events.send(Event::Pushed(values)));
-            match self.network.serve_metrics(take) {
-                Ok(address) => self.pushes_to = Some(address),
-                Err(why) => {
+            let on_metrics = Box::new(move |values| events.send(Event::Pushed(values)));
+            match self.network.serve_metrics(on_metrics) {
+                Ok(address) => self.metrics_address = Some(address),
+                Err(reason) => {
                     let text =
-                        format!("the program cannot send its metrics: {why}; let it print them");
+                        format!("the program cannot send its metrics: {reason}; let it print them");
                     self.control.notice(text);
                 }
             }
         }
-        let has_engine = self.launch.containers[self.main()].engine.is_some();
+        let has_engine = self.launch.containers[self.main_index()].engine.is_some();
         if has_engine && self.metrics.as_ref().is_some_and(Collector::reads_files) {
             self.metrics = None;
             self.control.notice(
@@ -43,8 +42,8 @@ impl Supervisor {
         }
     }
 
-    /// Lets the user of an image write to the folders that were made for what its program gives.
-    pub(super) fn hand_over_folders(&self, user: &User) {
+    /// Gives the image's user ownership of the directories that were created for a step's outputs.
+    pub(super) fn chown_output_dirs(&self, user: &User) {
         if !self.metrics.as_ref().is_some_and(Collector::reads_at_end) || user.uid == 0 {
             return;
         }
@@ -52,33 +51,33 @@ impl Supervisor {
             if let VolumeSource::HostPath { path, kind: HostPathKind::DirectoryOrCreate } =
                 &volume.source
             {
-                // Where the file system refuses it, the program says what it cannot write.
+                // If this fails, the program reports the path that it cannot write.
                 let _ = std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid));
             }
         }
     }
 
-    /// Where the main container stands among all.
-    fn main(&self) -> usize {
+    /// Returns the index of the main container, counting init containers first.
+    fn main_index(&self) -> usize {
         let pod = &self.launch.spec.role.pod;
         pod.init_containers.len() + pod.main
     }
 
-    /// Reads and reports metrics when it is time.
-    pub(super) fn measure(&mut self) {
-        let (main, now) = (self.main(), Instant::now());
-        let runs = self.phase == Phase::Running;
+    /// Polls and reports metrics when they are due.
+    pub(super) fn poll_metrics(&mut self) {
+        let (main, now) = (self.main_index(), Instant::now());
+        let is_running = self.phase == Phase::Running;
         let Some(collector) = &mut self.metrics else { return };
-        if runs && collector.is_due(now) {
+        if is_running && collector.is_due(now) {
             if collector.reads_files() {
-                // It looks again in a second.
+                // A failure is retried at the next poll.
                 let _ = self.namespaces.within(main, || collector.read_files());
             } else if let Some((port, path)) = collector.endpoint() {
                 let (path, events) = (path.to_owned(), self.events.sender());
-                let _ = probe::begin(move || {
-                    let until = Instant::now() + TIMEOUT;
-                    if let Ok(answer) = probe::scrape("127.0.0.1", port, &path, until) {
-                        events.send(Event::Scraped(answer));
+                let _ = probe::spawn_thread(move || {
+                    let until = Instant::now() + SCRAPE_TIMEOUT;
+                    if let Ok(response) = probe::scrape("127.0.0.1", port, &path, until) {
+                        events.send(Event::Scraped(response));
                     }
                 });
             }
@@ -90,16 +89,16 @@ impl Supervisor {
 
     /// Reads and reports the outputs of a step of a pipeline, before the replica's end is reported.
     pub(super) fn collect_outputs(&mut self) -> Option<StepOutputs> {
-        let main = self.main();
+        let main = self.main_index();
         let succeeded = self.exit_status.as_ref().is_some_and(ExitStatus::is_success);
         let collector = self.metrics.as_ref().filter(|collector| collector.reads_at_end())?;
-        // Of a container of an engine only the volumes can be seen.
+        // For an engine container only the volumes are accessible.
         let has_engine = self.launch.containers[main].engine.is_some();
         let mounts = &self.launch.spec.role.pod.main_container().mounts;
         let volumes = self.namespaces.volumes();
         let find = |path: &str| {
             let mut mounts = mounts.iter().filter(|_| has_engine);
-            mounts.find_map(|mount| volumes.outside(mount, path)).unwrap_or(path.into())
+            mounts.find_map(|mount| volumes.host_path(mount, path)).unwrap_or(path.into())
         };
         match self.namespaces.within(main, || collector.read_outputs(succeeded, find)) {
             Ok(outputs) => {
@@ -107,15 +106,15 @@ impl Supervisor {
                 Some(outputs)
             }
             Err(error) => {
-                self.control.notice(format!("what the program gives cannot be read: {error}"));
+                self.control.notice(format!("the step's outputs cannot be read: {error}"));
                 None
             }
         }
     }
 
-    /// Reports the last of it, before the replica's end is told. Answers all.
-    pub(super) fn finish_measuring(&mut self) -> Vec<Metric> {
-        let main = self.main();
+    /// Sends the final metrics report, which precedes the exit report. Returns all metrics.
+    pub(super) fn finish_metrics(&mut self) -> Vec<Metric> {
+        let main = self.main_index();
         let Some(collector) = &mut self.metrics else { return Vec::new() };
         if collector.reads_files() {
             let read = self.namespaces.within(main, || collector.read_files());

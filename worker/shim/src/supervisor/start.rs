@@ -19,13 +19,13 @@ use crate::image;
 use crate::log_error;
 use crate::log_line::Tags;
 use crate::monitor::Bind;
-use crate::mounts::{Common, Namespaces, Scratch};
+use crate::mounts::{CommonMounts, Namespaces, Scratch};
 use crate::ports::FreePort;
 use crate::program::{self, Container, ProcessContext, Program};
 use crate::protocol::Stage;
-use crate::record::{REPORTS, WORK};
-use crate::signals::named;
-use crate::spawn::{self, Input, Start, Started, Step};
+use crate::record::{REPORTS_DIR, WORK_DIR};
+use crate::signals::parse_signal;
+use crate::spawn::{self, Input, SpawnOptions, Started, Step};
 use crate::store::{self, Store};
 use crate::training;
 
@@ -33,36 +33,36 @@ const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 
 impl Supervisor {
     pub(super) fn prepare(&mut self) {
-        // Before the first report to the agent, which holds the environments until then.
+        // Register before the first report to the agent, which holds the environments until then.
         for users in &self.launch.environments {
             match users.note(std::process::id()) {
                 Ok(user) => self.environments.push(user),
-                Err(error) => return self.fail(Failure::passing(error.to_string())),
+                Err(error) => return self.fail(Failure::transient(error.to_string())),
             }
         }
         for plan in self.launch.containers.iter().filter_map(|plan| plan.image.as_ref()) {
-            match hold(&plan.lock) {
+            match lock_image(&plan.lock) {
                 Ok(lock) => self.images.push(lock),
                 Err(error) => {
                     let lock = plan.lock.display();
-                    return self.fail(Failure::passing(format!("{lock}: {error}")));
+                    return self.fail(Failure::transient(format!("{lock}: {error}")));
                 }
             }
         }
         let signals = self.launch.containers.iter().enumerate().filter_map(|(index, plan)| {
-            Some((index, named(plan.image.as_ref()?.stop_signal.as_deref()?)?))
+            Some((index, parse_signal(plan.image.as_ref()?.stop_signal.as_deref()?)?))
         });
         self.children.stop_signals = signals.collect();
         if let Err(error) = self.training.listen(&self.directory) {
-            return self.fail(Failure::passing(format!(
-                "cannot make the socket for checkpoints: {error}"
+            return self.fail(Failure::transient(format!(
+                "cannot create the socket for checkpoints: {error}"
             )));
         }
-        self.begin_measuring();
+        self.start_metrics();
         match self.make_namespaces() {
             Ok(namespaces) => {
-                if let Some(processes) = &namespaces.processes {
-                    self.children.leave_orphans_to(processes.first);
+                if let Some(processes) = &namespaces.pid_namespace {
+                    self.children.leave_orphans_to(processes.init_pid);
                 }
                 self.namespaces = namespaces;
             }
@@ -71,20 +71,26 @@ impl Supervisor {
         for notice in std::mem::take(&mut self.namespaces.notices) {
             self.control.notice(notice);
         }
-        if self.launch.spec.role.main_env.iter().any(|one| one.value.mentions(Variable::ReportUrl))
+        if self
+            .launch
+            .spec
+            .role
+            .main_env
+            .iter()
+            .any(|variable| variable.value.mentions(Variable::ReportUrl))
         {
-            let folder = self.directory.join(REPORTS);
+            let folder = self.directory.join(REPORTS_DIR);
             let events = self.events.sender();
             let report = Box::new(move |status| events.send(Event::Progress(status)));
             match self.network.serve_progress(&self.launch.spec.job, &folder, report) {
                 Ok(reports) => self.launch.reports = Some(reports),
-                Err(why) => {
-                    self.control.notice(format!("the program cannot report its progress: {why}"))
+                Err(reason) => {
+                    self.control.notice(format!("the program cannot report its progress: {reason}"))
                 }
             }
         }
         if let Err(error) = self.serve_lighthouse() {
-            return self.fail(Failure::passing(format!("cannot serve the lighthouse: {error}")));
+            return self.fail(Failure::transient(format!("cannot serve the lighthouse: {error}")));
         }
         self.next_init();
     }
@@ -102,31 +108,37 @@ impl Supervisor {
         let tools = self.tools_for_images()?;
         let (launch, directory) = (&self.launch, self.directory.as_path());
         let files = files::prepare(launch, directory)?;
-        let folders = files.iter().flat_map(|files| &files.all);
+        let folders = files.iter().flat_map(|files| &files.mounts);
         let folders = folders.map(|(source, target)| Bind {
             source: source.display().to_string(),
             target: target.display().to_string(),
             read_only: true,
         });
-        let common = Common {
+        let common = CommonMounts {
             scratch: Some(Scratch::of(launch, directory)),
-            hosts: hosts::prepare(launch, directory, self.pushes_to)?,
+            hosts: hosts::prepare(launch, directory, self.metrics_address)?,
             for_images: tools.into_iter().chain(folders).collect(),
             files,
         };
-        let mut made = Namespaces::make(launch, directory, &common)?;
-        let no_hosts = made
-            .no_hosts
+        let mut namespaces = Namespaces::create(launch, directory, &common)?;
+        let hosts_error = namespaces
+            .hosts_error
             .take()
-            .and_then(|why| hosts::missing_notice(launch, self.pushes_to, &why));
-        let no_files = made.no_files.take().zip(common.files.as_ref());
-        let no_files = no_files.and_then(|(why, files)| files::missing_notice(files, launch, &why));
-        made.notices.extend(no_hosts.into_iter().chain(no_files).chain(image::not_applied(launch)));
-        Ok(made)
+            .and_then(|reason| hosts::missing_notice(launch, self.metrics_address, &reason));
+        let files_error = namespaces.files_error.take().zip(common.files.as_ref());
+        let files_error =
+            files_error.and_then(|(reason, files)| files::missing_notice(files, launch, &reason));
+        namespaces.notices.extend(
+            hosts_error
+                .into_iter()
+                .chain(files_error)
+                .chain(image::security_context_notice(launch)),
+        );
+        Ok(namespaces)
     }
 
-    /// What containers that have an image as their root see of the machine besides: the remote shell, the driver of GPUs and
-    /// the Python module. Their variables are set accordingly.
+    /// Returns the additional host mounts for containers that have an image as their root: the
+    /// remote shell, the GPU driver and the Python module. Also sets the matching variables.
     fn tools_for_images(&mut self) -> Result<Vec<Bind>, Failure> {
         if self.launch.containers.iter().all(|plan| plan.image.is_none()) {
             return Ok(Vec::new());
@@ -141,32 +153,33 @@ impl Supervisor {
             if !driver.is_empty() {
                 let path = launch::value_of(&plan.toolbox.variables, LIBRARY_PATH);
                 let path = path.map_or_else(String::new, |path| format!(":{path}"));
-                image.variables.push((LIBRARY_PATH.into(), format!("{}{path}", driver::FOLDER)));
+                image.variables.push((LIBRARY_PATH.into(), format!("{}{path}", driver::MOUNT_DIR)));
             }
         }
         Ok([shell.binds, driver, vec![training::bind(&self.directory)]].concat())
     }
 
-    /// Starts the next init container; when none is left, gets the replica ready.
+    /// Starts the next init container, or marks the replica ready if none is left.
     pub(super) fn next_init(&mut self) {
         let Phase::Preparing { started } = self.phase else {
             return;
         };
-        let all = &self.launch.spec.role.pod.init_containers;
-        let Some(next) = all.get(started) else {
-            return self.ready();
+        let init_containers = &self.launch.spec.role.pod.init_containers;
+        let Some(next) = init_containers.get(started) else {
+            return self.become_ready();
         };
-        let step = format!("init container {} ({} of {})", next.name, started + 1, all.len());
+        let step =
+            format!("init container {} ({} of {})", next.name, started + 1, init_containers.len());
         self.control.stage(Stage::Preparing { step });
         self.phase = Phase::Preparing { started: started + 1 };
         let process = ProcessContext { opened: None, local_rank: 0 };
-        if let Err(failure) = self.launch_one(started, Role::Init, process) {
+        if let Err(failure) = self.start_process(started, Role::Init, process) {
             self.fail(failure);
         }
     }
 
-    fn ready(&mut self) {
-        let checked = self.check().and_then(|()| self.reserve());
+    fn become_ready(&mut self) {
+        let checked = self.check_programs().and_then(|()| self.reserve_ports());
         let (store_port, free_port) = match checked {
             Ok(ports) => ports,
             Err(failure) => return self.fail(failure),
@@ -179,7 +192,7 @@ impl Supervisor {
     }
 
     /// Checks that every container can be started, as far as that is known before the generation is open.
-    fn check(&mut self) -> Result<(), Failure> {
+    fn check_programs(&mut self) -> Result<(), Failure> {
         let first = self.launch.spec.role.pod.init_containers.len();
         let count = self.launch.spec.role.pod.containers.len();
         let process = ProcessContext { opened: None, local_rank: 0 };
@@ -195,11 +208,12 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Reserves the port of the next generation's store, if this replica holds that.
+    /// Reserves the port of the next generation's store, if this replica hosts it.
     pub(super) fn reserve_store(&mut self) -> Result<Option<u16>, Failure> {
         if self.launch.spec.holds_store {
-            let new =
-                Store::reserve(&self.launch.node.address).map_err(store::plain).map_err(no_port)?;
+            let new = Store::reserve(&self.launch.node.address)
+                .map_err(store::to_io_error)
+                .map_err(port_failure)?;
             if let Some(old) = self.store.replace(new) {
                 old.close();
             }
@@ -207,10 +221,10 @@ impl Supervisor {
         Ok(self.store.as_ref().map(Store::port))
     }
 
-    fn reserve(&mut self) -> Result<(Option<u16>, Option<u16>), Failure> {
+    fn reserve_ports(&mut self) -> Result<(Option<u16>, Option<u16>), Failure> {
         let store_port = self.reserve_store()?;
         if self.launch.spec.id.rank.0 == 0 || self.launch.spec.reserves_port {
-            self.free_port = Some(FreePort::reserve().map_err(no_port)?);
+            self.free_port = Some(FreePort::reserve().map_err(port_failure)?);
         }
         Ok((store_port, self.free_port.as_ref().map(|port| port.number)))
     }
@@ -229,7 +243,7 @@ impl Supervisor {
                 self.phase = Phase::Running;
                 self.control.stage(Stage::Running);
                 self.begin_probing();
-                self.plan_early_signal();
+                self.schedule_early_signal();
             }
             Err(failure) => self.fail(failure),
         }
@@ -240,7 +254,7 @@ impl Supervisor {
         let processes = spec.gang_size.saturating_mul(spec.role.processes.max(1));
         if let Some(store) = &mut self.store {
             store.start(processes).map_err(|error| {
-                Failure::passing(format!("cannot start the rendezvous store: {error}"))
+                Failure::transient(format!("cannot start the rendezvous store: {error}"))
             })?;
         }
         Ok(())
@@ -250,9 +264,9 @@ impl Supervisor {
         self.start_store()?;
         let first = self.launch.spec.role.pod.init_containers.len();
         let main = self.container(first + self.launch.spec.role.pod.main);
-        let in_place = self.namespaces.show_files();
-        files::write(&self.launch, main, context, &self.directory.join(WORK), in_place)?;
-        hosts::write_names(&self.launch, &self.directory, context, self.pushes_to)?;
+        let are_mounted = self.namespaces.has_job_files();
+        files::write(&self.launch, main, context, &self.directory.join(WORK_DIR), are_mounted)?;
+        hosts::write_names(&self.launch, &self.directory, context, self.metrics_address)?;
         self.close_other_gpus()?;
         // From now on the program may bind the port.
         self.free_port = None;
@@ -261,11 +275,11 @@ impl Supervisor {
         for index in 0..count {
             let (role, processes) = match index == main {
                 true => (Role::Main, self.launch.spec.role.processes.max(1)),
-                false => (Role::Side, 1),
+                false => (Role::Sidecar, 1),
             };
             for local_rank in 0..processes {
                 let process = ProcessContext { opened: Some(context), local_rank };
-                self.launch_one(first + index, role, process)?;
+                self.start_process(first + index, role, process)?;
             }
         }
         Ok(())
@@ -276,30 +290,30 @@ impl Supervisor {
             return Ok(());
         }
         let closed = self.namespaces.close_other_gpus(&mut self.launch, &self.directory);
-        if !closed
-            .map_err(|error| Failure::passing(format!("cannot close other jobs' GPUs: {error}")))?
-        {
-            self.control.notice("only CUDA_VISIBLE_DEVICES keeps it from other jobs' GPUs: the agent may not make mount namespaces".into());
+        if !closed.map_err(|error| {
+            Failure::transient(format!("cannot close other jobs' GPUs: {error}"))
+        })? {
+            self.control.notice("only CUDA_VISIBLE_DEVICES hides other jobs' GPUs from this replica: the agent may not create mount namespaces".into());
         }
         Ok(())
     }
 
     pub(super) fn container(&self, index: usize) -> Container<'_> {
         let pod = &self.launch.spec.role.pod;
-        let mut all = pod.init_containers.iter().chain(&pod.containers);
+        let mut containers = pod.init_containers.iter().chain(&pod.containers);
         Container {
             index,
-            spec: all.nth(index).expect("only indices of the pod are used"),
+            spec: containers.nth(index).expect("only indices of the pod are used"),
             plan: &self.launch.containers[index],
         }
     }
 
     fn resolve(&self, index: usize, process: ProcessContext<'_>) -> Result<Program, Failure> {
-        let own = self.directory.join(WORK);
-        program::resolve(&self.launch, self.container(index), &self.namespaces, &own, process)
+        let work_dir = self.directory.join(WORK_DIR);
+        program::resolve(&self.launch, self.container(index), &self.namespaces, &work_dir, process)
     }
 
-    fn launch_one(
+    fn start_process(
         &mut self,
         index: usize,
         role: Role,
@@ -320,7 +334,7 @@ impl Supervisor {
             role == Role::Main && self.metrics.as_ref().is_some_and(Collector::reads_output);
         self.output
             .add(started.stdout, started.stderr, &tags, measured)
-            .map_err(|error| Failure::passing(format!("cannot read its output: {error}")))
+            .map_err(|error| Failure::transient(format!("cannot read its output: {error}")))
     }
 
     /// Starts a program in a container.
@@ -330,14 +344,14 @@ impl Supervisor {
         program: &Program,
         input: Input<'_>,
     ) -> Result<Started, (Step, io::Error)> {
-        spawn::spawn(&Start {
+        spawn::spawn(&SpawnOptions {
             program: &program.file,
             argv: &program.argv,
             environment: &program.environment,
             directory: &program.directory,
             user: program.user.as_ref(),
             namespace: self.namespaces.of(index),
-            processes: self.namespaces.processes_of(self.container(index).plan),
+            pid_namespace: self.namespaces.pid_namespace_of(self.container(index).plan),
             join: &self.launch.groups.join(index),
             input,
         })
@@ -346,7 +360,7 @@ impl Supervisor {
     fn start_program(&self, index: usize, process: ProcessContext<'_>) -> Result<Started, Failure> {
         let program = self.resolve(index, process)?;
         if let Some(user) = &program.user {
-            self.hand_over_folders(user);
+            self.chown_output_dirs(user);
         }
         let started = self.spawn(index, &program, Input::Nothing);
         started.map_err(|(step, error)| {
@@ -356,12 +370,12 @@ impl Supervisor {
     }
 }
 
-fn no_port(error: io::Error) -> Failure {
-    Failure::passing(format!("cannot reserve a port: {error}"))
+fn port_failure(error: io::Error) -> Failure {
+    Failure::transient(format!("cannot reserve a port: {error}"))
 }
 
-/// Keeps an image as long as this process lives.
-fn hold(lock: &Path) -> io::Result<File> {
+/// Takes a shared lock that keeps an image from being pruned.
+fn lock_image(lock: &Path) -> io::Result<File> {
     let lock = File::open(lock)?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockShared)?;
     Ok(lock)
@@ -376,15 +390,15 @@ pub(super) fn not_started(
 ) -> Failure {
     let file = program.file.display();
     match step {
-        Step::Fork => Failure::passing(format!(
+        Step::Fork => Failure::transient(format!(
             "cannot start a process for container {name}: {error}; the node is short of processes or memory"
         )),
         Step::Join => {
-            Failure::passing(format!("container {name} cannot join its control group: {error}"))
+            Failure::transient(format!("container {name} cannot join its control group: {error}"))
         }
-        Step::Namespace => {
-            Failure::passing(format!("container {name} cannot enter its mount namespace: {error}"))
-        }
+        Step::Namespace => Failure::transient(format!(
+            "container {name} cannot enter its mount namespace: {error}"
+        )),
         Step::Directory => Failure::permanent(format!(
             "container {name} cannot start in {}: {error}",
             program.directory

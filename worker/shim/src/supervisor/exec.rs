@@ -9,47 +9,50 @@ use rustix::process::Pid;
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::tcsetwinsize;
 
-use super::begin::not_started;
+use super::start::not_started;
 use super::{Phase, Supervisor};
 use crate::children::Role;
 use crate::exec::{StartError, Streams, window_size};
 use crate::program::{self, Command, ProcessContext};
-use crate::record::WORK;
+use crate::record::WORK_DIR;
 use crate::spawn::{Input, Started};
 
 impl Supervisor {
-    /// Starts the programs that wait for it, once the replica's own processes run.
+    /// Starts pending exec sessions once the replica's own processes are running.
     pub(super) fn start_execs(&mut self) {
         if matches!(self.phase, Phase::Preparing { .. } | Phase::Ready) {
             return;
         }
         for open in self.execs.waiting() {
             let started = match self.phase {
-                Phase::Running => self.run_in(&open),
+                Phase::Running => self.start_exec(&open),
                 _ => Err(StartError::ReplicaEnding),
             };
             self.execs.started(&open.id, started);
         }
     }
 
-    fn run_in(&mut self, open: &wire::ExecOpen) -> Result<(Pid, Streams), StartError> {
+    fn start_exec(&mut self, open: &wire::ExecOpen) -> Result<(Pid, Streams), StartError> {
         let pod = &self.launch.spec.role.pod;
         let first = pod.init_containers.len();
-        let place = match &*open.container {
+        let position = match &*open.container {
             "" => pod.main,
-            name => pod.containers.iter().position(|one| one.name == name).ok_or_else(|| {
-                let known = pod.containers.iter().map(|container| container.name.clone()).collect();
-                StartError::UnknownContainer { name: name.to_owned(), known }
-            })?,
+            name => pod.containers.iter().position(|container| container.name == name).ok_or_else(
+                || {
+                    let known =
+                        pod.containers.iter().map(|container| container.name.clone()).collect();
+                    StartError::UnknownContainer { name: name.to_owned(), known }
+                },
+            )?,
         };
-        let index = first + place;
+        let index = first + position;
         if open.command.is_empty() {
             return Err(StartError::NoCommand);
         }
         let terminal = open.tty.then(|| terminal(open.size)).transpose();
         let terminal = terminal.map_err(StartError::Terminal)?;
         let input = match &terminal {
-            Some((_, inner)) => Input::Terminal(inner.as_fd()),
+            Some((_, peer)) => Input::Terminal(peer.as_fd()),
             None if open.stdin => Input::Pipe,
             None => Input::Nothing,
         };
@@ -59,7 +62,7 @@ impl Supervisor {
         };
         self.children.add(started.pid, Role::Exec, index);
         let streams = match terminal {
-            Some((outer, _)) => Streams::Terminal(outer),
+            Some((master, _)) => Streams::Terminal(master),
             None => Streams::Pipes {
                 stdin: started.stdin,
                 stdout: started.stdout,
@@ -75,7 +78,7 @@ impl Supervisor {
         open: &wire::ExecOpen,
         input: Input<'_>,
     ) -> Result<Started, StartError> {
-        let own = self.directory.join(WORK);
+        let work_dir = self.directory.join(WORK_DIR);
         let mut defaults = Vec::new();
         if open.tty {
             defaults.push(("TERM", "xterm".into()));
@@ -83,14 +86,15 @@ impl Supervisor {
         if open.own_tmp {
             // Daemons of one MPI job on the same machine would mix up their temporary files.
             let folder = match self.launch.containers[index].image {
-                // Its user may not write to the replica's directory.
+                // The image's user may not write to the replica's directory.
                 Some(_) => PathBuf::from("/tmp"),
-                None => own.join("tmp"),
+                None => work_dir.join("tmp"),
             };
             fs::create_dir_all(&folder)
                 .map_err(|source| StartError::TempDir { path: folder.clone(), source })?;
             let folder = folder.to_string_lossy().into_owned();
-            // And the ranks of an Open MPI before version 5 their shared memory, so that they hang or crash.
+            // Ranks of Open MPI before version 5 would also mix up their shared memory, and hang or
+            // crash.
             defaults.push(("OMPI_MCA_btl_vader_backing_directory", folder.clone()));
             defaults.push(("TMPDIR", folder));
         }
@@ -101,7 +105,7 @@ impl Supervisor {
             &self.launch,
             container,
             &self.namespaces,
-            &own,
+            &work_dir,
             process,
             command,
         )?;
@@ -112,15 +116,15 @@ impl Supervisor {
     }
 }
 
-/// A new terminal: the shim's end, and the program's.
+/// Opens a pseudo-terminal. Returns the shim's end and the program's end.
 fn terminal(size: Option<wire::TerminalSize>) -> rustix::io::Result<(OwnedFd, OwnedFd)> {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-    let outer = openpt(flags)?;
-    grantpt(&outer)?;
-    unlockpt(&outer)?;
-    let inner = ioctl_tiocgptpeer(&outer, flags)?;
+    let master = openpt(flags)?;
+    grantpt(&master)?;
+    unlockpt(&master)?;
+    let peer = ioctl_tiocgptpeer(&master, flags)?;
     if let Some(size) = size {
-        tcsetwinsize(&outer, window_size(size))?;
+        tcsetwinsize(&master, window_size(size))?;
     }
-    Ok((outer, inner))
+    Ok((master, peer))
 }

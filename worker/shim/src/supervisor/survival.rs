@@ -1,4 +1,5 @@
-//! The replica outlives its generation: its processes pause, and go on with another store and other peers.
+//! Lets a replica outlive its generation: its processes pause, then continue with a new store and
+//! new peers.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,9 @@ use super::{Phase, Supervisor};
 use crate::failure::Failure;
 use crate::{hosts, log_file};
 
-/// What does not pause hangs in a collective, and is unlikely to handle SIGTERM.
-const GRACE: Millis = Millis(1000);
+/// Short, because a process that fails to pause is stuck in a collective and is unlikely to handle
+/// SIGTERM.
+const PAUSE_FAILURE_GRACE: Millis = Millis(1000);
 
 impl Supervisor {
     pub(super) fn survive(&mut self) -> Result<(), Failure> {
@@ -18,15 +20,16 @@ impl Supervisor {
         }
         let now = self.training.now;
         if self.training.trainers.have_paused() {
-            // A new port: what still waits at the old one must not reach the next generation.
+            // Use a new port, so that clients still waiting at the old one cannot reach the next
+            // generation.
             let port = self.reserve_store()?;
             self.training.trainers.report_paused(port, now);
         } else if self.training.trainers.pause_deadline().is_some_and(|at| at <= now) {
-            self.control.notice("its processes did not pause in time, and are started anew".into());
-            self.save_and_stop(GRACE);
+            self.control.notice("its processes did not pause in time, and are restarted".into());
+            self.save_and_stop(PAUSE_FAILURE_GRACE);
         } else if let Some(context) = self.training.trainers.adopt() {
             self.start_store()?;
-            hosts::write_names(&self.launch, &self.directory, &context, self.pushes_to)?;
+            hosts::write_names(&self.launch, &self.directory, &context, self.metrics_address)?;
             log_file::extend(&self.launch.log.file, context.generation);
             self.training.adopted(environment(&context));
             self.opened = Some(context);
@@ -35,7 +38,7 @@ impl Supervisor {
     }
 }
 
-/// The variables of a training process that differ between generations of one size.
+/// Returns the variables of a training process that differ between generations of the same size.
 fn environment(context: &GenerationContext) -> BTreeMap<String, String> {
     let variables = [
         ("MASTER_ADDR", context.leader_address.clone()),
