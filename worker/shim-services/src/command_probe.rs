@@ -4,23 +4,23 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_engine::{CommandError, Engine, Stand};
-use muster_shim::{Failure, NO_ANSWER, last_line};
+use muster_engine::{CommandError, ContainerStatus, Engine};
+use muster_shim::{Failure, PROBE_TIMEOUT_MESSAGE, last_line};
 use tokio::time::sleep;
 
-/// How often the engine is asked whether the container runs.
+/// How often the engine is polled until the container runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a probe has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("{}", .0.why)]
+    #[error("{}", .0.reason)]
     Connect(Failure),
     #[error(transparent)]
     Command(#[from] CommandError),
     #[error("exit code {code}{}", .last_line.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
     Exited { code: i64, last_line: Option<String> },
-    #[error("{}", NO_ANSWER)]
+    #[error("{}", PROBE_TIMEOUT_MESSAGE)]
     Timeout,
     #[error(transparent)]
     Runtime(#[from] io::Error),
@@ -36,7 +36,7 @@ pub(crate) fn check(
     let attempt = async {
         let engine = Engine::connect(engine).await.map_err(Error::Connect)?;
         // The engine may still be starting the container.
-        while !matches!(engine.stand(container).await, Ok(Some(Stand::Runs(_)))) {
+        while !matches!(engine.status(container).await, Ok(Some(ContainerStatus::Running(_)))) {
             sleep(POLL_INTERVAL).await;
         }
         let output = engine.run(container, command).await?;

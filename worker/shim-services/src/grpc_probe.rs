@@ -1,10 +1,10 @@
-//! Probes by the health protocol of gRPC (`grpc.health.v1`), without TLS, as the kubelet makes them.
+//! Probes with the gRPC health protocol (`grpc.health.v1`), without TLS, like the kubelet's.
 
 use std::io;
 use std::time::Instant;
 
 use muster_model::host_of;
-use muster_shim::{NO_ANSWER, PROBE_AGENT};
+use muster_shim::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT};
 use tokio::time::timeout_at;
 use tonic::Code;
 use tonic::transport::Endpoint;
@@ -23,13 +23,13 @@ pub(crate) enum Error {
     Unimplemented,
     #[error("{:?}: {}", .0.code(), .0.message())]
     Refused(tonic::Status),
-    #[error("{}", NO_ANSWER)]
+    #[error("{}", PROBE_TIMEOUT_MESSAGE)]
     Timeout,
     #[error(transparent)]
     Runtime(#[from] io::Error),
 }
 
-/// Asks a server whether one of its services is serving.
+/// Checks whether a service of a server is serving.
 pub(crate) fn check(host: &str, port: u16, service: &str, until: Instant) -> Result<(), Error> {
     let response = muster_service::block_on(async {
         timeout_at(until.into(), status(host, port, service)).await
@@ -42,13 +42,14 @@ pub(crate) fn check(host: &str, port: u16, service: &str, until: Instant) -> Res
 
 async fn status(host: &str, port: u16, service: &str) -> Result<ServingStatus, Error> {
     let address = format!("{}:{port}", host_of(host));
-    let refused = |source| Error::Connect { address: address.clone(), source };
+    let connect_error = |source| Error::Connect { address: address.clone(), source };
     let server = Endpoint::from_shared(format!("http://{address}"));
-    let server = server.and_then(|server| server.user_agent(PROBE_AGENT)).map_err(refused)?;
-    let mut client = HealthClient::new(server.connect().await.map_err(refused)?);
+    let server =
+        server.and_then(|server| server.user_agent(PROBE_USER_AGENT)).map_err(connect_error)?;
+    let mut client = HealthClient::new(server.connect().await.map_err(connect_error)?);
     let request = HealthCheckRequest { service: service.to_owned() };
     match client.check(request).await {
-        Ok(answer) => Ok(answer.into_inner().status()),
+        Ok(response) => Ok(response.into_inner().status()),
         Err(status) if status.code() == Code::Unimplemented => Err(Error::Unimplemented),
         Err(status) => Err(Error::Refused(status)),
     }
@@ -71,21 +72,21 @@ mod tests {
         let serving = Server::builder()
             .add_service(health)
             .serve_with_incoming(TcpListenerStream::new(listener));
-        let asked = async |service: &'static str| {
+        let probe = async |service: &'static str| {
             let until = Instant::now() + Duration::from_secs(20);
-            let asking = move || check("127.0.0.1", port, service, until);
-            tokio::task::spawn_blocking(asking).await.unwrap().map_err(|error| error.to_string())
+            let run = move || check("127.0.0.1", port, service, until);
+            tokio::task::spawn_blocking(run).await.unwrap().map_err(|error| error.to_string())
         };
         let conversation = async {
-            assert_eq!(asked("").await, Ok(()));
+            assert_eq!(probe("").await, Ok(()));
             reporter.set_service_status("train", tonic_health::ServingStatus::NotServing).await;
-            assert_eq!(asked("train").await, Err("the server says NOT_SERVING".into()));
-            assert!(asked("other").await.unwrap_err().starts_with("NotFound"));
+            assert_eq!(probe("train").await, Err("the server says NOT_SERVING".into()));
+            assert!(probe("other").await.unwrap_err().starts_with("NotFound"));
         };
         tokio::select! {
             ended = serving => panic!("the server has ended: {ended:?}"),
             () = conversation => {}
         }
-        assert!(asked("").await.is_err(), "the server has ended");
+        assert!(probe("").await.is_err(), "the server has ended");
     }
 }

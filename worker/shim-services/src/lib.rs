@@ -1,7 +1,7 @@
-//! L2: what runs beside a replica, in its shim or in a child of the shim, and needs an async runtime.
+//! L2: the services of a shim and its child processes that need an async runtime.
 //!
-//! These are the endpoints for progress, pushed metrics and torchft, probes, and the monitors of containers. They outlive the
-//! agent, as the shim does.
+//! These are the endpoints for progress, pushed metrics and torchft, the probes, and the container
+//! monitors. Like the shim, they outlive the agent.
 
 mod command_probe;
 mod grpc_probe;

@@ -1,7 +1,8 @@
 //! torchft's `LighthouseService`, for the programs of one replica.
 //!
-//! torchft does not repeat a call whose connection breaks. So the shim serves it, which lives as long as the program, and
-//! holds calls while the agent or the leader is away (ADR 25).
+//! torchft does not retry a call whose connection breaks. So the service runs in the shim, which
+//! lives as long as the program, and holds calls while the agent or the leader is unreachable (ADR
+//! 25).
 
 mod groups;
 mod uplink;
@@ -34,14 +35,14 @@ use self::groups::Groups;
 
 /// The agent's socket for shims, in its data directory, which containers do not see.
 pub const LIGHTHOUSE_SOCKET: &str = "lighthouse.sock";
-/// The longest request, in bytes. After 0.2.0, torchft sends about 100 for each rank of the group.
-const LONGEST: usize = 1 << 20;
+/// After 0.2.0, torchft sends about 100 bytes for each rank of the group.
+const MAX_REQUEST_BYTES: usize = 1 << 20;
 
-/// Serves until the process ends. Answers the address.
+/// Serves on a new thread until the process exits. Returns the address.
 pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result<SocketAddr> {
-    let of_ranks = value_of(&launch.node.agent, AGENT_SOCKET).map(Path::new);
-    let data = of_ranks.and_then(|socket| socket.ancestors().nth(2));
-    let data = data.ok_or_else(|| io::Error::other("the agent has no socket"))?.to_owned();
+    let rank_socket = value_of(&launch.node.agent, AGENT_SOCKET).map(Path::new);
+    let data_dir = rank_socket.and_then(|socket| socket.ancestors().nth(2));
+    let data_dir = data_dir.ok_or_else(|| io::Error::other("the agent has no socket"))?.to_owned();
     let runtime = muster_service::current_thread_runtime()?;
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
     let address = listener.local_addr()?;
@@ -56,7 +57,10 @@ pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result
     let marker = launch.marker.clone();
     thread::Builder::new().name("lighthouse".into()).spawn(move || {
         runtime.block_on(async {
-            tokio::join!(accept(listener, &groups, &marker), uplink::run(&data, replica, &groups))
+            tokio::join!(
+                accept(listener, &groups, &marker),
+                uplink::run(&data_dir, replica, &groups)
+            )
         })
     })?;
     Ok(address)
@@ -71,18 +75,20 @@ async fn accept(mut listener: TcpListener, groups: &Arc<Groups>, marker: &str) {
             if !std::mem::replace(&mut has_refused, true) {
                 log_error(format_args!("the lighthouse has refused a connection: {error}"));
             }
-            // The replica's own calls go first.
+            // Give priority to the replica's own calls.
             tokio::task::yield_now().await;
             continue;
         }
         let service = LighthouseServiceServer::new(Connection { peer, groups: Arc::clone(groups) });
-        let service = TowerToHyperService::new(service.max_decoding_message_size(LONGEST));
+        let service =
+            TowerToHyperService::new(service.max_decoding_message_size(MAX_REQUEST_BYTES));
         let server = http2::Builder::new(TokioExecutor::new());
         connections.spawn(server.serve_connection(TokioIo::new(stream), service));
     }
 }
 
-/// torchft sends no credentials and logs its lighthouse's URL, so the kernel is asked who calls.
+/// Authenticates the caller by the owner of its socket, because torchft sends no credentials and
+/// logs the lighthouse's URL.
 fn admit(stream: &TcpStream, marker: &str) -> io::Result<()> {
     let socket = muster_trust::socket_of(stream.peer_addr()?, stream.local_addr()?)?;
     let user = socket.ok_or(io::ErrorKind::ConnectionReset)?.uid;
@@ -99,7 +105,7 @@ struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.groups.closed(self.peer);
+        self.groups.connection_closed(self.peer);
     }
 }
 
@@ -110,9 +116,9 @@ impl LighthouseService for Connection {
         request: Request<QuorumRequest>,
     ) -> Result<Response<QuorumReply>, Status> {
         let member = request.into_inner().member;
-        let read = Member::decode(&*member);
-        let name = read.map_err(|error| Status::invalid_argument(error.to_string()))?.replica_id;
-        let quorum = self.groups.ask(self.peer, name, member).await?;
+        let decoded = Member::decode(&*member);
+        let name = decoded.map_err(|error| Status::invalid_argument(error.to_string()))?.replica_id;
+        let quorum = self.groups.wait_for_quorum(self.peer, name, member).await?;
         Ok(Response::new(QuorumReply { quorum }))
     }
 
@@ -120,7 +126,7 @@ impl LighthouseService for Connection {
         &self,
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatReply>, Status> {
-        self.groups.heard(self.peer, request.into_inner().replica_id, None)?;
+        self.groups.record_heartbeat(self.peer, request.into_inner().replica_id, None)?;
         Ok(Response::new(HeartbeatReply {}))
     }
 }

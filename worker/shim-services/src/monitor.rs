@@ -1,11 +1,12 @@
-//! The monitor of a container: a child of the shim that represents the container.
+//! The monitor of a container: a child of the shim that acts as the container's proxy.
 //!
-//! It makes and starts the container, copies its output, and exits when the container has ended and is removed. The shim
-//! controls it by signals: SIGTERM is passed on to the container, SIGINT kills it. The monitor also gets SIGINT when the
-//! shim dies.
+//! It creates and starts the container, copies its output, and exits once the container has exited
+//! and is removed. The shim controls it by signals: SIGTERM is forwarded to the container, and
+//! SIGINT kills it. The monitor also gets SIGINT when the shim dies.
 //!
-//! It holds a pidfd of the container's first process. When that process ends, the kernel ends all others of the container.
-//! So the container can be killed, and its end is noticed, even if the engine does not answer.
+//! It holds a pidfd of the container's init process. When that process exits, the kernel kills the
+//! rest of the container. So the monitor can kill the container and detect its exit even if the
+//! engine is unresponsive.
 
 mod exec;
 mod process;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use bollard::container::LogOutput;
 use muster_agent_core::launch::{MARKER_VARIABLE, value_of};
-use muster_engine::{Engine, Output, Stand};
+use muster_engine::{ContainerStatus, Engine, Output};
 use muster_model::ExitStatus;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{self, SignalKind};
@@ -27,21 +28,20 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
 use muster_shim::machine::processes;
-use muster_shim::monitor::{ContainerTask, EXEC, NewContainer, outcome};
+use muster_shim::monitor::{ContainerTask, EXEC_TASK_PREFIX, NewContainer, exit_file};
 use muster_shim::{Failure, log_error, record};
 use process::Process;
 
 /// How long the engine may take to report how a container has ended.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often it is asked.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// After how many searches without a result no process of a container is left.
+/// A container counts as gone after this many consecutive searches find none of its processes.
 const EMPTY_SEARCHES: u32 = 20;
 
 /// How long to wait before attaching again to a container whose engine has closed the connection.
-const REATTACH_AFTER: Duration = Duration::from_secs(1);
+const REATTACH_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the monitor whose task is in `file`.
 pub(crate) fn run(file: &Path) -> ExitCode {
@@ -55,23 +55,24 @@ pub(crate) fn run(file: &Path) -> ExitCode {
 }
 
 fn run_task(file: &Path) -> io::Result<ExitCode> {
-    let unusable = || io::Error::new(io::ErrorKind::InvalidInput, "no task of a monitor");
+    let unusable = || io::Error::new(io::ErrorKind::InvalidInput, "not a monitor task");
     let directory = file.parent().ok_or_else(unusable)?;
     let name = file.file_name().and_then(|name| name.to_str()).ok_or_else(unusable)?;
-    if name.starts_with(EXEC) {
+    if name.starts_with(EXEC_TASK_PREFIX) {
         return exec::run(&record::read(directory, name)?.ok_or_else(unusable)?);
     }
     let task: ContainerTask = record::read(directory, name)?.ok_or_else(unusable)?;
-    let status = muster_service::block_on(async {
+    let exit_status = muster_service::block_on(async {
         let requests = Requests::listen()?;
-        // Until now this process died with the shim, which was right as long as there was no container.
+        // Until now this process was killed with the shim, which is safe only while there is no
+        // container.
         set_parent_process_death_signal(Some(Signal::INT))?;
         Ok::<_, io::Error>(monitor(&task, requests).await)
     })??;
-    record::write(directory, &outcome(name), &status).map(|()| ExitCode::SUCCESS)
+    record::write(directory, &exit_file(name), &exit_status).map(|()| ExitCode::SUCCESS)
 }
 
-/// What the shim wants to happen to a container.
+/// A request from the shim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {
     Terminate,
@@ -104,19 +105,20 @@ async fn monitor(task: &ContainerTask, requests: Requests) -> ExitStatus {
         Ok(engine) => engine,
         Err(failure) => return failure.into(),
     };
-    // A container of this name was left by a monitor that was killed.
+    // A monitor that was killed may have left a container of this name.
     let cleared = engine.remove(name).await;
     if task.only_remove || cleared.is_err() {
         return cleared.map_or_else(Into::into, |()| ExitStatus::Code(0));
     }
-    let status = run_container(&engine, &task.container, requests).await.unwrap_or_else(Into::into);
+    let exit_status =
+        run_container(&engine, &task.container, requests).await.unwrap_or_else(Into::into);
     if let Err(failure) = engine.remove(name).await {
-        log_error(format_args!("{}", failure.why));
+        log_error(format_args!("{}", failure.reason));
         // The engine may have failed while it started the container. Its processes must not survive; the agent removes the
         // container together with the replica.
         kill_processes(&task.container).await;
     }
-    status
+    exit_status
 }
 
 /// Kills the processes of a container without its engine.
@@ -125,7 +127,7 @@ async fn kill_processes(container: &NewContainer) {
     let mut empty = 0;
     while empty < EMPTY_SEARCHES {
         empty = if processes::kill_marked(marker) == 0 { empty + 1 } else { 0 };
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -148,37 +150,40 @@ async fn run_container(
                     let sent = process.signal(request).await;
                     killed = killed.or(sent);
                 }
-                chunk = output.next() => copy(&chunk),
+                chunk = output.next() => forward_output(&chunk),
             }
         }
         memory = process.memory_kills();
     }
     output.drain().await;
     let (code, out_of_memory) = exit_code(engine, &container.name).await;
-    let ran_out = out_of_memory || memory.is_some_and(|kills| kills > 0);
-    Ok(match (status(code), killed) {
-        // SIGKILL was sent in place of another signal, which the program would have died of.
+    let was_oom_killed = out_of_memory || memory.is_some_and(|kills| kills > 0);
+    Ok(match (to_exit_status(code), killed) {
+        // SIGKILL was sent in place of another signal, so report that one.
         (ExitStatus::Signal(9), Some(signal)) => ExitStatus::Signal(signal),
-        (ExitStatus::Signal(9), None) if ran_out => ExitStatus::OutOfMemory,
-        (status, _) => status,
+        (ExitStatus::Signal(9), None) if was_oom_killed => ExitStatus::OutOfMemory,
+        (exit_status, _) => exit_status,
     })
 }
 
-/// The exit code of a container, and whether it ran out of memory. An engine that does not answer counts as SIGKILL.
+/// Returns the exit code of a container and whether it ran out of memory. If the engine does not
+/// respond, reports SIGKILL.
 async fn exit_code(engine: &Engine, name: &str) -> (i64, bool) {
     let reported = timeout(ENGINE_TIMEOUT, async {
         loop {
-            if let Ok(Some(Stand::Ended { code, out_of_memory })) = engine.stand(name).await {
+            if let Ok(Some(ContainerStatus::Ended { code, out_of_memory })) =
+                engine.status(name).await
+            {
                 return (code, out_of_memory);
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     reported.await.unwrap_or((137, false))
 }
 
-/// Engines report a signal as shells do, as 128 and its number.
-fn status(code: i64) -> ExitStatus {
+/// Converts an engine's exit code. Like shells, engines report a signal as 128 plus its number.
+fn to_exit_status(code: i64) -> ExitStatus {
     match u8::try_from(code.rem_euclid(256)) {
         Ok(code @ 129..=192) => ExitStatus::Signal(code - 128),
         Ok(code) => ExitStatus::Code(code),
@@ -206,7 +211,7 @@ impl<'a> Attached<'a> {
                     _ => self.output = None,
                 }
             }
-            sleep(REATTACH_AFTER).await;
+            sleep(REATTACH_DELAY).await;
             self.output = self.engine.attach(self.name).await.ok();
         }
     }
@@ -215,19 +220,19 @@ impl<'a> Attached<'a> {
     async fn drain(&mut self) {
         let Some(output) = &mut self.output else { return };
         while let Ok(Some(Ok(chunk))) = timeout(ENGINE_TIMEOUT, output.next()).await {
-            copy(&chunk);
+            forward_output(&chunk);
         }
     }
 }
 
 /// Writes output to the shim. Errors mean that the shim is gone.
-fn copy(chunk: &LogOutput) {
+fn forward_output(chunk: &LogOutput) {
     let (out, error) = (io::stdout(), io::stderr());
     let to = match chunk {
         LogOutput::StdErr { .. } => error.as_fd(),
         _ => out.as_fd(),
     };
-    // The standard library's own writer would hold unfinished lines back.
+    // Bypass the standard library's writer, which would buffer unfinished lines.
     if let Ok(to) = to.try_clone_to_owned() {
         let _ = File::from(to).write_all(chunk.as_ref());
     }
@@ -247,7 +252,7 @@ mod tests {
             (255, ExitStatus::Code(255)),
             (-1, ExitStatus::Code(255)),
         ] {
-            assert_eq!(status(code), expected, "{code}");
+            assert_eq!(to_exit_status(code), expected, "{code}");
         }
     }
 }

@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::launch::Reports;
+use muster_agent_core::launch::ProgressEndpoint;
 use muster_model::{JobKey, LighthouseSettings};
 use muster_shim::record::Launch;
-use muster_shim::{Network, NetworkError, Pushed};
+use muster_shim::{Network, NetworkError, PushedMetric};
 
 use crate::{command_probe, grpc_probe, lighthouse, progress, pushed_metrics};
 
-/// The clients and servers that shims do without until a replica needs one.
+/// The implementation of [`Network`].
 pub(crate) struct Clients;
 
 impl Network for Clients {
@@ -41,15 +41,15 @@ impl Network for Clients {
         job: &JobKey,
         directory: &Path,
         report: Box<dyn Fn(String) + Send + Sync>,
-    ) -> Result<Reports, NetworkError> {
+    ) -> Result<ProgressEndpoint, NetworkError> {
         progress::serve(job, directory, report).map_err(Into::into)
     }
 
     fn serve_metrics(
         &self,
-        take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
+        on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
     ) -> Result<Ipv4Addr, NetworkError> {
-        pushed_metrics::serve(take).map_err(Into::into)
+        pushed_metrics::serve(on_metrics).map_err(Into::into)
     }
 
     fn serve_lighthouse(

@@ -18,21 +18,20 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use muster_agent_core::launch::Reports;
+use muster_agent_core::launch::ProgressEndpoint;
 use muster_model::JobKey;
 use muster_shim::log_error;
 use muster_shim::machine::random;
 use muster_trust::{Loopback, write_private};
 use serde_json::json;
 
-/// The largest body, in bytes.
-const MAX_BODY: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The name of the certificate's file, as the Kubeflow trainer mounts it.
-const CA: &str = "ca.crt";
+const CA_FILE: &str = "ca.crt";
 /// The name of the token's file.
-const TOKEN: &str = "token";
+const TOKEN_FILE: &str = "token";
 
 /// Why the endpoint is not available.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +47,7 @@ pub(crate) enum Error {
 #[derive(Clone)]
 struct Endpoint {
     path: String,
-    /// The authorization header of callers.
+    /// The `Authorization` header that callers must send.
     bearer: String,
     report: Arc<dyn Fn(String) + Send + Sync>,
 }
@@ -58,11 +57,11 @@ pub(crate) fn serve(
     job: &JobKey,
     folder: &Path,
     report: Box<dyn Fn(String) + Send + Sync>,
-) -> Result<Reports, Error> {
+) -> Result<ProgressEndpoint, Error> {
     let token = random::hexadecimal()?;
     let tls = Loopback::new(SystemTime::now())?;
     fs::create_dir_all(folder)?;
-    for (name, content) in [(CA, tls.ca_pem()), (TOKEN, &token)] {
+    for (name, content) in [(CA_FILE, tls.ca_pem()), (TOKEN_FILE, &token)] {
         write_private(&folder.join(name), content)?;
     }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -79,13 +78,15 @@ pub(crate) fn serve(
         }
     };
     thread::Builder::new().name("progress".into()).spawn(serving)?;
-    Ok(Reports { url, folder: folder.to_string_lossy().into_owned() })
+    Ok(ProgressEndpoint { url, folder: folder.to_string_lossy().into_owned() })
 }
 
 fn accept(listener: TcpListener, tls: Loopback, endpoint: Endpoint) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    let router =
-        Router::new().fallback(answer).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(endpoint);
+    let router = Router::new()
+        .fallback(handle_request)
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .with_state(endpoint);
     muster_service::block_on(async {
         let listener = TlsListener { listener: tokio::net::TcpListener::from_std(listener)?, tls };
         axum::serve(listener, router).await
@@ -118,7 +119,7 @@ impl axum::serve::Listener for TlsListener {
     }
 }
 
-async fn answer(
+async fn handle_request(
     State(endpoint): State<Endpoint>,
     method: Method,
     uri: Uri,
@@ -126,18 +127,22 @@ async fn answer(
     body: Bytes,
 ) -> Response {
     if uri.path() != endpoint.path {
-        return refusal(
+        return error_response(
             StatusCode::NOT_FOUND,
             "NotFound",
             "this endpoint takes the progress of one job only",
         );
     }
     if method != Method::POST {
-        return refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", "send it with POST");
+        return error_response(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "MethodNotAllowed",
+            "send it with POST",
+        );
     }
     let authorization = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
     if authorization != Some(endpoint.bearer.as_bytes()) {
-        return refusal(
+        return error_response(
             StatusCode::FORBIDDEN,
             "Forbidden",
             "the token is not that of KUBEFLOW_TRAINER_SERVER_TOKEN",
@@ -150,11 +155,13 @@ async fn answer(
             let echo = json!({"trainerStatus": status}).to_string();
             (StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], echo).into_response()
         }
-        Err(wrong) => refusal(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", &wrong.join("; ")),
+        Err(errors) => {
+            error_response(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", &errors.join("; "))
+        }
     }
 }
 
-fn refusal(code: StatusCode, reason: &str, message: &str) -> Response {
+fn error_response(code: StatusCode, reason: &str, message: &str) -> Response {
     let status = json!({
         "kind": "Status",
         "apiVersion": "v1",

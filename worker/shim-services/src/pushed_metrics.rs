@@ -1,7 +1,8 @@
-//! Katib's `DBManager`, for the program of one replica: `report_metrics` of its Python package sends metrics here.
+//! Katib's `DBManager` for the program of one replica. `report_metrics` of Katib's Python package
+//! sends metrics here.
 //!
-//! The shim serves it at the port that the package uses, on a loopback address of the replica's own, which its hosts file gives
-//! the name that the package asks for.
+//! The shim serves it at the port that the package uses, on a loopback address that is unique to
+//! the replica. The replica's hosts file maps the service's name to that address.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -15,29 +16,29 @@ use muster_proto::katib::{
     ReportObservationLogRequest,
 };
 use muster_shim::machine::random;
-use muster_shim::{Pushed, log_error};
+use muster_shim::{PushedMetric, log_error};
 use parking_lot::Mutex;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 /// The port of Katib's `DBManager`.
-const PORT: u16 = 6789;
+const DB_MANAGER_PORT: u16 = 6789;
 /// How many addresses are tried.
-const ATTEMPTS: usize = 16;
-/// The most values that are answered: a program reads back its own.
-const MOST_KEPT: usize = 10_000;
+const BIND_ATTEMPTS: usize = 16;
+/// How many values are kept for programs that read their metrics back.
+const MAX_KEPT_VALUES: usize = 10_000;
 
 struct Service {
-    take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>,
-    /// What was sent, for programs that ask for it.
+    on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
+    /// The most recent values received.
     kept: Mutex<Vec<MetricLog>>,
 }
 
 /// Why the service is not available.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("{address}:{}: {source}", PORT)]
+    #[error("{address}:{}: {source}", DB_MANAGER_PORT)]
     Bind { address: Ipv4Addr, source: io::Error },
     #[error(transparent)]
     Serve(#[from] tonic::transport::Error),
@@ -46,10 +47,12 @@ pub(crate) enum Error {
 }
 
 /// Serves until the process ends. Returns the address.
-pub(crate) fn serve(take: Box<dyn Fn(Vec<Pushed>) + Send + Sync>) -> Result<Ipv4Addr, Error> {
-    let (listener, address) = (1..ATTEMPTS).find_map(|_| bind().ok()).map_or_else(bind, Ok)?;
+pub(crate) fn serve(
+    on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
+) -> Result<Ipv4Addr, Error> {
+    let (listener, address) = (1..BIND_ATTEMPTS).find_map(|_| bind().ok()).map_or_else(bind, Ok)?;
     listener.set_nonblocking(true)?;
-    let service = Service { take, kept: Mutex::default() };
+    let service = Service { on_metrics, kept: Mutex::default() };
     thread::Builder::new().name("metrics".into()).spawn(move || {
         if let Err(error) = accept(listener, service) {
             log_error(format_args!("pushed metrics are not accepted any more: {error}"));
@@ -70,9 +73,9 @@ fn accept(listener: TcpListener, service: Service) -> Result<(), Error> {
 fn bind() -> Result<(TcpListener, Ipv4Addr), Error> {
     let number = u32::from_str_radix(&random::hexadecimal()?[..6], 16).unwrap_or_default();
     let [_, b, c, d] = number.to_be_bytes();
-    // Neither the machine's usual ones, nor a network's own or its broadcast address.
+    // Avoid the host's usual loopback addresses, and network and broadcast addresses.
     let address = Ipv4Addr::new(127, b | 1, c, d.clamp(1, 254));
-    match TcpListener::bind(SocketAddr::from((address, PORT))) {
+    match TcpListener::bind(SocketAddr::from((address, DB_MANAGER_PORT))) {
         Ok(listener) => Ok((listener, address)),
         Err(source) => Err(Error::Bind { address, source }),
     }
@@ -85,22 +88,22 @@ impl DbManager for Service {
         request: Request<ReportObservationLogRequest>,
     ) -> Result<Response<ReportObservationLogReply>, Status> {
         let logs = request.into_inner().observation_log.unwrap_or_default().metric_logs;
-        let read = |log: &MetricLog| {
+        let parse = |log: &MetricLog| {
             let metric = log.metric.clone().unwrap_or_default();
             let time: Result<jiff::Timestamp, _> = log.time_stamp.parse();
             let time = time.ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
             let at = time.map(Timestamp).ok_or_else(|| {
-                let why =
+                let reason =
                     format!("the time {:?} of {} is not RFC 3339", log.time_stamp, metric.name);
-                Status::invalid_argument(why)
+                Status::invalid_argument(reason)
             })?;
-            Ok(Pushed { name: metric.name, at, value: metric.value })
+            Ok(PushedMetric { name: metric.name, at, value: metric.value })
         };
-        let values = logs.iter().map(read).collect::<Result<Vec<_>, Status>>()?;
-        (self.take)(values);
+        let values = logs.iter().map(parse).collect::<Result<Vec<_>, Status>>()?;
+        (self.on_metrics)(values);
         let mut kept = self.kept.lock();
         kept.extend(logs);
-        let surplus = kept.len().saturating_sub(MOST_KEPT);
+        let surplus = kept.len().saturating_sub(MAX_KEPT_VALUES);
         kept.drain(..surplus);
         Ok(Response::new(ReportObservationLogReply {}))
     }

@@ -13,20 +13,19 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tonic::Status;
 
-/// How many groups one replica may have.
-const MOST: usize = 64;
+const MAX_GROUPS: usize = 64;
 
 pub(super) struct Groups {
-    all: Mutex<BTreeMap<String, Group>>,
+    groups: Mutex<BTreeMap<String, Group>>,
     next_call: AtomicU64,
     heartbeat_timeout: Millis,
-    /// There is something that the leader should hear at once.
+    /// Signals a change that must be reported to the leader immediately.
     pub(super) changed: Notify,
 }
 
 struct Group {
-    heard: Instant,
-    /// Its process has died when the last of them closes.
+    last_heartbeat: Instant,
+    /// The group's process counts as dead when the last of these closes.
     connections: BTreeSet<SocketAddr>,
     call: Option<Call>,
 }
@@ -40,14 +39,14 @@ pub(super) struct Call {
 impl Groups {
     pub(super) fn new(heartbeat_timeout: Millis) -> Self {
         let next_call = AtomicU64::new(RandomState::new().hash_one(0) >> 1);
-        Self { all: Mutex::default(), next_call, heartbeat_timeout, changed: Notify::new() }
+        Self { groups: Mutex::default(), next_call, heartbeat_timeout, changed: Notify::new() }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Group>> {
-        self.all.lock()
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Group>> {
+        self.groups.lock()
     }
 
-    pub(super) fn heard(
+    pub(super) fn record_heartbeat(
         &self,
         connection: SocketAddr,
         name: String,
@@ -56,26 +55,29 @@ impl Groups {
         if name.is_empty() {
             return Err(Status::invalid_argument("replica_id is empty; name the replica group"));
         }
-        let (mut all, heard) = (self.all(), Instant::now());
-        let is_new = !all.contains_key(&name);
-        if is_new && all.len() >= MOST {
+        let (mut groups, last_heartbeat) = (self.lock(), Instant::now());
+        let is_new = !groups.contains_key(&name);
+        if is_new && groups.len() >= MAX_GROUPS {
             return Err(Status::resource_exhausted(format!(
-                "this replica has {MOST} replica groups already; make a job of each"
+                "this replica has {MAX_GROUPS} replica groups already; make a job of each"
             )));
         }
         if is_new || call.is_some() {
             self.changed.notify_one();
         }
-        let group =
-            all.entry(name).or_insert(Group { heard, connections: BTreeSet::new(), call: None });
-        group.heard = heard;
+        let group = groups.entry(name).or_insert(Group {
+            last_heartbeat,
+            connections: BTreeSet::new(),
+            call: None,
+        });
+        group.last_heartbeat = last_heartbeat;
         group.connections.insert(connection);
         group.call = call.or(group.call.take());
         Ok(())
     }
 
     /// Waits for a quorum with this group.
-    pub(super) async fn ask(
+    pub(super) async fn wait_for_quorum(
         &self,
         connection: SocketAddr,
         name: String,
@@ -83,20 +85,20 @@ impl Groups {
     ) -> Result<Bytes, Status> {
         let (reply, quorum) = oneshot::channel();
         let id = self.next_call.fetch_add(1, Ordering::Relaxed);
-        self.heard(connection, name, Some(Call { id, member, reply }))?;
+        self.record_heartbeat(connection, name, Some(Call { id, member, reply }))?;
         quorum.await.map_err(|_| Status::aborted("a later call has the same replica_id"))
     }
 
-    pub(super) fn closed(&self, connection: SocketAddr) {
-        self.all().retain(|_, group| {
+    pub(super) fn connection_closed(&self, connection: SocketAddr) {
+        self.lock().retain(|_, group| {
             group.connections.remove(&connection);
             !group.connections.is_empty()
         });
         self.changed.notify_one();
     }
 
-    pub(super) fn answer(&self, round: &wire::LighthouseRound) {
-        for group in self.all().values_mut() {
+    pub(super) fn complete_calls(&self, round: &wire::LighthouseRound) {
+        for group in self.lock().values_mut() {
             if let Some(call) = group.call.take_if(|call| round.calls.contains(&call.id)) {
                 // The caller may have given up.
                 let _ = call.reply.send(round.reply.clone());
@@ -104,12 +106,13 @@ impl Groups {
         }
     }
 
-    /// Those that are alive. A silent one keeps its call, in case that it wakes up.
+    /// Returns the live groups. A group that has timed out keeps its pending call in case it
+    /// recovers.
     pub(super) fn live(&self) -> Vec<wire::ReplicaGroup> {
         let mut live = Vec::new();
-        self.all().retain(|name, group| {
+        self.lock().retain(|name, group| {
             let call = group.call.as_ref().filter(|call| !call.reply.is_closed());
-            let is_alive = Millis::from(group.heard.elapsed()) < self.heartbeat_timeout;
+            let is_alive = Millis::from(group.last_heartbeat.elapsed()) < self.heartbeat_timeout;
             live.extend(is_alive.then(|| wire::ReplicaGroup {
                 name: name.clone(),
                 call: call.map(|call| call.id),

@@ -1,4 +1,5 @@
-//! A shim's connection to its lighthouse on the leader, through the agent. It is made again whenever it breaks.
+//! A shim's connection to its lighthouse on the leader, through the agent. It reconnects whenever
+//! it breaks.
 
 use std::convert::Infallible;
 use std::io;
@@ -16,8 +17,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::LIGHTHOUSE_SOCKET;
 use super::groups::Groups;
 
-/// The longest time between two reports, and between attempts to connect: a quarter of the least heartbeat timeout.
-const REPORT_EVERY: Duration = Duration::from_millis(250);
+/// The longest time between reports and between connection attempts: a quarter of the minimum
+/// heartbeat timeout.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const INITIAL_RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 struct Uplink<'a> {
@@ -27,16 +29,16 @@ struct Uplink<'a> {
     latest: Option<wire::LighthouseRound>,
 }
 
-pub(super) async fn run(data: &Path, replica: wire::ReplicaRef, groups: &Groups) {
+pub(super) async fn run(data_dir: &Path, replica: wire::ReplicaRef, groups: &Groups) {
     // Most replicas of a gang have no manager, and never connect.
     groups.changed.notified().await;
     let mut uplink = Uplink { replica, groups, reports: 0, latest: None };
-    let mut backoff = Backoff::new(INITIAL_RECONNECT_DELAY, REPORT_EVERY);
+    let mut backoff = Backoff::new(INITIAL_RECONNECT_DELAY, REPORT_INTERVAL);
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         // The agent logs why it has no leader.
-        let Err(_) = uplink.talk(data).await;
-        if began.elapsed() > REPORT_EVERY {
+        let Err(_) = uplink.run_connection(data_dir).await;
+        if started.elapsed() > REPORT_INTERVAL {
             backoff.reset();
         }
         backoff.wait().await;
@@ -44,9 +46,9 @@ pub(super) async fn run(data: &Path, replica: wire::ReplicaRef, groups: &Groups)
 }
 
 impl Uplink<'_> {
-    fn take(&mut self, round: wire::LighthouseRound) {
-        self.groups.answer(&round);
-        // A new leader may begin with an older one, which another shim has brought.
+    fn handle_round(&mut self, round: wire::LighthouseRound) {
+        self.groups.complete_calls(&round);
+        // A new leader may start from an older round that another shim has reported.
         let is_older = |known: &wire::LighthouseRound| {
             (known.quorum, &known.calls) < (round.quorum, &round.calls)
         };
@@ -55,13 +57,13 @@ impl Uplink<'_> {
         }
     }
 
-    async fn talk(&mut self, data: &Path) -> io::Result<Infallible> {
-        let stream = socket::connect(data, LIGHTHOUSE_SOCKET)?;
+    async fn run_connection(&mut self, data_dir: &Path) -> io::Result<Infallible> {
+        let stream = socket::connect(data_dir, LIGHTHOUSE_SOCKET)?;
         stream.set_nonblocking(true)?;
         let mut stream = UnixStream::from_std(stream)?;
-        let mut recalled = self.latest.clone();
+        let mut unsent_latest = self.latest.clone();
         let (mut frames, mut chunk) = (Frames::up_to(MAX_MESSAGE_BYTES), vec![0; 32 << 10]);
-        let mut tick = tokio::time::interval(REPORT_EVERY);
+        let mut tick = tokio::time::interval(REPORT_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -71,7 +73,7 @@ impl Uplink<'_> {
                         length => frames.extend(&chunk[..length]),
                     }
                     while let Some(round) = frames.take()? {
-                        self.take(round);
+                        self.handle_round(round);
                     }
                     continue;
                 }
@@ -83,7 +85,7 @@ impl Uplink<'_> {
                 replica: Some(self.replica),
                 number: self.reports,
                 groups: self.groups.live(),
-                latest: recalled.take(),
+                latest: unsent_latest.take(),
             };
             stream.write_all(&encode(&report)).await?;
         }

@@ -16,30 +16,31 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
-use super::{ENGINE_TIMEOUT, POLL, copy};
+use super::{ENGINE_TIMEOUT, POLL_INTERVAL, forward_output};
 
 /// The exit code of shells for a program that cannot be run.
 const CANNOT_RUN: u8 = 126;
 
 /// The signals that are passed on to the program.
-const SIGNALS: [Signal; 6] =
+const FORWARDED_SIGNALS: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
-/// Runs the program, and answers its exit code.
+/// Runs the program and returns its exit code.
 pub(super) fn run(task: &ExecTask) -> io::Result<ExitCode> {
     muster_service::block_on(run_program(task))?.map(ExitCode::from)
 }
 
 async fn run_program(task: &ExecTask) -> io::Result<u8> {
-    let listen = |one: Signal| Ok((one, signal(SignalKind::from_raw(one.as_raw()))?));
-    let mut signals: Vec<_> = SIGNALS.into_iter().map(listen).collect::<io::Result<_>>()?;
+    let listen = |kind: Signal| Ok((kind, signal(SignalKind::from_raw(kind.as_raw()))?));
+    let mut signals: Vec<_> =
+        FORWARDED_SIGNALS.into_iter().map(listen).collect::<io::Result<_>>()?;
     let mut resized = signal(SignalKind::window_change())?;
     let has_stdin = task.stdin || task.tty;
     let started = async {
         let engine = Engine::connect(&task.engine).await?;
         // The engine may still be starting the container. If it never runs, the shim ends this process with the replica.
-        while engine.stand(&task.container).await?.is_none() {
-            sleep(POLL).await;
+        while engine.status(&task.container).await?.is_none() {
+            sleep(POLL_INTERVAL).await;
         }
         let program = engine.exec(&task.container, &task.command, has_stdin, task.tty).await?;
         Ok::<_, Failure>((engine, program))
@@ -47,7 +48,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
     let (engine, mut program) = match started.await {
         Ok(started) => started,
         Err(failure) => {
-            log_error(format_args!("{}", failure.why));
+            log_error(format_args!("{}", failure.reason));
             return Ok(CANNOT_RUN);
         }
     };
@@ -58,14 +59,14 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
         tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
         resize(&engine, &program).await;
     }
-    let mut stdin = has_stdin.then(read);
+    let mut stdin = has_stdin.then(read_stdin);
     loop {
         tokio::select! {
             chunk = program.output.next() => match chunk {
-                Some(Ok(chunk)) => copy(&chunk),
+                Some(Ok(chunk)) => forward_output(&chunk),
                 _ => break,
             },
-            read = next(&mut stdin) => {
+            read = next_input(&mut stdin) => {
                 let written = match &read {
                     Some(chunk) => program.input.write_all(chunk).await,
                     None => program.input.shutdown().await,
@@ -88,7 +89,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
         loop {
             match engine.inspect_exec(&program).await {
                 Err(code) => return code,
-                Ok(_) => sleep(POLL).await,
+                Ok(_) => sleep(POLL_INTERVAL).await,
             }
         }
     });
@@ -98,21 +99,22 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
 /// The next signal that arrives.
 async fn next_signal(signals: &mut [(Signal, unix::Signal)]) -> Signal {
     std::future::poll_fn(|context| {
-        let mut all = signals.iter_mut();
-        let received =
-            all.find_map(|(signal, one)| one.poll_recv(context).is_ready().then_some(*signal));
+        let mut listeners = signals.iter_mut();
+        let received = listeners.find_map(|(signal, listener)| {
+            listener.poll_recv(context).is_ready().then_some(*signal)
+        });
         received.map_or(Poll::Pending, Poll::Ready)
     })
     .await
 }
 
-/// Reads standard input on a thread of its own, until it ends.
-fn read() -> mpsc::Receiver<Vec<u8>> {
-    let (tell, chunks) = mpsc::channel(1);
+/// Reads standard input on a new thread until it ends.
+fn read_stdin() -> mpsc::Receiver<Vec<u8>> {
+    let (sender, chunks) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut chunk = vec![0; 16 << 10];
         while let Ok(length @ 1..) = io::stdin().lock().read(&mut chunk) {
-            if tell.blocking_send(chunk[..length].to_vec()).is_err() {
+            if sender.blocking_send(chunk[..length].to_vec()).is_err() {
                 return;
             }
         }
@@ -120,8 +122,8 @@ fn read() -> mpsc::Receiver<Vec<u8>> {
     chunks
 }
 
-/// The next input; `None` at its end. Waits for ever if there is no input.
-async fn next(stdin: &mut Option<mpsc::Receiver<Vec<u8>>>) -> Option<Vec<u8>> {
+/// Returns the next chunk of input, or `None` at its end. Never completes if there is no input.
+async fn next_input(stdin: &mut Option<mpsc::Receiver<Vec<u8>>>) -> Option<Vec<u8>> {
     match stdin {
         Some(stdin) => stdin.recv().await,
         None => std::future::pending().await,

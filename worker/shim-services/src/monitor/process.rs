@@ -1,11 +1,11 @@
-//! The first process of a container, held by a pidfd.
+//! The init process of a container, held by a pidfd.
 
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use muster_engine::{Engine, Stand};
+use muster_engine::{ContainerStatus, Engine};
 use muster_shim::Failure;
 use muster_shim::machine::cgroup;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -15,66 +15,68 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::Request;
 
-/// See the module's documentation.
 pub(super) struct Process<'a> {
     engine: &'a Engine,
     name: &'a str,
     pid: Pid,
-    held: Arc<OwnedFd>,
-    /// Waits for its end on a thread of its own.
+    pidfd: Arc<OwnedFd>,
+    /// A blocking task that completes when the process exits.
     ended: JoinHandle<()>,
-    /// Where the kernel counts the processes that it has killed because memory ran out.
+    /// The cgroup file that counts OOM kills.
     memory: Option<File>,
 }
 
 impl<'a> Process<'a> {
-    /// Finds the first process of a container; `None` when it has ended.
+    /// Finds the init process of a container. Returns `None` if it has exited.
     pub(super) async fn find(engine: &'a Engine, name: &'a str) -> Result<Option<Self>, Failure> {
         loop {
-            let Some(Stand::Runs(number)) = engine.stand(name).await? else { return Ok(None) };
+            let Some(ContainerStatus::Running(number)) = engine.status(name).await? else {
+                return Ok(None);
+            };
             let unusable = |error: std::io::Error| {
-                Failure::passing(format!("its process {number} cannot be watched: {error}"))
+                Failure::transient(format!("its process {number} cannot be watched: {error}"))
             };
             let pid = Pid::from_raw(number).ok_or_else(|| unusable(Errno::SRCH.into()))?;
-            let held = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
-                Ok(held) => held,
+            let pidfd = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
+                Ok(pidfd) => pidfd,
                 // It has just ended, and the engine has not noticed yet.
                 Err(Errno::SRCH) => return Ok(None),
                 Err(error) => return Err(unusable(error.into())),
             };
             // The pid may already have been reused.
-            if engine.stand(name).await? != Some(Stand::Runs(number)) {
+            if engine.status(name).await? != Some(ContainerStatus::Running(number)) {
                 continue;
             }
-            let held = Arc::new(held);
+            let pidfd = Arc::new(pidfd);
             let ended = spawn_blocking({
-                let held = Arc::clone(&held);
+                let pidfd = Arc::clone(&pidfd);
                 move || {
-                    let mut watched = [PollFd::new(&held, PollFlags::IN)];
+                    let mut watched = [PollFd::new(&pidfd, PollFlags::IN)];
                     while poll(&mut watched, None) == Err(Errno::INTR) {}
                 }
             });
             let memory = cgroup::memory_events(number).and_then(|path| File::open(path).ok());
-            return Ok(Some(Self { engine, name, pid, held, ended, memory }));
+            return Ok(Some(Self { engine, name, pid, pidfd, ended, memory }));
         }
     }
 
-    /// Waits until it, and with it every process of the container, has ended.
+    /// Waits until the process, and with it the whole container, has exited.
     pub(super) async fn ended(&mut self) {
         let _ = (&mut self.ended).await;
     }
 
-    /// Sends the signal for a request. If that is SIGKILL, answers the signal that was asked for.
+    /// Sends the signal for a request. If it sends SIGKILL, returns the number of the requested
+    /// signal.
     ///
-    /// The kernel ignores SIGTERM for the first process of a container unless the process handles it. Waiting for the grace
-    /// period would be useless then, so the process is killed at once.
+    /// The kernel ignores SIGTERM for a container's init process unless the process handles it.
+    /// Waiting for the grace period would then be useless, so the process is killed at once.
     pub(super) async fn signal(&self, request: Request) -> Option<u8> {
         let (signal, name, number) = match request {
             Request::Terminate if self.handles(Signal::TERM) => (Signal::TERM, "TERM", None),
             Request::Terminate => (Signal::KILL, "KILL", Some(15)),
             Request::Kill => (Signal::KILL, "KILL", Some(9)),
         };
-        if pidfd_send_signal(&self.held, signal) == Err(Errno::PERM) {
+        if pidfd_send_signal(&self.pidfd, signal) == Err(Errno::PERM) {
             let _ = self.engine.signal(self.name, name).await;
         }
         number

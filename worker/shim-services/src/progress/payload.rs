@@ -3,12 +3,11 @@
 
 use serde_json::{Map, Value, json};
 
-/// The most metrics.
 const MAX_METRICS: usize = 256;
 /// The longest name or value of a metric, in characters.
-const MAX_TEXT: usize = 64;
+const MAX_TEXT_CHARS: usize = 64;
 
-/// Parses a body: the status, if it has one. The error lists everything that is wrong.
+/// Parses a body and returns its status, if it has one. The error lists all invalid fields.
 pub(super) fn read(body: &[u8]) -> Result<Option<Value>, Vec<String>> {
     let body: Value = serde_json::from_slice(body).map_err(|error| vec![error.to_string()])?;
     let Some(status) = body.get("trainerStatus").filter(|status| !status.is_null()) else {
@@ -17,53 +16,57 @@ pub(super) fn read(body: &[u8]) -> Result<Option<Value>, Vec<String>> {
     let Some(status) = status.as_object() else {
         return Err(vec!["trainerStatus: must be an object".into()]);
     };
-    let mut wrong = Vec::new();
-    let mut read = Map::new();
-    for (field, most) in [("progressPercentage", 100), ("estimatedRemainingSeconds", i32::MAX)] {
+    let mut errors = Vec::new();
+    let mut parsed = Map::new();
+    for (field, max) in [("progressPercentage", 100), ("estimatedRemainingSeconds", i32::MAX)] {
         match status.get(field).filter(|value| !value.is_null()) {
             None => {}
             Some(value)
-                if value.as_i64().is_some_and(|one| (0..=i64::from(most)).contains(&one)) =>
+                if value.as_i64().is_some_and(|number| (0..=i64::from(max)).contains(&number)) =>
             {
-                read.insert(field.into(), value.clone());
+                parsed.insert(field.into(), value.clone());
             }
-            Some(value) => wrong.push(format!(
-                "trainerStatus.{field}: Invalid value: {value}: must be an integer from 0 to {most}"
+            Some(value) => errors.push(format!(
+                "trainerStatus.{field}: Invalid value: {value}: must be an integer from 0 to {max}"
             )),
         }
     }
     match status.get("metrics").filter(|value| !value.is_null()).map(Value::as_array) {
         None => {}
-        Some(Some(all)) if all.len() <= MAX_METRICS => {
-            read.insert(
+        Some(Some(metrics)) if metrics.len() <= MAX_METRICS => {
+            parsed.insert(
                 "metrics".into(),
-                all.iter().enumerate().map(|(index, one)| metric(index, one, &mut wrong)).collect(),
+                metrics
+                    .iter()
+                    .enumerate()
+                    .map(|(index, entry)| metric(index, entry, &mut errors))
+                    .collect(),
             );
         }
         Some(_) => {
-            wrong.push(format!("trainerStatus.metrics: must be a list of at most {MAX_METRICS}"));
+            errors.push(format!("trainerStatus.metrics: must be a list of at most {MAX_METRICS}"));
         }
     }
     let time = status.get("lastUpdatedTime");
     match time.and_then(|time| time.as_str()?.parse::<jiff::Timestamp>().ok()) {
-        // As the API server writes times.
+        // Truncate to seconds, as the API server does.
         Some(time) => {
             let seconds = jiff::Timestamp::from_second(time.as_second()).unwrap_or(time);
-            read.insert("lastUpdatedTime".into(), seconds.to_string().into());
+            parsed.insert("lastUpdatedTime".into(), seconds.to_string().into());
         }
         None => {
-            wrong.push("trainerStatus.lastUpdatedTime: Required value: a time of RFC 3339".into())
+            errors.push("trainerStatus.lastUpdatedTime: Required value: a time of RFC 3339".into())
         }
     }
-    if wrong.is_empty() { Ok(Some(read.into())) } else { Err(wrong) }
+    if errors.is_empty() { Ok(Some(parsed.into())) } else { Err(errors) }
 }
 
-fn metric(index: usize, metric: &Value, wrong: &mut Vec<String>) -> Value {
+fn metric(index: usize, metric: &Value, errors: &mut Vec<String>) -> Value {
     let mut text = |field: &str| {
         let text = metric.get(field).and_then(Value::as_str).unwrap_or_default();
-        if text.is_empty() || text.chars().count() > MAX_TEXT {
-            wrong.push(format!(
-                "trainerStatus.metrics[{index}].{field}: must be a string of 1 to {MAX_TEXT} characters"
+        if text.is_empty() || text.chars().count() > MAX_TEXT_CHARS {
+            errors.push(format!(
+                "trainerStatus.metrics[{index}].{field}: must be a string of 1 to {MAX_TEXT_CHARS} characters"
             ));
         }
         text.to_owned()
@@ -97,8 +100,8 @@ mod tests {
             "estimatedRemainingSeconds": -1,
             "metrics": [{"name": "loss", "value": 1}, {"name": long, "value": "1"}],
         }});
-        let wrong = read(body.to_string().as_bytes()).unwrap_err();
-        let fields: Vec<&str> = wrong.iter().filter_map(|one| one.split(':').next()).collect();
+        let errors = read(body.to_string().as_bytes()).unwrap_err();
+        let fields: Vec<&str> = errors.iter().filter_map(|error| error.split(':').next()).collect();
         assert_eq!(
             fields,
             [
