@@ -1,11 +1,11 @@
-//! Commands that are run in a container beside its own.
+//! Runs a command in a running container and collects its output.
 
 use bollard::exec::{CreateExecOptions, StartExecResults};
 use tokio_stream::StreamExt as _;
 
-use crate::engine::{Engine, plain};
+use crate::engine::{Engine, error_message};
 
-/// A command that has ended.
+/// The result of a command that has exited.
 #[derive(Debug)]
 pub struct CommandOutput {
     pub exit_code: i64,
@@ -15,11 +15,11 @@ pub struct CommandOutput {
 
 /// The engine has refused to run a command, or has not responded.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", plain(.0))]
+#[error("{}", error_message(.0))]
 pub struct CommandError(#[from] bollard::errors::Error);
 
 impl Engine {
-    /// Runs a command in a container and waits for its end.
+    /// Runs a command in a container and waits for it to exit.
     pub async fn run(&self, name: &str, command: &[String]) -> Result<CommandOutput, CommandError> {
         let options = CreateExecOptions {
             attach_stdout: Some(true),
@@ -27,15 +27,15 @@ impl Engine {
             cmd: Some(command.to_vec()),
             ..CreateExecOptions::default()
         };
-        let made = self.api.create_exec(name, options).await?;
-        let begun = self.api.start_exec(&made.id, None).await?;
-        let mut written = String::new();
-        if let StartExecResults::Attached { mut output, .. } = begun {
-            while let Some(Ok(piece)) = output.next().await {
-                written.push_str(&String::from_utf8_lossy(piece.as_ref()));
+        let exec = self.api.create_exec(name, options).await?;
+        let started = self.api.start_exec(&exec.id, None).await?;
+        let mut text = String::new();
+        if let StartExecResults::Attached { mut output, .. } = started {
+            while let Some(Ok(chunk)) = output.next().await {
+                text.push_str(&String::from_utf8_lossy(chunk.as_ref()));
             }
         }
-        let ended = self.api.inspect_exec(&made.id).await?;
-        Ok(CommandOutput { exit_code: ended.exit_code.unwrap_or(-1), text: written })
+        let inspected = self.api.inspect_exec(&exec.id).await?;
+        Ok(CommandOutput { exit_code: inspected.exit_code.unwrap_or(-1), text })
     }
 }

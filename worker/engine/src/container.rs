@@ -1,4 +1,4 @@
-//! Containers: how one is made, watched and removed.
+//! Creates, inspects and removes containers.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -14,37 +14,37 @@ use bollard::query_parameters::{
     ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
 };
 use muster_shim::Failure;
-use muster_shim::machine::cgroup::PERIOD;
+use muster_shim::machine::cgroup::CPU_PERIOD_MICROS;
 use muster_shim::monitor::{Bind, NewContainer};
 use rustix::process::{Resource, getrlimit};
 use tokio_stream::Stream;
 
-use crate::engine::{Engine, is_missing, plain};
+use crate::engine::{Engine, error_message, is_missing};
 use crate::gpu::toolkit_name;
 use crate::libpod;
 
 /// The label with the name of the replica's directory, by which its containers are found.
-const REPLICA: &str = "muster.dev/replica";
+const REPLICA_LABEL: &str = "muster.dev/replica";
 
-/// What a container writes.
+/// The output stream of a container.
 pub type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, ApiError>> + Send>>;
 
-/// How far a container is.
+/// The lifecycle state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stand {
-    /// Its first process, as the machine counts.
-    Runs(i32),
-    /// It has ended, and how is not known yet.
+pub enum ContainerStatus {
+    /// It is running. Holds the host pid of its init process.
+    Running(i32),
+    /// It has exited, but its exit code is not known yet.
     Ending,
     Ended {
-        /// 128 and more for a signal.
+        /// The exit code, or 128 plus the number of a signal.
         code: i64,
         out_of_memory: bool,
     },
 }
 
 impl Engine {
-    /// Makes a container, which does not run yet.
+    /// Creates a container without starting it.
     pub async fn create(&self, container: &NewContainer) -> Result<(), Failure> {
         self.check_user(container).await?;
         let options = CreateContainerOptionsBuilder::new().name(&container.name).build();
@@ -58,7 +58,7 @@ impl Engine {
         }
     }
 
-    /// Refuses root if the manifest does.
+    /// Enforces `runAsNonRoot`.
     async fn check_user(&self, container: &NewContainer) -> Result<(), Failure> {
         if !container.security.non_root || self.user.is_some() {
             return Ok(());
@@ -80,16 +80,17 @@ impl Engine {
     }
 
     fn body(&self, container: &NewContainer) -> ContainerCreateBody {
-        let some = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
+        let non_empty = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
         let labels = container.labels.iter().cloned();
-        let labels = labels.chain([(REPLICA.to_owned(), container.replica.clone())]);
+        let labels = labels.chain([(REPLICA_LABEL.to_owned(), container.replica.clone())]);
         let bind = |bind: &Bind| {
             let mode = if bind.read_only { "ro" } else { "rw" };
             format!("{}:{}:{mode}", bind.source, bind.target)
         };
         let tmpfs = |(path, limit): &(String, Option<u64>)| {
             let size = limit.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
-            // Docker would forbid to run what compilers such as Triton's put there.
+            // Docker defaults to `noexec`, which breaks compilers such as Triton that put code
+            // there.
             (path.clone(), format!("mode=1777,exec{size}"))
         };
         let security = &container.security;
@@ -101,8 +102,8 @@ impl Engine {
         let positive = |amount: u64| (amount > 0).then(|| number(amount));
         ContainerCreateBody {
             image: Some(container.image.clone()),
-            entrypoint: some(&container.command),
-            cmd: some(&container.args),
+            entrypoint: non_empty(&container.command),
+            cmd: non_empty(&container.args),
             env: Some(
                 container
                     .environment
@@ -114,7 +115,8 @@ impl Engine {
             labels: Some(labels.collect()),
             user: self.user.clone().or(user),
             host_config: Some(HostConfig {
-                // Ranks find each other by the addresses of their nodes, and those of one node by its shared memory.
+                // Ranks reach each other at their nodes' addresses, and through shared memory on
+                // the same node.
                 network_mode: Some("host".into()),
                 ipc_mode: Some("host".into()),
                 binds: Some(container.binds.iter().map(bind).collect()),
@@ -126,7 +128,7 @@ impl Engine {
                 readonly_rootfs: Some(security.read_only_root),
                 ulimits: Some(ulimits()),
                 cpu_shares: (limits.cpu_request > 0).then(|| number(limits.shares())),
-                cpu_period: (limits.cpu_limit > 0).then(|| number(PERIOD)),
+                cpu_period: (limits.cpu_limit > 0).then(|| number(CPU_PERIOD_MICROS)),
                 cpu_quota: (limits.cpu_limit > 0).then(|| number(limits.quota())),
                 memory: positive(limits.memory_limit),
                 memory_swap: positive(limits.memory_limit),
@@ -151,67 +153,68 @@ impl Engine {
         self.api.start_container(name, None).await.map_err(|error| not_started(&error))
     }
 
-    /// How far a container is; `None` when there is none, or it was never started.
-    pub async fn stand(&self, name: &str) -> Result<Option<Stand>, Failure> {
+    /// Returns the status of a container, or `None` if it does not exist or was never started.
+    pub async fn status(&self, name: &str) -> Result<Option<ContainerStatus>, Failure> {
         let found = match self.api.inspect_container(name, None).await {
             Ok(found) => found.state,
             Err(error) if is_missing(&error) => None,
-            // Podman's state `stopped`, which Docker does not have: it is being cleared up.
-            Err(ApiError::JsonDataError { .. }) => return Ok(Some(Stand::Ending)),
+            // Podman reports the state `stopped` during cleanup, which Docker's API does not
+            // define.
+            Err(ApiError::JsonDataError { .. }) => return Ok(Some(ContainerStatus::Ending)),
             Err(error) => return Err(not_started(&error)),
         };
-        Ok(found.as_ref().and_then(stand))
+        Ok(found.as_ref().and_then(parse_status))
     }
 
-    /// Sends a signal to the first process of a container.
+    /// Sends a signal to the init process of a container.
     pub async fn signal(&self, name: &str, signal: &str) -> Result<(), Failure> {
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
         let sent = self.api.kill_container(name, Some(options)).await;
         sent.map_err(|error| not_started(&error))
     }
 
-    /// Ends a container, if it is there, and removes it.
+    /// Kills and removes a container, if it exists.
     pub async fn remove(&self, name: &str) -> Result<(), Failure> {
-        // Left to itself, Podman would first ask it to end, and wait.
+        // Otherwise Podman would first send SIGTERM and wait.
         let _ = self.signal(name, "KILL").await;
         let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
         match self.api.remove_container(name, Some(options)).await {
             Err(error) if !is_missing(&error) => {
-                let why = plain(&error);
-                Err(Failure::passing(format!("container {name} cannot be removed: {why}")))
+                let reason = error_message(&error);
+                Err(Failure::transient(format!("container {name} cannot be removed: {reason}")))
             }
             _ => Ok(()),
         }
     }
 
-    /// Ends and removes everything of a replica, which is named by its directory.
+    /// Kills and removes all containers of a replica. `replica` is the name of its directory.
     pub async fn remove_all(&self, replica: &str) -> Result<(), Failure> {
-        let filters = HashMap::from([("label", vec![format!("{REPLICA}={replica}")])]);
+        let filters = HashMap::from([("label", vec![format!("{REPLICA_LABEL}={replica}")])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let found = self.api.list_containers(Some(options)).await.map_err(|error| {
-            let why = plain(&error);
-            Failure::passing(format!("the containers of {replica} cannot be listed: {why}"))
+            let reason = error_message(&error);
+            Failure::transient(format!("the containers of {replica} cannot be listed: {reason}"))
         })?;
-        for id in found.into_iter().filter_map(|one| one.id) {
+        for id in found.into_iter().filter_map(|container| container.id) {
             self.remove(&id).await?;
         }
         Ok(())
     }
 }
 
-fn stand(state: &ContainerState) -> Option<Stand> {
+fn parse_status(state: &ContainerState) -> Option<ContainerStatus> {
     let pid = state.pid.and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 0);
     if let (Some(true), Some(pid)) = (state.running, pid) {
-        return Some(Stand::Runs(pid));
+        return Some(ContainerStatus::Running(pid));
     }
     let status = state.status.map(|status| status.to_string()).unwrap_or_default();
-    matches!(status.as_str(), "exited" | "dead" | "removing").then(|| Stand::Ended {
+    matches!(status.as_str(), "exited" | "dead" | "removing").then(|| ContainerStatus::Ended {
         code: state.exit_code.unwrap_or_default(),
         out_of_memory: state.oom_killed.unwrap_or_default(),
     })
 }
 
-/// Docker's way of asking for GPUs.
+/// Builds Docker's device request for GPUs.
 fn gpus(gpus: &[u32]) -> DeviceRequest {
     DeviceRequest {
         device_ids: Some(gpus.iter().copied().map(toolkit_name).collect()),
@@ -220,7 +223,7 @@ fn gpus(gpus: &[u32]) -> DeviceRequest {
     }
 }
 
-/// The devices through which NCCL reaches other nodes, where there are any.
+/// Returns the InfiniBand devices that NCCL uses between nodes, if the host has any.
 fn infiniband() -> Option<Vec<DeviceMapping>> {
     let path = "/dev/infiniband";
     let device = || DeviceMapping {
@@ -231,8 +234,8 @@ fn infiniband() -> Option<Vec<DeviceMapping>> {
     std::path::Path::new(path).exists().then(|| vec![device()])
 }
 
-/// What a program of the machine may have, as the process runtime lets it. An engine that may not raise its own limits
-/// fails with those that it would choose.
+/// Returns the limits that a host process would get. An engine that may not raise its own limits
+/// would fail with its defaults.
 fn ulimits() -> Vec<ResourcesUlimits> {
     let processes = std::fs::read_to_string("/proc/sys/kernel/pid_max").ok();
     let processes = processes.and_then(|text| text.trim().parse().ok()).unwrap_or(32_768);
@@ -241,8 +244,8 @@ fn ulimits() -> Vec<ResourcesUlimits> {
         soft: limit,
         hard: limit,
     };
-    let at_most = |resource: Resource, most: u64| {
-        i64::try_from(getrlimit(resource).maximum.map_or(most, |limit| limit.min(most))).ok()
+    let at_most = |resource: Resource, cap: u64| {
+        i64::try_from(getrlimit(resource).maximum.map_or(cap, |limit| limit.min(cap))).ok()
     };
     // NCCL locks memory for InfiniBand; -1 is unlimited.
     let locked =
@@ -254,24 +257,24 @@ fn ulimits() -> Vec<ResourcesUlimits> {
     ]
 }
 
-/// Why a container does not run.
+/// Converts an engine error to a start failure.
 pub(crate) fn not_started(error: &ApiError) -> Failure {
-    let failure = not_started_because(&plain(error));
+    let failure = not_started_because(&error_message(error));
     let refused = matches!(error, ApiError::DockerResponseServerError { status_code: 400, .. });
     Failure { permanent: failure.permanent || refused, ..failure }
 }
 
-/// The same in the engine's words.
-pub(crate) fn not_started_because(why: &str) -> Failure {
-    let lower = why.to_ascii_lowercase();
-    let mistakes = [
+/// Converts an engine's error message to a start failure.
+pub(crate) fn not_started_because(reason: &str) -> Failure {
+    let lower = reason.to_ascii_lowercase();
+    let permanent_errors = [
         "executable file not found",
         "no such file or directory",
         "exec format error",
         "unresolvable cdi devices",
     ];
-    match mistakes.iter().any(|word| lower.contains(word)) {
-        true => Failure::permanent(why),
-        false => Failure::passing(why),
+    match permanent_errors.iter().any(|word| lower.contains(word)) {
+        true => Failure::permanent(reason),
+        false => Failure::transient(reason),
     }
 }

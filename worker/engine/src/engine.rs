@@ -8,27 +8,29 @@ use bollard::errors::Error as ApiError;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use muster_shim::Failure;
 
-/// How long the engine may take for one answer, in seconds. A pull answers all the time.
-const PATIENCE: u64 = 120;
+/// The timeout for one response. A pull is not limited by it, because it streams progress.
+const REQUEST_TIMEOUT_SECS: u64 = 120;
 
-/// The sockets at which engines listen: what the variables of the agent name, those of its own user, the machine's.
+/// Returns the candidate engine sockets: those named by the agent's variables, then the user's,
+/// then the system's.
 pub fn sockets(variables: &[(String, String)]) -> Vec<PathBuf> {
     let variable = |name: &str| {
-        let found = variables.iter().find(|(have, _)| have == name);
+        let found = variables.iter().find(|(key, _)| key == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     };
     let named = ["CONTAINER_HOST", "DOCKER_HOST"].into_iter().filter_map(variable);
     let named = named.filter_map(|address| address.strip_prefix("unix://")).map(PathBuf::from);
     let user = rustix::process::geteuid();
-    let own = variable("XDG_RUNTIME_DIR")
+    let runtime_dir = variable("XDG_RUNTIME_DIR")
         .map_or_else(|| format!("/run/user/{user}").into(), PathBuf::from);
-    let own = (!user.is_root()).then(|| [own.join("podman/podman.sock"), own.join("docker.sock")]);
-    let machines = ["/run/podman/podman.sock", "/run/docker.sock"].map(PathBuf::from);
-    named.chain(own.into_iter().flatten()).chain(machines).collect()
+    let user_sockets = (!user.is_root())
+        .then(|| [runtime_dir.join("podman/podman.sock"), runtime_dir.join("docker.sock")]);
+    let system = ["/run/podman/podman.sock", "/run/docker.sock"].map(PathBuf::from);
+    named.chain(user_sockets.into_iter().flatten()).chain(system).collect()
 }
 
-/// Whether somebody listens at a socket, who may be asked.
-pub fn listens(socket: &Path) -> bool {
+/// Whether `socket` accepts a connection from this process.
+pub fn is_listening(socket: &Path) -> bool {
     std::os::unix::net::UnixStream::connect(socket).is_ok()
 }
 
@@ -36,39 +38,40 @@ pub fn listens(socket: &Path) -> bool {
 #[derive(Debug)]
 pub struct Engine {
     pub(crate) api: Docker,
-    /// Whom containers must run as, as `uid:gid`: an engine that is root must not make an agent root that is not.
+    /// The `uid:gid` that containers must run as, so that a root engine does not give root to a
+    /// non-root agent.
     pub(crate) user: Option<String>,
     pub(crate) socket: PathBuf,
     pub(crate) is_podman: bool,
 }
 
 impl Engine {
-    /// Connects to the engine that listens there.
+    /// Connects to the engine at `socket`.
     pub async fn connect(socket: &Path) -> Result<Self, Failure> {
-        let silent = |error: &ApiError| {
-            Failure::passing(format!(
+        let unreachable = |error: &ApiError| {
+            Failure::transient(format!(
                 "the container engine at {} does not answer: {}; start it, such as with systemctl start podman.socket",
                 socket.display(),
-                plain(error)
+                error_message(error)
             ))
         };
         let address = socket.to_string_lossy();
-        let api = Docker::connect_with_socket(&address, PATIENCE, API_DEFAULT_VERSION)
-            .map_err(|error| silent(&error))?;
-        let api = api.negotiate_version().await.map_err(|error| silent(&error))?;
-        let version = api.version().await.map_err(|error| silent(&error))?;
+        let api = Docker::connect_with_socket(&address, REQUEST_TIMEOUT_SECS, API_DEFAULT_VERSION)
+            .map_err(|error| unreachable(&error))?;
+        let api = api.negotiate_version().await.map_err(|error| unreachable(&error))?;
+        let version = api.version().await.map_err(|error| unreachable(&error))?;
         let mut parts = version.components.iter().flatten();
         let is_podman = parts.any(|part| part.name.contains("Podman"));
-        let own = rustix::process::geteuid();
+        let own_uid = rustix::process::geteuid();
         let owner = socket.metadata().map_or(0, |found| found.uid());
-        let user = (!own.is_root() && owner != own.as_raw())
-            .then(|| format!("{own}:{}", rustix::process::getegid()));
+        let user = (!own_uid.is_root() && owner != own_uid.as_raw())
+            .then(|| format!("{own_uid}:{}", rustix::process::getegid()));
         Ok(Self { api, user, socket: socket.to_owned(), is_podman })
     }
 }
 
-/// An error in the engine's own words.
-pub(crate) fn plain(error: &ApiError) -> String {
+/// Returns the engine's own message of an error, or else its root cause.
+pub(crate) fn error_message(error: &ApiError) -> String {
     match error {
         ApiError::DockerResponseServerError { message, .. } => message.trim().to_owned(),
         ApiError::DockerStreamError { error } => error.trim().to_owned(),

@@ -1,4 +1,4 @@
-//! Programs that are run in a container beside its own.
+//! Interactive programs in a running container.
 
 use std::pin::Pin;
 
@@ -18,7 +18,7 @@ pub struct Program {
 }
 
 impl Engine {
-    /// Starts a program in a container, in its environment and with its rights.
+    /// Starts a program in a container, with the container's environment and user.
     pub async fn exec(
         &self,
         container: &str,
@@ -28,7 +28,7 @@ impl Engine {
     ) -> Result<Program, Failure> {
         let config = ExecConfig {
             cmd: Some(command.to_vec()),
-            // Without it programs take the terminal for one without any features.
+            // Without `TERM`, programs assume a terminal without any features.
             env: tty.then(|| vec!["TERM=xterm".into()]),
             attach_stdin: Some(stdin),
             attach_stdout: Some(true),
@@ -36,23 +36,26 @@ impl Engine {
             tty: Some(tty),
             ..ExecConfig::default()
         };
-        let made = self.api.create_exec(container, config).await;
-        let id = made.map_err(|error| not_started(&error))?.id;
+        let created = self.api.create_exec(container, config).await;
+        let id = created.map_err(|error| not_started(&error))?.id;
         let options = StartExecOptions { tty, ..StartExecOptions::default() };
         match self.api.start_exec(&id, Some(options)).await {
             Ok(StartExecResults::Attached { output, input }) => Ok(Program { id, output, input }),
-            Ok(StartExecResults::Detached) => Err(Failure::passing("the engine does not listen")),
+            Ok(StartExecResults::Detached) => {
+                Err(Failure::transient("the engine did not attach to the program"))
+            }
             Err(error) => Err(not_started(&error)),
         }
     }
 
-    /// The size of a program's terminal has changed.
+    /// Resizes a program's terminal.
     pub async fn resize(&self, program: &Program, height: u16, width: u16) {
         let size = ResizeExecOptions { height, width };
         let _ = self.api.resize_exec(&program.id, size).await;
     }
 
-    /// The pid of a program on the machine, or its exit code.
+    /// Returns `Ok` with the host pid, if known, while a program runs, and `Err` with its exit code
+    /// afterwards.
     pub async fn inspect_exec(&self, program: &Program) -> Result<Option<i32>, i64> {
         let Ok(found) = self.api.inspect_exec(&program.id).await else { return Ok(None) };
         match found.running {

@@ -1,17 +1,18 @@
 //! How GPUs and their MIG slices are numbered, and what NVIDIA's container toolkit calls them.
 
-/// More than there are cards in a machine, or slices of a card.
-const SLICES: u32 = 100;
+/// Larger than the number of cards in a host and of slices in a card.
+const SLICE_INDEX_BASE: u32 = 100;
 
-/// The number of a slice: above those of all cards, and the same as long as the card is divided in the same way.
+/// Returns the index of a MIG slice. It is above all card indices, and stable as long as the card's
+/// partitioning is.
 pub fn slice_number(card: u32, slice: u32) -> u32 {
-    SLICES * (card + 1) + slice
+    SLICE_INDEX_BASE * (card + 1) + slice
 }
 
-/// What NVIDIA's container toolkit calls a GPU.
+/// Returns the name of a GPU in NVIDIA's container toolkit.
 pub(crate) fn toolkit_name(index: u32) -> String {
-    match index.checked_sub(SLICES) {
-        Some(slice) => format!("{}:{}", slice / SLICES, slice % SLICES),
+    match index.checked_sub(SLICE_INDEX_BASE) {
+        Some(slice) => format!("{}:{}", slice / SLICE_INDEX_BASE, slice % SLICE_INDEX_BASE),
         None => index.to_string(),
     }
 }

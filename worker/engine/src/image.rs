@@ -1,4 +1,4 @@
-//! Images: found on the machine, or fetched.
+//! Finds images on the node, or pulls them.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,21 @@ use muster_model::PullPolicy;
 use muster_shim::Failure;
 use tokio_stream::StreamExt as _;
 
-use crate::engine::{Engine, is_missing, plain};
+use crate::engine::{Engine, error_message, is_missing};
 use crate::login;
 
 /// An image that the engine has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
-    /// Names it for ever, whatever its tag names later.
+    /// The immutable id, which stays valid when the tag moves.
     pub id: String,
-    /// What the owner of the job should know.
+    /// A warning for the job's owner.
     pub warning: Option<String>,
 }
 
 impl Engine {
-    /// Finds an image, and fetches it if its policy says so. `logins` makes texts of [`login`].
+    /// Finds an image, pulling it if the policy requires that. `logins` returns credentials in the
+    /// format of [`login`].
     pub async fn image(
         &self,
         name: &str,
@@ -30,46 +31,51 @@ impl Engine {
         logins: &dyn Fn() -> Vec<String>,
         progress: &mut dyn FnMut(String),
     ) -> Result<Image, Failure> {
-        let here = self.image_here(name).await?;
-        let asked = policy.unwrap_or_else(|| PullPolicy::default_for(name));
-        let wanted = asked == PullPolicy::Always;
-        let here = match here {
-            Some(id) if !wanted => return Ok(Image { id, warning: None }),
+        let local = self.local_image(name).await?;
+        let effective_policy = policy.unwrap_or_else(|| PullPolicy::default_for(name));
+        let must_pull = effective_policy == PullPolicy::Always;
+        let local = match local {
+            Some(id) if !must_pull => return Ok(Image { id, warning: None }),
             None if policy == Some(PullPolicy::Never) => {
                 return Err(Failure::permanent(format!(
                     "image {name} is not on this node, and its imagePullPolicy is Never"
                 )));
             }
-            here => here,
+            local => local,
         };
-        match (self.fetch(name, logins, progress).await, here) {
+        match (self.fetch(name, logins, progress).await, local) {
             (Ok(()), _) => {
-                let id = self.image_here(name).await?.ok_or_else(|| {
-                    Failure::passing(format!("image {name} was fetched, and is not there"))
+                let id = self.local_image(name).await?.ok_or_else(|| {
+                    Failure::transient(format!(
+                        "image {name} was fetched, but the engine does not have it"
+                    ))
                 })?;
                 Ok(Image { id, warning: None })
             }
-            // Nobody has asked for it in so many words: one that was built here is as good.
+            // The pull was only the default policy, so a locally built image will do.
             (Err(failure), Some(id)) if policy.is_none() => {
-                let why = failure.why;
-                Ok(Image { id, warning: Some(format!("{why}; the one on the node is used")) })
+                let reason = failure.reason;
+                Ok(Image { id, warning: Some(format!("{reason}; the one on the node is used")) })
             }
             (Err(failure), _) => Err(failure),
         }
     }
 
-    async fn image_here(&self, name: &str) -> Result<Option<String>, Failure> {
+    async fn local_image(&self, name: &str) -> Result<Option<String>, Failure> {
         match self.api.inspect_image(name).await {
             Ok(found) => Ok(found.id),
             Err(error) if is_missing(&error) => Ok(None),
             Err(error) => {
-                let why = plain(&error);
-                Err(Failure::passing(format!("the engine cannot look for image {name}: {why}")))
+                let reason = error_message(&error);
+                Err(Failure::transient(format!(
+                    "the engine cannot look for image {name}: {reason}"
+                )))
             }
         }
     }
 
-    /// Fetches an image with the first login that its registry takes, or as anybody where there is none for it.
+    /// Pulls an image with the first credentials that its registry accepts, or anonymously if there
+    /// are none.
     async fn fetch(
         &self,
         name: &str,
@@ -96,22 +102,23 @@ impl Engine {
     ) -> Result<(), Failure> {
         progress(format!("fetching image {name}"));
         let options = CreateImageOptionsBuilder::new().from_image(&with_tag(name)).build();
-        let mut news = self.api.create_image(Some(options), None, login);
+        let mut events = self.api.create_image(Some(options), None, login);
         let mut layers = BTreeMap::new();
-        let mut told = String::new();
-        while let Some(one) = news.next().await {
-            let one = one.map_err(|error| refused(name, &error))?;
-            let (Some(layer), Some(status)) = (one.id, one.status) else { continue };
+        let mut last_text = String::new();
+        while let Some(event) = events.next().await {
+            let event = event.map_err(|error| pull_failure(name, &error))?;
+            let (Some(layer), Some(status)) = (event.id, event.status) else { continue };
             // Docker's first line is about the image.
             if status.starts_with("Pulling from") {
                 continue;
             }
-            let is_there = ["Download complete", "Pull complete", "Already exists"];
-            layers.insert(layer, is_there.iter().any(|word| status.eq_ignore_ascii_case(word)));
-            let complete = layers.values().filter(|is_there| **is_there).count();
+            let done_statuses = ["Download complete", "Pull complete", "Already exists"];
+            layers
+                .insert(layer, done_statuses.iter().any(|word| status.eq_ignore_ascii_case(word)));
+            let complete = layers.values().filter(|is_done| **is_done).count();
             let text = format!("fetching image {name}: {complete} of {} layers", layers.len());
-            if text != told {
-                told.clone_from(&text);
+            if text != last_text {
+                last_text.clone_from(&text);
                 progress(text);
             }
         }
@@ -119,16 +126,16 @@ impl Engine {
     }
 }
 
-fn refused(name: &str, error: &ApiError) -> Failure {
-    let why = plain(error);
-    let mut text = format!("image {name} cannot be fetched: {why}");
-    let lower = why.to_ascii_lowercase();
+fn pull_failure(name: &str, error: &ApiError) -> Failure {
+    let reason = error_message(error);
+    let mut text = format!("image {name} cannot be fetched: {reason}");
+    let lower = reason.to_ascii_lowercase();
     if ["unauthorized", "denied", "authentication"].iter().any(|word| lower.contains(word)) {
         text += "; if it is private, name a Secret of type kubernetes.io/dockerconfigjson in imagePullSecrets, or log in \
                  on the node as the agent's user";
     }
-    // A registry out of order says "unknown" of its error.
-    let last = [
+    // A bare "unknown" is not listed, because a failing registry uses it for transient errors.
+    let permanent_errors = [
         "manifest unknown",
         "name unknown",
         "unauthorized",
@@ -137,13 +144,13 @@ fn refused(name: &str, error: &ApiError) -> Failure {
         "not known",
         "invalid reference",
     ];
-    match last.iter().any(|word| lower.contains(word)) {
+    match permanent_errors.iter().any(|word| lower.contains(word)) {
         true => Failure::permanent(text),
-        false => Failure::passing(text),
+        false => Failure::transient(text),
     }
 }
 
-/// What follows the name of a repository.
+/// Returns the tag or digest of an image name.
 fn tag(name: &str) -> Option<&str> {
     if let Some((_, digest)) = name.split_once('@') {
         return Some(digest);
@@ -152,7 +159,7 @@ fn tag(name: &str) -> Option<&str> {
     last.split_once(':').map(|(_, tag)| tag)
 }
 
-/// The name with the tag that it stands for; without one, Docker would fetch all tags.
+/// Adds `:latest` to a name without a tag. Otherwise Docker would pull all tags.
 fn with_tag(name: &str) -> String {
     match tag(name) {
         Some(_) => name.to_owned(),
@@ -180,7 +187,7 @@ mod tests {
     #[test]
     fn an_image_that_nobody_has_is_not_asked_for_again() {
         let refuse = |text: &str| {
-            refused("a:1", &ApiError::DockerStreamError { error: text.to_owned() }).permanent
+            pull_failure("a:1", &ApiError::DockerStreamError { error: text.to_owned() }).permanent
         };
         assert!(refuse("reading manifest 1 in docker.io/library/a: manifest unknown"));
         assert!(!refuse("dial tcp 10.0.0.1:443: connect: connection timed out"));

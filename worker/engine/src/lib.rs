@@ -13,8 +13,8 @@ mod libpod;
 pub mod login;
 
 pub use command::{CommandError, CommandOutput};
-pub use container::{Output, Stand};
-pub use engine::{Engine, listens, sockets};
+pub use container::{ContainerStatus, Output};
+pub use engine::{Engine, is_listening, sockets};
 pub use exec::Program;
 pub use gpu::slice_number;
 pub use image::Image;

@@ -1,5 +1,5 @@
-//! Containers with GPUs, as Podman makes them: by its own API. The one that it shares with Docker leaves devices of CDI
-//! out before Podman 5.6, without a word.
+//! Creates containers with GPUs through Podman's native API. Before Podman 5.6, its
+//! Docker-compatible API silently drops CDI devices.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use tokio::net::UnixStream;
 use crate::container::not_started_because;
 use crate::gpu::toolkit_name;
 
-/// Makes the container that `body` describes, with its GPUs.
+/// Creates the container that `body` describes, with its GPUs.
 pub(crate) async fn create(
     socket: &Path,
     container: &NewContainer,
@@ -35,7 +35,7 @@ pub(crate) async fn create(
     Err(not_started_because(error["message"].as_str().unwrap_or(response.body())))
 }
 
-/// A `SpecGenerator` of Podman.
+/// Builds Podman's `SpecGenerator`.
 fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
     let host = body.host_config.unwrap_or_default();
     let environment: BTreeMap<_, _> = container.environment.iter().cloned().collect();

@@ -1,5 +1,6 @@
-//! Logins at private registries, as `docker login` and `podman login --compat-auth-file` note them on a node and as Secrets of
-//! `imagePullSecrets` hold them. Docker has its clients send them; Podman also reads its own.
+//! Credentials for private registries, in the format of `docker login`, `podman login
+//! --compat-auth-file` and the Secrets of `imagePullSecrets`. Docker needs its client to send them.
+//! Podman also reads its own.
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -12,8 +13,8 @@ use bollard::auth::DockerCredentials;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-/// Where images come from that name no registry, as it is noted.
-const HUB: &str = "index.docker.io";
+/// The registry of image names without one, as it appears in credential files.
+const DOCKER_HUB: &str = "index.docker.io";
 
 /// A user by name and password, or both in `auth`: `user:password` in base64.
 #[derive(Deserialize)]
@@ -24,70 +25,79 @@ struct Login {
     username: String,
     #[serde(default)]
     password: String,
-    /// In place of a password, as `az acr login` notes it.
+    /// Replaces the password, as written by `az acr login`.
     #[serde(default)]
     identitytoken: String,
 }
 
-/// What `docker-credential-... get` prints.
+/// The output of `docker-credential-... get`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Kept {
+struct HelperOutput {
     username: String,
     secret: String,
 }
 
-/// The file, in whose place the agent's variables say it is.
+/// Returns the path of Docker's configuration file according to the agent's variables.
 pub fn file(variables: &[(String, String)]) -> Option<PathBuf> {
     let variable = |name: &str| {
-        let found = variables.iter().find(|(have, value)| have == name && !value.is_empty());
+        let found = variables.iter().find(|(key, value)| key == name && !value.is_empty());
         found.map(|(_, value)| PathBuf::from(value))
     };
     let folder = variable("DOCKER_CONFIG").or_else(|| Some(variable("HOME")?.join(".docker")));
     folder.map(|folder| folder.join("config.json"))
 }
 
-/// All texts with logins for an image: what its pod brings along, then what this machine has noted in `file`. Blocks.
-pub fn all(image: &str, of_pod: &[String], file: Option<&Path>) -> Vec<String> {
-    let own = file.and_then(|file| std::fs::read_to_string(file).ok());
+/// Returns all credential documents for an image: the pod's, then those of the host's `file`.
+/// Blocks.
+pub fn all(image: &str, pod_logins: &[String], file: Option<&Path>) -> Vec<String> {
+    let host_config = file.and_then(|file| std::fs::read_to_string(file).ok());
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let kept = own.as_deref().and_then(|text| kept(text, image, &path));
-    of_pod.iter().cloned().chain(kept).chain(own).collect()
+    let from_helper =
+        host_config.as_deref().and_then(|text| run_credential_helper(text, image, &path));
+    pod_logins.iter().cloned().chain(from_helper).chain(host_config).collect()
 }
 
-/// What the registry of an image wants to be told, if it was noted in this text. Of several notes for parts of a registry
-/// the one that says most counts.
+/// Returns the credentials in `text` for an image's registry. The most specific matching entry
+/// wins.
 pub fn for_image(text: &str, image: &str) -> Option<DockerCredentials> {
-    let noted: Map<String, Value> = serde_json::from_str(text).ok()?;
-    // The old format has nothing around the registries.
-    let all = noted.get("auths").map_or(Some(&noted), Value::as_object)?;
+    let config: Map<String, Value> = serde_json::from_str(text).ok()?;
+    // The legacy format has no `auths` wrapper.
+    let entries = config.get("auths").map_or(Some(&config), Value::as_object)?;
     let image = full_name(image);
-    let fits = all.iter().filter(|(place, _)| is_within(&image, bare(place)));
-    let (place, login) = fits.max_by_key(|(place, _)| bare(place).len())?;
+    let matching =
+        entries.iter().filter(|(registry_key, _)| is_within(&image, normalize(registry_key)));
+    let (registry_key, login) =
+        matching.max_by_key(|(registry_key, _)| normalize(registry_key).len())?;
     let login = Login::deserialize(login).ok()?;
-    let mut told =
-        DockerCredentials { serveraddress: Some(place.clone()), ..DockerCredentials::default() };
+    let mut credentials = DockerCredentials {
+        serveraddress: Some(registry_key.clone()),
+        ..DockerCredentials::default()
+    };
     if login.identitytoken.is_empty() {
         let (username, password) = user(&login)?;
-        (told.username, told.password) = (Some(username), Some(password));
+        (credentials.username, credentials.password) = (Some(username), Some(password));
     } else {
-        told.identitytoken = Some(login.identitytoken);
+        credentials.identitytoken = Some(login.identitytoken);
     }
-    Some(told)
+    Some(credentials)
 }
 
-/// The login at an image's registry that a program of this machine keeps, if `credHelpers` or `credsStore` name one, noted
-/// as the others are. Only for the text of the agent's own user. `path` is where programs are. Blocks.
-fn kept(text: &str, image: &str, path: &OsStr) -> Option<String> {
-    let noted: Value = serde_json::from_str(text).ok()?;
+/// Runs the credential helper that `credHelpers` or `credsStore` names for an image's registry, and
+/// returns its result as a credential document. `text` must be the agent user's own configuration.
+/// `path` is the program search path. Blocks.
+fn run_credential_helper(text: &str, image: &str, path: &OsStr) -> Option<String> {
+    let config: Value = serde_json::from_str(text).ok()?;
     let image = full_name(image);
     let registry = image.split('/').next()?;
-    let mut helpers = noted["credHelpers"].as_object().into_iter().flatten();
-    let (place, helper) = match helpers.find(|(place, _)| bare(place) == registry) {
-        Some((place, helper)) => (place.as_str(), helper),
-        // Clients of Docker note its own registry so.
-        None if registry == HUB => ("https://index.docker.io/v1/", &noted["credsStore"]),
-        None => (registry, &noted["credsStore"]),
+    let mut helpers = config["credHelpers"].as_object().into_iter().flatten();
+    let (registry_key, helper) = match helpers
+        .find(|(registry_key, _)| normalize(registry_key) == registry)
+    {
+        Some((registry_key, helper)) => (registry_key.as_str(), helper),
+        // Docker clients store Docker Hub under this URL.
+        None if registry == DOCKER_HUB => ("https://index.docker.io/v1/", &config["credsStore"]),
+        None => (registry, &config["credsStore"]),
     };
     let mut program = Command::new(format!("docker-credential-{}", helper.as_str()?));
     program
@@ -97,14 +107,14 @@ fn kept(text: &str, image: &str, path: &OsStr) -> Option<String> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
     let mut program = program.spawn().ok()?;
-    program.stdin.take()?.write_all(place.as_bytes()).ok()?;
+    program.stdin.take()?.write_all(registry_key.as_bytes()).ok()?;
     let printed = program.wait_with_output().ok()?.stdout;
-    let Kept { username, secret } = serde_json::from_slice(&printed).ok()?;
+    let HelperOutput { username, secret } = serde_json::from_slice(&printed).ok()?;
     let login = match &*username {
         "<token>" => json!({"identitytoken": secret}),
         _ => json!({"username": username, "password": secret}),
     };
-    Some(json!({"auths": {place: login}}).to_string())
+    Some(json!({"auths": {registry_key: login}}).to_string())
 }
 
 fn user(login: &Login) -> Option<(String, String)> {
@@ -117,25 +127,31 @@ fn user(login: &Login) -> Option<(String, String)> {
     Some((user.to_owned(), password.to_owned()))
 }
 
-/// The name of an image with its registry in front.
+/// Returns the name of an image including its registry.
 fn full_name(image: &str) -> String {
     match image.split_once('/') {
-        Some(("docker.io", rest)) => format!("{HUB}/{rest}"),
+        Some(("docker.io", rest)) => format!("{DOCKER_HUB}/{rest}"),
         Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => image.to_owned(),
-        _ => format!("{HUB}/{image}"),
+        _ => format!("{DOCKER_HUB}/{image}"),
     }
 }
 
-/// A noted place without what says how it is reached: `https://index.docker.io/v1/` is `index.docker.io`.
-fn bare(place: &str) -> &str {
-    let place = place.split_once("://").map_or(place, |(_, rest)| rest).trim_end_matches('/');
-    let place = ["/v1", "/v2"].iter().find_map(|end| place.strip_suffix(end)).unwrap_or(place);
-    if place == "docker.io" { HUB } else { place }
+/// Strips the scheme and API version from a registry key: `https://index.docker.io/v1/` becomes
+/// `index.docker.io`.
+fn normalize(registry_key: &str) -> &str {
+    let registry_key =
+        registry_key.split_once("://").map_or(registry_key, |(_, rest)| rest).trim_end_matches('/');
+    let registry_key = ["/v1", "/v2"]
+        .iter()
+        .find_map(|end| registry_key.strip_suffix(end))
+        .unwrap_or(registry_key);
+    if registry_key == "docker.io" { DOCKER_HUB } else { registry_key }
 }
 
-/// Whether an image is in a registry, or in a part of it. As for the kubelet, `*` stands for one word of a host's name.
-fn is_within(image: &str, place: &str) -> bool {
-    let (host, path) = place.split_once('/').unwrap_or((place, ""));
+/// Whether an image is in a registry, or below a path of it. As in the kubelet, `*` matches one
+/// label of a host name.
+fn is_within(image: &str, registry_key: &str) -> bool {
+    let (host, path) = registry_key.split_once('/').unwrap_or((registry_key, ""));
     let Some((registry, rest)) = image.split_once('/') else { return false };
     let (wanted, found): (Vec<_>, Vec<_>) =
         (host.split('.').collect(), registry.split('.').collect());
@@ -162,22 +178,22 @@ mod tests {
             "kept.example": {},
             "*.wild.example": {"username": "any", "password": "e"},
         });
-        let told = |text: &Value, image: &str| {
+        let credentials = |text: &Value, image: &str| {
             let found = for_image(&text.to_string(), image)?;
             Some(format!("{}={}", found.username?, found.password?))
         };
         for text in [serde_json::json!({"auths": auths}), auths] {
-            let told = |image| told(&text, image);
-            assert_eq!(told("pytorch/pytorch:2").as_deref(), Some("hub=a:b"));
-            assert_eq!(told("busybox").as_deref(), Some("hub=a:b"));
-            assert_eq!(told("docker.io/library/a").as_deref(), Some("hub=a:b"));
-            assert_eq!(told("r.example:5000/x/y@sha256:0").as_deref(), Some("own=c"));
-            assert_eq!(told("r.example:5000/team/y").as_deref(), Some("team=d"));
-            assert_eq!(told("r.example:5000/teams/y").as_deref(), Some("own=c"));
-            assert_eq!(told("kept.example/x"), None);
-            assert_eq!(told("a.wild.example/x").as_deref(), Some("any=e"));
-            assert_eq!(told("a.b.wild.example/x"), None);
-            assert_eq!(told("other.example/x"), None);
+            let credentials = |image| credentials(&text, image);
+            assert_eq!(credentials("pytorch/pytorch:2").as_deref(), Some("hub=a:b"));
+            assert_eq!(credentials("busybox").as_deref(), Some("hub=a:b"));
+            assert_eq!(credentials("docker.io/library/a").as_deref(), Some("hub=a:b"));
+            assert_eq!(credentials("r.example:5000/x/y@sha256:0").as_deref(), Some("own=c"));
+            assert_eq!(credentials("r.example:5000/team/y").as_deref(), Some("team=d"));
+            assert_eq!(credentials("r.example:5000/teams/y").as_deref(), Some("own=c"));
+            assert_eq!(credentials("kept.example/x"), None);
+            assert_eq!(credentials("a.wild.example/x").as_deref(), Some("any=e"));
+            assert_eq!(credentials("a.b.wild.example/x"), None);
+            assert_eq!(credentials("other.example/x"), None);
         }
         assert!(for_image("no JSON", "a").is_none());
         let token = r#"{"auths": {"r.example": {"auth": "", "identitytoken": "t"}}}"#;
@@ -200,12 +216,13 @@ mod tests {
         let text = json!({"credsStore": "all", "credHelpers": {"r.example": "one"}}).to_string();
         let path = std::env::join_paths([folder.path(), "/usr/bin".as_ref(), "/bin".as_ref()]);
         let path = path.unwrap();
-        let told = |image: &str| for_image(&kept(&text, image, &path)?, image);
-        let own = told("r.example/a").unwrap();
+        let credentials =
+            |image: &str| for_image(&run_credential_helper(&text, image, &path)?, image);
+        let own = credentials("r.example/a").unwrap();
         assert_eq!(own.username.as_deref(), Some("me"));
         assert_eq!(own.password.as_deref(), Some("r.example"));
-        let hub = told("busybox").unwrap();
+        let hub = credentials("busybox").unwrap();
         assert_eq!(hub.identitytoken.as_deref(), Some("https://index.docker.io/v1/"));
-        assert_eq!(kept("{}", "busybox", &path), None);
+        assert_eq!(run_credential_helper("{}", "busybox", &path), None);
     }
 }
