@@ -1,4 +1,5 @@
-//! Every call of CUDA and NCCL. The libraries are loaded at run time, and cudarc panics if one is missing.
+//! All calls into CUDA and NCCL. The libraries are loaded at run time, and cudarc panics if one is
+//! missing.
 
 use std::ffi::c_char;
 use std::sync::mpsc;
@@ -11,11 +12,11 @@ use muster_model::all_reduce::NcclPlan;
 
 use crate::error::Error;
 
-/// How much is reduced, and how often.
-pub(crate) const BYTES: usize = 256 << 20;
-const TIMES: u32 = 5;
+pub(crate) const PAYLOAD_BYTES: usize = 256 << 20;
+const TIMED_ITERATIONS: u32 = 5;
 
-/// A library that cannot be loaded. Nothing else here may be called then.
+/// Returns the name of a library that cannot be loaded, if any. In that case nothing else in this
+/// module may be called.
 #[allow(unsafe_code, reason = "cudarc has no safe way to ask")]
 pub(crate) fn missing_library() -> Option<&'static str> {
     // SAFETY: loading runs the initialisers of NVIDIA's libraries, as any call of them does.
@@ -30,12 +31,13 @@ pub(crate) fn unique_id() -> Result<Vec<u8>, Error> {
     Ok(Id::new()?.internal().iter().flat_map(|byte| byte.to_ne_bytes()).collect())
 }
 
-/// Runs it on all GPUs and checks the sums. Answers how long one took on the slowest.
+/// Runs the all-reduce on all GPUs and checks the sums. Returns the time of one iteration on the
+/// slowest GPU.
 pub(crate) fn all_reduce(plan: &NcclPlan, gpus: u32) -> Result<Duration, Error> {
     let (done, outcomes) = mpsc::sync_channel(gpus as usize);
     for gpu in 0..gpus {
         let (done, plan) = (done.clone(), plan.clone());
-        // Not joined: when one fails, the others wait for it for ever.
+        // The threads are not joined, because if one fails the others wait for it forever.
         thread::spawn(move || {
             done.send(on_gpu(&plan, gpu).map_err(|error| Error::Gpu {
                 gpu,
@@ -55,21 +57,21 @@ fn on_gpu(plan: &NcclPlan, gpu: u32) -> Result<Duration, Error> {
     let id = Id::uninit(id.map(|byte| c_char::from_ne_bytes([byte])));
     let rank = plan.first_rank + gpu;
     let stream = CudaContext::new(gpu as usize)?.default_stream();
-    let own = stream.clone_htod(&vec![rank + 1; BYTES / 4])?;
-    let mut sums = stream.alloc_zeros::<u32>(BYTES / 4)?;
+    let input = stream.clone_htod(&vec![rank + 1; PAYLOAD_BYTES / 4])?;
+    let mut sums = stream.alloc_zeros::<u32>(PAYLOAD_BYTES / 4)?;
     let comm = Comm::from_rank(stream.clone(), rank as usize, plan.ranks as usize, id)?;
-    let mut reduce = |times| {
-        for _ in 0..times {
-            comm.all_reduce(&own, &mut sums, &ReduceOp::Sum)?;
+    let mut reduce = |iterations| {
+        for _ in 0..iterations {
+            comm.all_reduce(&input, &mut sums, &ReduceOp::Sum)?;
         }
         stream.synchronize().map_err(Error::from)
     };
-    // The first one makes the connections.
+    // The first iteration sets up the connections.
     reduce(1)?;
-    let began = Instant::now();
-    reduce(TIMES)?;
-    let took = began.elapsed() / TIMES;
-    let right = (1..=plan.ranks).fold(0, u32::wrapping_add);
+    let started = Instant::now();
+    reduce(TIMED_ITERATIONS)?;
+    let elapsed = started.elapsed() / TIMED_ITERATIONS;
+    let expected = (1..=plan.ranks).fold(0, u32::wrapping_add);
     let sums = stream.clone_dtoh(&sums)?;
-    if sums.iter().all(|sum| *sum == right) { Ok(took) } else { Err(Error::WrongSums) }
+    if sums.iter().all(|sum| *sum == expected) { Ok(elapsed) } else { Err(Error::WrongSums) }
 }

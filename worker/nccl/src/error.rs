@@ -1,4 +1,4 @@
-//! Why a node fails its all-reduce.
+//! Errors of the all-reduce check.
 
 use std::io;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ pub(crate) enum Error {
     Connect { address: IpAddr, source: io::Error },
     #[error("the node before it has not connected")]
     NoPredecessor,
-    #[error("the ring broke or stood still: {0}")]
+    #[error("the ring broke or stalled: {0}")]
     Ring(io::Error),
     #[error("the sums are wrong")]
     WrongSums,

@@ -1,6 +1,7 @@
-//! L2: an all-reduce that proves nodes, over TCP and, where all have GPUs, over NCCL.
+//! L2: an all-reduce that checks the health of nodes, over TCP and, if all have GPUs, over NCCL.
 //!
-//! It runs as a process of its own, which the agent can kill: calls of CUDA and NCCL hang on the faults that it looks for.
+//! It runs as a separate process that the agent can kill, because CUDA and NCCL calls hang on the
+//! very faults that it looks for.
 
 mod cuda;
 mod error;

@@ -4,19 +4,22 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// The `LD_LIBRARY_PATH` with which cudarc finds NCCL: this process's, and `folder`, which gets a link to it.
+/// Returns an `LD_LIBRARY_PATH` with which cudarc finds NCCL: the current one plus `folder`, in
+/// which a link to the library is created.
 #[must_use]
 pub fn search_path(folder: &Path) -> OsString {
-    let own = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
-    let mut path: Vec<PathBuf> = env::split_paths(&own).filter(|one| one.is_absolute()).collect();
-    let of_debian = format!("/usr/lib/{}-linux-gnu", env::consts::ARCH);
-    let usual = [&of_debian, "/usr/lib64", "/usr/lib", "/usr/local/lib", "/usr/local/cuda/lib64"]
-        .map(PathBuf::from);
+    let current = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
+    let mut path: Vec<PathBuf> =
+        env::split_paths(&current).filter(|dir| dir.is_absolute()).collect();
+    let multiarch = format!("/usr/lib/{}-linux-gnu", env::consts::ARCH);
+    let standard =
+        [&multiarch, "/usr/lib64", "/usr/lib", "/usr/local/lib", "/usr/local/cuda/lib64"]
+            .map(PathBuf::from);
     let found =
-        path.iter().chain(&usual).map(|one| one.join("libnccl.so.2")).find(|file| file.exists());
+        path.iter().chain(&standard).map(|dir| dir.join("libnccl.so.2")).find(|file| file.exists());
     if let Some(library) = found {
         let link = folder.join("libnccl.so");
-        // Without the link the check says that the library is missing.
+        // If the link cannot be created, the check reports the library as missing.
         if fs::read_link(&link).ok().as_ref() != Some(&library) {
             let _ = fs::remove_file(&link);
             let _ =
@@ -24,5 +27,5 @@ pub fn search_path(folder: &Path) -> OsString {
         }
         path.push(folder.to_owned());
     }
-    env::join_paths(path).unwrap_or(own)
+    env::join_paths(path).unwrap_or(current)
 }

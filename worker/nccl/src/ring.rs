@@ -10,8 +10,7 @@ use muster_model::all_reduce::Plan;
 
 use crate::error::Error;
 
-/// How much is reduced.
-pub(crate) const BYTES: usize = 8 << 20;
+pub(crate) const PAYLOAD_BYTES: usize = 8 << 20;
 
 struct Ring {
     from: TcpStream,
@@ -20,20 +19,20 @@ struct Ring {
     size: usize,
 }
 
-/// Runs it and checks the sums. Answers how long it took.
+/// Runs the all-reduce and checks the sums. Returns its duration.
 pub(crate) fn all_reduce(listener: TcpListener, plan: &Plan) -> Result<Duration, Error> {
     let ring = Ring::join(listener, plan)?;
     let pattern = |factor: usize| {
         (0..=250_u8).map(|byte| byte.wrapping_mul(factor as u8)).collect::<Vec<_>>()
     };
-    let mut data = pattern(ring.position + 1).repeat(BYTES / 251);
-    // The clock starts when all nodes are there.
+    let mut data = pattern(ring.position + 1).repeat(PAYLOAD_BYTES / 251);
+    // A first, tiny reduction acts as a barrier before timing starts.
     ring.reduce(&mut vec![0; ring.size]).map_err(Error::Ring)?;
-    let began = Instant::now();
+    let started = Instant::now();
     ring.reduce(&mut data).map_err(Error::Ring)?;
-    let took = began.elapsed();
+    let elapsed = started.elapsed();
     let sums = pattern(ring.size * (ring.size + 1) / 2);
-    if data.chunks(251).all(|chunk| chunk == sums) { Ok(took) } else { Err(Error::WrongSums) }
+    if data.chunks(251).all(|chunk| chunk == sums) { Ok(elapsed) } else { Err(Error::WrongSums) }
 }
 
 impl Ring {
@@ -47,19 +46,20 @@ impl Ring {
             Ok(to)
         };
         let to = connect().map_err(|source| Error::Connect { address: plan.next.ip(), source })?;
-        let (found, accepted) = mpsc::sync_channel(1);
+        let (sender, accepted) = mpsc::sync_channel(1);
         let token = plan.token.0.clone().into_bytes();
-        // Threads that wait in vain end with the process. A stranger who connects and says nothing holds nobody up.
+        // One thread per connection, so that a silent stranger blocks nothing. Threads that are
+        // still waiting end with the process.
         thread::spawn(move || {
             for mut stream in listener.incoming().take(64).flatten() {
-                let (found, token) = (found.clone(), token.clone());
+                let (sender, token) = (sender.clone(), token.clone());
                 thread::spawn(move || {
-                    let mut shown = vec![0; token.len()];
+                    let mut presented = vec![0; token.len()];
                     let read = stream
                         .set_read_timeout(Some(timeout))
-                        .and_then(|()| stream.read_exact(&mut shown));
-                    if read.is_ok() && shown == token {
-                        let _ = found.try_send(stream);
+                        .and_then(|()| stream.read_exact(&mut presented));
+                    if read.is_ok() && presented == token {
+                        let _ = sender.try_send(stream);
                     }
                 });
             }
@@ -68,7 +68,7 @@ impl Ring {
         Ok(Self { from, to, position: plan.position as usize, size: plan.size as usize })
     }
 
-    /// Each chunk goes round once to be summed up, and once more so that all have its sum.
+    /// Each chunk goes round the ring once to be summed, and once more to distribute the sum.
     fn reduce(&self, data: &mut [u8]) -> io::Result<()> {
         let (size, length) = (self.size, data.len());
         let chunk = |round: usize| {
