@@ -1,7 +1,7 @@
-//! L2: what every daemon of Muster shares.
+//! L2: the building blocks that all Muster daemons share.
 //!
-//! A daemon is a set of supervised tasks, a readiness that opens when all its parts have come up, and an
-//! ordered stop under one grace period. See [`Supervisor`].
+//! A daemon is a set of supervised tasks. It becomes ready when all of its components have started,
+//! and shuts down in order within one grace period. See [`Supervisor`].
 
 mod backoff;
 mod limits;

@@ -1,10 +1,11 @@
-//! The limits that a process may set for itself.
+//! Resource limits of the process.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Raises the limit of open files to what this user may have: each connection, log and replica takes one, and the usual
-/// 1,024 are few. Programs that are started inherit it, as they would from a container engine.
+/// Raises the soft limit of open files to the hard limit. Each connection, log and replica needs a
+/// descriptor, so the usual 1,024 are too few. Child processes inherit the limit, as they would
+/// from a container engine.
 pub fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {

@@ -1,5 +1,5 @@
-//! Readiness as a set of latches: a part takes a latch when it is made and drops it when it has
-//! come up; the daemon is ready once none is held. The idea is linkerd2-proxy's.
+//! Readiness as a set of latches, as in linkerd2-proxy. Each component takes a latch when it is
+//! created and drops it once it has started. The daemon is ready when no latch is held.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

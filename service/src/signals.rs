@@ -1,10 +1,11 @@
-//! SIGTERM and SIGINT: the first asks for an orderly stop, the second for an immediate one.
+//! Handles SIGTERM and SIGINT. The first signal requests a graceful shutdown, the second an
+//! immediate one.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signals that stop a daemon. Made early, so that none is missed.
+/// The signals that stop a daemon. Create this early, so that none is missed.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -12,10 +13,10 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Starts to listen.
+    /// Installs the signal handlers.
     ///
     /// # Errors
-    /// When the handlers cannot be installed.
+    /// If the handlers cannot be installed.
     pub fn listen() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -23,7 +24,7 @@ impl Signals {
         })
     }
 
-    /// The name of the next signal, when it comes.
+    /// Waits for the next signal, and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",

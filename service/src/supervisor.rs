@@ -1,9 +1,9 @@
-//! Supervised tasks. Nothing else in the daemons spawns.
+//! Supervised tasks. Daemons spawn tasks only through this module.
 //!
-//! Each kind of task declares what its own end means (a server that stops is the end of the daemon, a
-//! connection that closes is not) and what a stop of the daemon means for it (wait for it, or abort it). A
-//! panic counts as an end with an error. The stop is ordered: the token is cancelled, tasks that
-//! are waited for finish within the grace period, the others are dropped.
+//! Each kind of task declares whether its exit stops the daemon (as for a server, but not for a
+//! connection), and whether shutdown waits for it or aborts it. A panic counts as an exit with an
+//! error. Shutdown cancels the token, gives the awaited tasks a grace period to finish, and drops
+//! the others.
 
 use std::fmt;
 use std::future::Future;
@@ -15,54 +15,54 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, warn};
 
-/// What a stop of the daemon means for a task.
+/// How a task is treated when the daemon shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnStop {
-    /// It watches the token and ends by itself; the stop waits for it.
+    /// The task watches the token and exits by itself. Shutdown waits for it.
     Wait,
-    /// It is dropped at its next await.
+    /// The task is dropped at its next await point.
     Abort,
 }
 
-/// What the end of a task means for the daemon.
+/// What happens when a task exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnEnd {
-    /// The daemon stops, whatever the reason: it cannot work without this task.
+    /// The task is essential, so any exit stops the daemon.
     StopDaemon,
     /// An error is logged.
     Log,
 }
 
-/// A kind of task.
+/// The name and supervision policy of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskKind {
-    /// Its name in logs.
+    /// The name used in logs.
     pub name: &'static str,
-    /// What a stop means for it.
+    /// How the task is treated at shutdown.
     pub on_stop: OnStop,
-    /// What its end means for the daemon.
+    /// What happens when the task exits.
     pub on_end: OnEnd,
 }
 
 /// Why a daemon stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stopped {
-    /// It was asked to.
-    Asked,
-    /// A task that it cannot work without has ended.
+    /// Shutdown was requested.
+    Requested,
+    /// An essential task has exited.
     TaskEnded {
-        /// Which.
+        /// The name of the task.
         task: &'static str,
-        /// How.
-        why: String,
+        /// The task's error, or a note that it returned or panicked.
+        reason: String,
     },
 }
 
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Asked => f.write_str("asked to stop"),
-            Self::TaskEnded { task, why } => write!(f, "{task} has ended: {why}"),
+            Self::Requested => f.write_str("asked to stop"),
+            Self::TaskEnded { task, reason } => write!(f, "{task} has ended: {reason}"),
         }
     }
 }
@@ -75,7 +75,7 @@ type TaskError = Box<dyn fmt::Display + Send>;
 #[derive(Debug, Clone)]
 pub struct Tasks {
     token: CancellationToken,
-    waited: TaskTracker,
+    tracker: TaskTracker,
     ended: mpsc::Sender<Stopped>,
 }
 
@@ -105,7 +105,7 @@ impl Tasks {
     #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
     fn spawn_boxed(&self, kind: TaskKind, future: Task) {
         let inner = match kind.on_stop {
-            OnStop::Wait => tokio::spawn(self.waited.track_future(future)),
+            OnStop::Wait => tokio::spawn(self.tracker.track_future(future)),
             OnStop::Abort => {
                 let token = self.token.clone();
                 tokio::spawn(async move {
@@ -120,7 +120,7 @@ impl Tasks {
         tokio::spawn(async move {
             let outcome = inner.await;
             let succeeded = matches!(outcome, Ok(Ok(())));
-            let why = match outcome {
+            let reason = match outcome {
                 Ok(Ok(())) => "it returned".to_owned(),
                 Ok(Err(error)) => error.to_string(),
                 Err(join) if join.is_cancelled() => return,
@@ -129,16 +129,16 @@ impl Tasks {
             let stopping = token.is_cancelled();
             match kind.on_end {
                 OnEnd::StopDaemon if !stopping => {
-                    error!(task = kind.name, %why, "a task that must run has ended");
-                    let _ = ended.try_send(Stopped::TaskEnded { task: kind.name, why });
+                    error!(task = kind.name, %reason, "a task that must run has ended");
+                    let _ = ended.try_send(Stopped::TaskEnded { task: kind.name, reason });
                 }
                 _ if succeeded => debug!(task = kind.name, "task ended"),
-                _ => warn!(task = kind.name, %why, "task ended"),
+                _ => warn!(task = kind.name, %reason, "task ended"),
             }
         });
     }
 
-    /// Cancelled when the daemon stops.
+    /// Returns the token that is cancelled when the daemon shuts down.
     #[must_use]
     pub fn token(&self) -> &CancellationToken {
         &self.token
@@ -154,35 +154,35 @@ impl Default for Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor without tasks.
+    /// Creates a supervisor without tasks.
     #[must_use]
     pub fn new() -> Self {
         let (ended_tx, ended) = mpsc::channel(8);
         let tasks =
-            Tasks { token: CancellationToken::new(), waited: TaskTracker::new(), ended: ended_tx };
+            Tasks { token: CancellationToken::new(), tracker: TaskTracker::new(), ended: ended_tx };
         Self { tasks, ended }
     }
 
-    /// For spawning.
+    /// Returns the handle for spawning tasks.
     #[must_use]
     pub fn tasks(&self) -> &Tasks {
         &self.tasks
     }
 
-    /// Waits until a task that must run has ended.
+    /// Waits until an essential task exits.
     pub async fn failed(&mut self) -> Stopped {
         // The sender lives in self, so the channel cannot close.
-        self.ended.recv().await.unwrap_or(Stopped::Asked)
+        self.ended.recv().await.unwrap_or(Stopped::Requested)
     }
 
-    /// Stops everything: cancels the token, which drops the tasks that are not waited for, and waits up to
-    /// `grace` for the others. Answers whether all tasks that were waited for ended in time.
+    /// Shuts down: cancels the token, which drops the [`OnStop::Abort`] tasks, and waits up to
+    /// `grace` for the others. Returns whether they all finished in time.
     pub async fn stop(self, grace: Duration) -> bool {
         self.tasks.token.cancel();
-        self.tasks.waited.close();
-        let in_time = tokio::time::timeout(grace, self.tasks.waited.wait()).await.is_ok();
+        self.tasks.tracker.close();
+        let in_time = tokio::time::timeout(grace, self.tasks.tracker.wait()).await.is_ok();
         if !in_time {
-            warn!(left = self.tasks.waited.len(), "tasks did not stop within {grace:?}");
+            warn!(left = self.tasks.tracker.len(), "tasks did not stop within {grace:?}");
         }
         in_time
     }
@@ -209,11 +209,11 @@ mod tests {
             assert!(std::hint::black_box(false), "boom");
             Ok::<(), Infallible>(())
         });
-        let Stopped::TaskEnded { task, why } = supervisor.failed().await else {
+        let Stopped::TaskEnded { task, reason } = supervisor.failed().await else {
             panic!("nobody asked")
         };
         assert_eq!(task, "must-run");
-        assert!(why.contains("panicked"), "{why}");
+        assert!(reason.contains("panicked"), "{reason}");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Logs: structured, on stderr, filtered by `MUSTER_LOG`; and traces, for who wants them.
+//! Sets up structured logs on stderr, filtered by `MUSTER_LOG`, and optional trace export.
 
 use std::io::{self, IsTerminal};
 
@@ -10,28 +10,28 @@ use tracing_subscriber::{EnvFilter, Layer as _};
 
 use crate::traces::Traces;
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// What a process tells of itself. Dropping it sends the last traces.
+/// A guard for the process's telemetry. Dropping it flushes the remaining traces.
 #[derive(Debug)]
 #[must_use = "traces are sent as long as it lives"]
 pub struct Telemetry {
     _traces: Option<Traces>,
 }
 
-/// Installs the process's log output, and the export of traces where the environment asks for it. `filter` is in `tracing`
-/// syntax, such as `info,muster_coordinator=debug`; an unreadable one is replaced by `info` with a warning. A second call
-/// changes nothing.
+/// Installs logging, and trace export if the environment enables it. `filter` uses `tracing`
+/// syntax, such as `info,muster_coordinator=debug`; an invalid filter is replaced by `info` with a
+/// warning. A second call has no effect.
 pub fn init(filter: Option<&str>, format: LogFormat) -> Telemetry {
-    let (filter, problem) = match filter.map(EnvFilter::try_new) {
+    let (filter, filter_error) = match filter.map(EnvFilter::try_new) {
         None => (EnvFilter::new("info"), None),
         Some(Ok(filter)) => (filter, None),
         Some(Err(error)) => (EnvFilter::new("info"), Some(error)),
@@ -43,24 +43,24 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Telemetry {
         LogFormat::Text => lines.with_target(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    let (traces, trouble) = match Traces::wanted().then(Traces::start) {
+    let (traces, trace_error) = match Traces::is_enabled().then(Traces::start) {
         None => (None, None),
         Some(Ok(traces)) => (Some(traces), None),
-        Some(Err(why)) => (None, Some(why)),
+        Some(Err(error)) => (None, Some(error)),
     };
-    // Spans of single requests are too many for the log.
-    let ours = Targets::new().with_target("muster", Level::DEBUG);
+    // Per-request spans are too many for the log, so traces have their own filter.
+    let muster_targets = Targets::new().with_target("muster", Level::DEBUG);
     let spans = traces.as_ref().map(|traces| {
-        tracing_opentelemetry::layer().with_tracer(traces.tracer()).with_filter(ours)
+        tracing_opentelemetry::layer().with_tracer(traces.tracer()).with_filter(muster_targets)
     });
     let installed =
         tracing_subscriber::registry().with(lines.with_filter(filter)).with(spans).try_init();
     if installed.is_ok() {
-        if let Some(error) = problem {
+        if let Some(error) = filter_error {
             tracing::warn!(%error, "MUSTER_LOG cannot be read; using 'info'");
         }
-        if let Some(why) = trouble {
-            tracing::warn!(%why, "no traces are sent");
+        if let Some(error) = trace_error {
+            tracing::warn!(%error, "no traces are sent");
         }
     }
     Telemetry { _traces: traces }

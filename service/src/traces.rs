@@ -1,7 +1,8 @@
-//! Traces for OpenTelemetry, over OTLP with gRPC, as the standard's variables say.
+//! Exports OpenTelemetry traces over OTLP/gRPC, configured by the standard environment variables.
 //!
-//! They are sent when `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` names a collector, in the clear. The
-//! libraries read the others: service name, resource attributes, sampler, headers, time limits, batches.
+//! Export is enabled when `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT`
+//! names a collector, and uses plaintext. The libraries read the other variables: service name,
+//! resource attributes, sampler, headers, timeouts and batching.
 
 use std::{env, io};
 
@@ -11,7 +12,8 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SdkTracerProvider, Tracer};
 use tokio::runtime::Runtime;
 
-const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"];
+const ENDPOINT_VARIABLES: [&str; 2] =
+    ["OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"];
 
 /// Why traces cannot be exported.
 #[derive(Debug, thiserror::Error)]
@@ -22,11 +24,12 @@ pub(crate) enum Error {
     Exporter(#[from] ExporterBuildError),
 }
 
-/// Sends what is traced, until it is dropped.
+/// Exports traces until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Traces {
     provider: SdkTracerProvider,
-    /// Of its own: logging begins before a daemon has one, and the last traces are sent when that has ended.
+    /// A dedicated runtime, because logging starts before the daemon's runtime, and the last traces
+    /// are sent after that has stopped.
     runtime: Option<Runtime>,
 }
 
@@ -35,22 +38,22 @@ fn variable(name: &str) -> Option<String> {
 }
 
 impl Traces {
-    /// Whether the environment asks for them.
-    pub(crate) fn wanted() -> bool {
+    /// Returns whether the environment enables trace export.
+    pub(crate) fn is_enabled() -> bool {
         let is_off = variable("OTEL_SDK_DISABLED")
             .is_some_and(|off| off.eq_ignore_ascii_case("true"))
             || variable("OTEL_TRACES_EXPORTER").is_some_and(|exporter| exporter == "none");
-        !is_off && ENDPOINTS.iter().any(|name| variable(name).is_some())
+        !is_off && ENDPOINT_VARIABLES.iter().any(|name| variable(name).is_some())
     }
 
-    /// Begins to send. A collector that is not there yet is no error.
+    /// Starts exporting. The collector need not be reachable yet.
     pub(crate) fn start() -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("traces")
             .enable_all()
             .build()?;
-        let within = runtime.enter();
+        let runtime_guard = runtime.enter();
         let exporter = SpanExporter::builder().with_tonic().build()?;
         let mut resource = Resource::builder();
         if variable("OTEL_SERVICE_NAME").is_none() {
@@ -60,11 +63,11 @@ impl Traces {
             .with_batch_exporter(exporter)
             .with_resource(resource.build())
             .build();
-        drop(within);
+        drop(runtime_guard);
         Ok(Self { provider, runtime: Some(runtime) })
     }
 
-    /// What spans are given to.
+    /// Returns the tracer that records spans.
     pub(crate) fn tracer(&self) -> Tracer {
         self.provider.tracer("muster")
     }
@@ -72,7 +75,8 @@ impl Traces {
 
 impl Drop for Traces {
     fn drop(&mut self) {
-        // Without a collector the last traces are lost, and nobody waits for them for long.
+        // If the collector is unreachable, this gives up after a short time and the last traces
+        // are lost.
         let _ = self.provider.shutdown();
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

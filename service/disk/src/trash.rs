@@ -1,4 +1,4 @@
-//! Deleting directories so that nobody sees a half-deleted one.
+//! Deletes directories without exposing a half-deleted state.
 //!
 //! A directory is first renamed into the trash, which is atomic, and then deleted there, which can take seconds. The
 //! deleting process holds a flock(2) on it, so whatever is unlocked in the trash was left by a process that died.

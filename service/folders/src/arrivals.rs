@@ -1,4 +1,5 @@
-//! What is on its way to this machine, so that it can be passed on before all of it is here.
+//! Tracks the folders that are being fetched, so that their parts can be served to others before
+//! the fetch is complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,41 +7,41 @@ use std::sync::Arc;
 use muster_blobs::Digest;
 use tokio::sync::watch;
 
-/// The folders that are being fetched. Clones share them.
+/// The folders that are being fetched. Clones share the same set.
 #[derive(Debug, Clone, Default)]
 pub struct Arrivals(Arc<watch::Sender<BTreeMap<Digest, usize>>>);
 
-/// As long as it is held, a folder is on its way.
+/// Marks a folder as being fetched until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Arriving {
-    all: Arrivals,
+pub(crate) struct FetchGuard {
+    arrivals: Arrivals,
     folder: Digest,
 }
 
 impl Arrivals {
-    pub(crate) fn begin(&self, folder: Digest) -> Arriving {
-        self.0.send_modify(|all| *all.entry(folder).or_default() += 1);
-        Arriving { all: self.clone(), folder }
+    pub(crate) fn begin(&self, folder: Digest) -> FetchGuard {
+        self.0.send_modify(|fetches| *fetches.entry(folder).or_default() += 1);
+        FetchGuard { arrivals: self.clone(), folder }
     }
 
-    /// A part has come.
-    pub(crate) fn tell(&self) {
+    /// Wakes the watchers after a part has arrived.
+    pub(crate) fn notify_part(&self) {
         self.0.send_modify(|_| {});
     }
 
-    /// Changes with everything that comes.
+    /// Returns a receiver that is notified when a fetch starts or ends, and when a part arrives.
     pub(crate) fn watch(&self) -> watch::Receiver<BTreeMap<Digest, usize>> {
         self.0.subscribe()
     }
 }
 
-impl Drop for Arriving {
+impl Drop for FetchGuard {
     fn drop(&mut self) {
-        self.all.0.send_modify(|all| {
-            if let Some(count) = all.get_mut(&self.folder) {
+        self.arrivals.0.send_modify(|fetches| {
+            if let Some(count) = fetches.get_mut(&self.folder) {
                 *count -= 1;
                 if *count == 0 {
-                    all.remove(&self.folder);
+                    fetches.remove(&self.folder);
                 }
             }
         });

@@ -20,7 +20,7 @@ pub struct FolderCache {
 }
 
 impl FolderCache {
-    /// Takes the store's lock exclusively. Returns `None` while somebody reads or writes parts.
+    /// Takes the store's lock exclusively. Returns `None` while another user reads or writes parts.
     fn try_lock(&self) -> io::Result<Option<File>> {
         let file = self.store.lock().map_err(io::Error::other)?;
         match file.try_lock() {
@@ -32,18 +32,19 @@ impl FolderCache {
 
     /// The folders that are complete or in use.
     fn folders(&self) -> HashSet<Digest> {
-        let marks = fs::read_dir(self.store.root().join("folders")).into_iter().flatten().flatten();
-        let marked =
-            marks.filter_map(|mark| format!("sha256:{}", mark.file_name().to_str()?).parse().ok());
+        let markers =
+            fs::read_dir(self.store.root().join("folders")).into_iter().flatten().flatten();
+        let marked = markers
+            .filter_map(|marker| format!("sha256:{}", marker.file_name().to_str()?).parse().ok());
         marked.chain(self.in_use.iter().copied()).collect()
     }
 
     /// The paths and sizes of a folder's list and parts.
     fn files(&self, folder: Digest) -> Vec<(PathBuf, u64)> {
         let Ok(Some(list)) = self.store.list(folder) else { return Vec::new() };
-        let list_size = fs::metadata(self.store.place(folder)).map_or(0, |file| file.len());
+        let list_size = fs::metadata(self.store.part_path(folder)).map_or(0, |file| file.len());
         let parts = list.parts().chain([(folder, list_size)]);
-        parts.map(|(part, size)| (self.store.place(part), size)).collect()
+        parts.map(|(part, size)| (self.store.part_path(part), size)).collect()
     }
 }
 
@@ -55,7 +56,8 @@ impl Cache for FolderCache {
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
         let entries = self.folders().into_iter().map(|folder| {
-            let last_used = fs::metadata(self.store.mark(folder)).and_then(|mark| mark.modified());
+            let last_used =
+                fs::metadata(self.store.marker_path(folder)).and_then(|marker| marker.modified());
             Entry {
                 id: folder.to_string(),
                 size: 0,
@@ -74,7 +76,7 @@ impl Cache for FolderCache {
         let Some(_lock) = self.try_lock()? else { return Ok(()) };
         self.store.drop_copies();
         for folder in ids.iter().filter_map(|id| id.parse().ok()) {
-            let _ = fs::remove_file(self.store.mark(folder));
+            let _ = fs::remove_file(self.store.marker_path(folder));
         }
         let needed = self.folders().into_iter().flat_map(|folder| self.files(folder));
         let needed: HashSet<PathBuf> = needed.map(|(path, _)| path).collect();

@@ -1,4 +1,4 @@
-//! Copies of folders, in which programs run.
+//! Unpacks folders into the working directories in which programs run.
 
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
@@ -11,20 +11,20 @@ use std::thread;
 use muster_blobs::Digest;
 
 use crate::error::Error;
-use crate::list::{Entry, List, What};
+use crate::list::{Entry, EntryKind, List};
 use crate::store::{Store, files_below};
 
-/// Threads that copy files.
-const THREADS: usize = 4;
+/// The maximum number of threads that copy files.
+const MAX_COPY_THREADS: usize = 4;
 
 impl Store {
-    /// Writes a folder to a directory that does not exist yet. It is there whole or not at all.
+    /// Atomically unpacks a folder to a directory that does not exist yet.
     ///
     /// # Errors
-    /// When a part is missing, or cannot be written.
+    /// If a part is missing, or a file cannot be written.
     pub fn unpack(&self, folder: Digest, to: &Path) -> Result<(), Error> {
         let _lease = self.lease()?;
-        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not here"))?;
+        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
         let new = to.with_extension("new");
         match fs::remove_dir_all(&new) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -35,8 +35,8 @@ impl Store {
         if let Some(parent) = to.parent() {
             fs::create_dir_all(parent).map_err(Error::io(parent))?;
         }
-        let written = match self.take_copy(folder, &new) {
-            Some(before) => self.change(before, &list, &new),
+        let written = match self.take_spare_copy(folder, &new) {
+            Some(before) => self.apply_diff(before, &list, &new),
             None => fs::create_dir(&new)
                 .map_err(Error::io(&new))
                 .and_then(|()| self.write(list.entries(), &new)),
@@ -45,26 +45,26 @@ impl Store {
         moved.inspect_err(|_| drop(fs::remove_dir_all(&new)))
     }
 
-    /// Changes what was unpacked of one folder to another one. What programs have written meanwhile stays, unless it is in the
-    /// way. May be repeated when it was cut off.
+    /// Updates an unpacked copy of `before` to `folder`. Files that programs have written are kept
+    /// unless they conflict. An interrupted update can be repeated.
     ///
     /// # Errors
-    /// As [`Store::unpack`].
+    /// See [`Store::unpack`].
     pub fn update(&self, before: Digest, folder: Digest, to: &Path) -> Result<(), Error> {
         let _lease = self.lease()?;
-        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not here"))?;
-        self.change(before, &list, to)
+        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
+        self.apply_diff(before, &list, to)
     }
 
-    fn change(&self, before: Digest, list: &List, to: &Path) -> Result<(), Error> {
+    fn apply_diff(&self, before: Digest, list: &List, to: &Path) -> Result<(), Error> {
         let before = self.list(before)?;
         let before = before.as_ref().map_or(&[][..], List::entries);
         let old: HashSet<&Entry> = before.iter().collect();
         let new: HashSet<&Path> = list.entries().iter().map(|entry| &*entry.path).collect();
-        // What is in a directory goes before it.
+        // Iterate in reverse, so that a directory's contents are removed before the directory.
         for entry in before.iter().rev().filter(|entry| !new.contains(&*entry.path)) {
             let path = to.join(&entry.path);
-            // One that has something else by now stays.
+            // A directory that now contains other files is kept.
             let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir(&path));
         }
         let is_changed = |entry: &&Entry| !old.contains(entry);
@@ -72,34 +72,36 @@ impl Store {
         for entry in &changed {
             let path = to.join(&entry.path);
             match fs::symlink_metadata(&path) {
-                Ok(found) if found.is_dir() && entry.what != What::Directory => {
+                Ok(metadata) if metadata.is_dir() && entry.kind != EntryKind::Directory => {
                     fs::remove_dir_all(&path).map_err(Error::io(&path))?;
                 }
-                Ok(found) if !found.is_dir() => fs::remove_file(&path).map_err(Error::io(&path))?,
+                Ok(metadata) if !metadata.is_dir() => {
+                    fs::remove_file(&path).map_err(Error::io(&path))?;
+                }
                 _ => {}
             }
         }
         self.write(&changed, to)
     }
 
-    /// Makes a copy for the next job that runs in this folder, or in one that has changed a little, unless all would take
-    /// more than `limit` bytes.
+    /// Unpacks a spare copy ahead of time, for the next job that uses this folder or a similar one.
+    /// Does nothing if the store would then exceed `limit` bytes.
     ///
     /// # Errors
-    /// As [`Store::unpack`].
+    /// See [`Store::unpack`].
     pub fn prepare(&self, folder: Digest, limit: u64) -> Result<(), Error> {
-        let ready = self.copies().join(folder.digits());
+        let ready = self.spare_copies_dir().join(folder.digits());
         if ready.exists() {
             return Ok(());
         }
         let _lease = self.lease()?;
-        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not here"))?;
+        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
         let parts: u64 = files_below(&self.root().join("parts")).iter().map(|(_, size)| size).sum();
         let copy: u64 = list.parts().map(|(_, size)| size).sum();
         if parts + copy > limit {
             return Ok(());
         }
-        let new = self.new_path();
+        let new = self.temp_path();
         fs::create_dir(&new).map_err(Error::io(&new))?;
         let written = self.write(list.entries(), &new);
         self.drop_copies();
@@ -107,44 +109,46 @@ impl Store {
         moved.inspect_err(|_| drop(fs::remove_dir_all(&new)))
     }
 
-    fn copies(&self) -> PathBuf {
+    fn spare_copies_dir(&self) -> PathBuf {
         self.root().join("ready")
     }
 
-    /// Moves the copy that was made ahead to `to`, and says of which folder it is.
-    fn take_copy(&self, folder: Digest, to: &Path) -> Option<Digest> {
-        let mut copies: Vec<Digest> = fs::read_dir(self.copies())
+    /// Moves a spare copy to `to`, preferring one of `folder`. Returns the digest of the folder
+    /// that it contains.
+    fn take_spare_copy(&self, folder: Digest, to: &Path) -> Option<Digest> {
+        let mut copies: Vec<Digest> = fs::read_dir(self.spare_copies_dir())
             .ok()?
             .filter_map(|copy| format!("sha256:{}", copy.ok()?.file_name().to_str()?).parse().ok())
             .collect();
         copies.sort_by_key(|copy| *copy != folder);
         copies.into_iter().find(|copy| {
-            // Without its list nobody knows what to change. Somebody else may take it first.
+            // A copy cannot be updated without its list. The rename fails if another process takes
+            // it first.
             matches!(self.list(*copy), Ok(Some(_)))
-                && fs::rename(self.copies().join(copy.digits()), to).is_ok()
+                && fs::rename(self.spare_copies_dir().join(copy.digits()), to).is_ok()
         })
     }
 
-    /// Deletes the copies that wait for a job.
+    /// Deletes all spare copies.
     pub(crate) fn drop_copies(&self) {
-        for copy in fs::read_dir(self.copies()).into_iter().flatten().flatten() {
-            let gone = self.new_path();
-            // Nobody takes half of one.
-            if fs::rename(copy.path(), &gone).is_ok() {
-                let _ = fs::remove_dir_all(gone);
+        for copy in fs::read_dir(self.spare_copies_dir()).into_iter().flatten().flatten() {
+            let discarded = self.temp_path();
+            // Rename first, so that no process takes a half-deleted copy.
+            if fs::rename(copy.path(), &discarded).is_ok() {
+                let _ = fs::remove_dir_all(discarded);
             }
         }
     }
 
-    /// Writes entries. Directories may be there.
+    /// Creates `entries` below `to`. Directories may already exist.
     fn write(&self, entries: &[Entry], to: &Path) -> Result<(), Error> {
         let mut files = Vec::new();
         for entry in entries {
             let path = to.join(&entry.path);
-            match &entry.what {
-                What::Directory => fs::create_dir_all(&path).map_err(Error::io(&path))?,
-                What::Link(target) => symlink(target, &path).map_err(Error::io(&path))?,
-                What::File { .. } => files.push(entry),
+            match &entry.kind {
+                EntryKind::Directory => fs::create_dir_all(&path).map_err(Error::io(&path))?,
+                EntryKind::Link(target) => symlink(target, &path).map_err(Error::io(&path))?,
+                EntryKind::File { .. } => files.push(entry),
             }
         }
         let next = AtomicUsize::new(0);
@@ -154,23 +158,23 @@ impl Store {
             }
             Ok(())
         };
-        let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS);
+        let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_COPY_THREADS);
         thread::scope(|scope| {
             let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-            let panicked = |_| Err(Error::Protocol("a thread that copies has panicked"));
-            let mut done = work();
+            let panicked = |_| Err(Error::Protocol("a copy thread panicked"));
+            let mut result = work();
             for other in others {
-                done = done.and(other.join().unwrap_or_else(panicked));
+                result = result.and(other.join().unwrap_or_else(panicked));
             }
-            done
+            result
         })
     }
 
     fn copy(&self, entry: &Entry, to: &Path) -> Result<(), Error> {
-        let What::File { content, mode } = &entry.what else { return Ok(()) };
+        let EntryKind::File { content, mode } = &entry.kind else { return Ok(()) };
         let copied = match content.digests() {
-            [part] => fs::copy(self.place(*part), to),
-            parts => self.join(parts, to),
+            [part] => fs::copy(self.part_path(*part), to),
+            parts => self.concatenate(parts, to),
         };
         let copied = copied.map_err(Error::io(to))?;
         if copied != content.size() {
@@ -179,10 +183,10 @@ impl Store {
         fs::set_permissions(to, Permissions::from_mode(*mode)).map_err(Error::io(to))
     }
 
-    /// Writes parts one after another.
-    fn join(&self, parts: &[Digest], to: &Path) -> io::Result<u64> {
+    /// Concatenates parts into one file.
+    fn concatenate(&self, parts: &[Digest], to: &Path) -> io::Result<u64> {
         let mut file = File::create(to)?;
-        let copy = |part: &Digest| io::copy(&mut File::open(self.place(*part))?, &mut file);
+        let copy = |part: &Digest| io::copy(&mut File::open(self.part_path(*part))?, &mut file);
         parts.iter().map(copy).sum()
     }
 }

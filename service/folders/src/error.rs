@@ -1,4 +1,4 @@
-//! Why a folder cannot travel.
+//! The errors of reading, storing and unpacking folders.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use muster_blobs::Digest;
 use thiserror::Error as ThisError;
 
-/// Why a folder cannot be read, kept or unpacked.
+/// Why a folder cannot be read, stored or unpacked.
 #[derive(Debug, ThisError)]
 pub enum Error {
-    /// A file or directory.
+    /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// Which.
+        /// The file or directory that was accessed.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Files that cannot be read.
@@ -23,16 +23,17 @@ pub enum Error {
         .0.join(", "), if .0.len() == 1 { "its mode" } else { "their modes" }, if .0.len() == 1 { "it" } else { "them" }
     )]
     Unreadable(Vec<String>),
-    /// There is too much of it.
+    /// The folder exceeds a limit.
     #[error("{0}")]
     TooLarge(String),
-    /// A part has other bytes than its name says: its file has changed meanwhile, or the connection is at fault.
-    #[error("part {0} has come with other bytes than its digest says")]
+    /// A part does not match its digest: its file changed after the scan, or it was corrupted
+    /// in transit.
+    #[error("part {0} does not match its digest")]
     Changed(Digest),
-    /// A list that cannot be that of a folder.
+    /// The folder's list is invalid.
     #[error("the list of a folder is damaged: {0}")]
     List(String),
-    /// What somebody has sent makes no sense.
+    /// A peer violated the protocol, or an internal task failed.
     #[error("{0}")]
     Protocol(&'static str),
 }

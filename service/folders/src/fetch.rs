@@ -1,4 +1,4 @@
-//! Getting a folder from other machines.
+//! Fetches folders from other machines.
 
 use std::sync::Arc;
 
@@ -11,28 +11,29 @@ use tonic::Status;
 
 use crate::arrivals::Arrivals;
 use crate::error::Error;
-use crate::parts::Receiver;
+use crate::parts::PartReceiver;
 use crate::store::Store;
 
-/// Messages that wait to be written.
-const WAITING: usize = 4;
+/// The number of messages buffered for the writer.
+const CHANNEL_CAPACITY: usize = 4;
 
-/// Puts all parts of a stream into a store. `told` is called for each that is whole, on a thread that may block.
+/// Stores all parts of a stream. `on_part` is called for each complete part, on a thread that
+/// may block.
 ///
 /// # Errors
-/// When a part is not what it is called, or the store cannot be used. Why a stream broke is the inner error; what has come until
-/// then is kept.
+/// The outer error means that a part does not match its digest or the store failed. The inner error
+/// means that the stream broke; the parts completed before that are kept.
 pub async fn receive(
     store: &Store,
     mut stream: impl Stream<Item = Result<wire::FolderPart, Status>> + Unpin,
-    mut told: impl FnMut(Digest) + Send + 'static,
+    mut on_part: impl FnMut(Digest) + Send + 'static,
 ) -> Result<Result<(), Status>, Error> {
-    let (parts, mut messages) = mpsc::channel::<wire::FolderPart>(WAITING);
-    let mut receiver = Receiver::new(store)?;
+    let (parts, mut messages) = mpsc::channel::<wire::FolderPart>(CHANNEL_CAPACITY);
+    let mut receiver = PartReceiver::new(store)?;
     let storing = spawn_blocking(move || {
         while let Some(message) = messages.blocking_recv() {
             if let Some(part) = receiver.take(&message)? {
-                told(part);
+                on_part(part);
             }
         }
         Ok(receiver.current())
@@ -52,9 +53,10 @@ pub async fn receive(
     }
     drop(parts);
     let stored = storing.await;
-    let cut = stored.unwrap_or(Err(Error::Protocol("storing the parts of a folder has failed")))?;
-    match cut {
-        // Its file has become shorter.
+    let incomplete =
+        stored.unwrap_or(Err(Error::Protocol("storing the parts of a folder has failed")))?;
+    match incomplete {
+        // The sender's file has been truncated.
         Some(part) if ended.is_ok() => Err(Error::Changed(part)),
         _ => Ok(ended),
     }
@@ -83,7 +85,7 @@ pub async fn fetch(
     folder: Digest,
     sources: &[Arc<dyn Source>],
 ) -> Result<(), FetchError> {
-    let _arriving = arrivals.begin(folder);
+    let _guard = arrivals.begin(folder);
     let mut missing = find_missing(store, folder).await?;
     let mut last_error = FetchError::NoSource;
     for source in sources {
@@ -118,5 +120,5 @@ async fn transfer(
     let chunks = source.get(BlobRequest { collection, selection, offset: 0 }).await?;
     let messages = futures_util::TryStreamExt::map_ok(chunks, to_folder_part);
     let arrivals = arrivals.clone();
-    Ok(receive(store, messages, move |_| arrivals.tell()).await??)
+    Ok(receive(store, messages, move |_| arrivals.notify_part()).await??)
 }

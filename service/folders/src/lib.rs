@@ -1,15 +1,16 @@
-//! L2: folders that travel to nodes: read, compared, kept and unpacked.
+//! L2: scans, transfers, stores and unpacks the folders that are sent to nodes with jobs.
 //!
-//! A folder is a list of its entries and the bytes of its files. All of these are parts, called by the SHA-256 of their
-//! bytes, so that only parts travel that the other side does not have.
+//! A folder consists of a list of its entries and the contents of its files. Both are stored as
+//! parts, each named by its SHA-256, so that only the parts that the receiver lacks
+//! are transferred.
 
 mod arrivals;
 mod cache;
 mod content;
 mod copies;
+mod digest_cache;
 mod error;
 mod fetch;
-mod known;
 mod list;
 mod parts;
 mod scan;
@@ -21,11 +22,11 @@ pub use cache::FolderCache;
 pub use content::Content;
 pub use error::Error;
 pub use fetch::{FetchError, fetch, receive};
-pub use list::{Entry, List, What};
+pub use list::{Entry, EntryKind, List};
 pub use muster_blobs::Digest;
-pub use parts::Receiver;
+pub use parts::PartReceiver;
 pub use scan::{Limits, Scan};
-pub use serve::Parts;
+pub use serve::FolderSource;
 pub use store::{Lease, Store};
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a folder consists of.
+//! The list of a folder's entries, and its encoding.
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
@@ -13,60 +13,60 @@ use prost::Message as _;
 use crate::content::Content;
 use crate::error::Error;
 
-/// The entries of a folder, by path. What is in a directory comes behind it, and nothing lies below anything else, so that no
-/// entry leads out of the folder.
+/// The entries of a folder, sorted by path. Every entry's parent is a directory that precedes it,
+/// so no entry can lead out of the folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List(Vec<Entry>);
 
-/// One entry.
+/// A file, directory or symbolic link in a folder.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// Relative to the folder.
+    /// The path relative to the folder.
     pub path: PathBuf,
-    /// What is there.
-    pub what: What,
+    /// The type of the entry, with its content or target.
+    pub kind: EntryKind,
 }
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum What {
+pub enum EntryKind {
     /// A directory.
     Directory,
-    /// A file.
+    /// A regular file.
     File {
-        /// Its bytes.
+        /// The size and the digests of its parts.
         content: Content,
-        /// Who may read, write and run it, as in chmod.
+        /// The permission bits, as in chmod.
         mode: u32,
     },
-    /// A symbolic link, and where it leads.
+    /// A symbolic link and its target.
     Link(OsString),
 }
 
 impl List {
-    /// The list of these entries, in any order.
+    /// Sorts and validates entries.
     ///
     /// # Errors
-    /// When they cannot be those of one folder.
+    /// If a path is invalid, occurs twice, or has a parent that is not a directory.
     pub(crate) fn new(mut entries: Vec<Entry>) -> Result<Self, Error> {
-        entries.sort_by(|one, other| one.path.cmp(&other.path));
+        entries.sort_by(|left, right| left.path.cmp(&right.path));
         let mut directories = HashSet::from([Path::new("")]);
         let mut last = None;
-        for Entry { path, what } in &entries {
-            let wrong = |why: &str| Err(Error::List(format!("{}: {why}", path.display())));
+        for Entry { path, kind } in &entries {
+            let invalid = |reason: &str| Err(Error::List(format!("{}: {reason}", path.display())));
             if path.as_os_str().is_empty()
-                || path.components().any(|one| !matches!(one, Component::Normal(_)))
+                || path.components().any(|component| !matches!(component, Component::Normal(_)))
                 || path.as_os_str().as_bytes().contains(&0)
             {
-                return wrong("this is no path in a folder");
+                return invalid("invalid path");
             }
             if last == Some(path) {
-                return wrong("it is there twice");
+                return invalid("the path occurs twice");
             }
             if !path.parent().is_some_and(|parent| directories.contains(parent)) {
-                return wrong("it lies below something that is no directory");
+                return invalid("its parent is not a directory");
             }
-            if *what == What::Directory {
+            if *kind == EntryKind::Directory {
                 directories.insert(path);
             }
             last = Some(path);
@@ -74,77 +74,79 @@ impl List {
         Ok(Self(entries))
     }
 
-    /// Reads the part that is the list.
+    /// Decodes a list.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the bytes are not a valid list.
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         let list =
             wire::FolderList::decode(bytes).map_err(|error| Error::List(error.to_string()))?;
         let entry = |entry: wire::FolderEntry| {
-            let what = match entry.what {
+            let kind = match entry.what {
                 Some(Wire::File(file)) => {
                     let digests: Option<Vec<_>> =
                         file.digests.chunks(32).map(Digest::from_sha256).collect();
                     let content = digests.and_then(|digests| Content::new(digests, file.size));
                     let content =
                         content.ok_or_else(|| Error::List("a file without its digests".into()))?;
-                    What::File { content, mode: file.mode & 0o777 }
+                    EntryKind::File { content, mode: file.mode & 0o777 }
                 }
-                Some(Wire::Link(to)) => What::Link(OsString::from_vec(to)),
-                Some(Wire::Directory(_)) => What::Directory,
+                Some(Wire::Link(to)) => EntryKind::Link(OsString::from_vec(to)),
+                Some(Wire::Directory(_)) => EntryKind::Directory,
                 None => return Err(Error::List("an entry of an unknown kind".into())),
             };
-            Ok(Entry { path: OsString::from_vec(entry.path).into(), what })
+            Ok(Entry { path: OsString::from_vec(entry.path).into(), kind })
         };
         Self::new(list.entries.into_iter().map(entry).collect::<Result<_, _>>()?)
     }
 
-    /// The part that says all of this.
+    /// Encodes the list. The digest of the result identifies the folder.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let bytes = |text: &OsStr| text.as_bytes().to_vec();
         let entry = |entry: &Entry| {
-            let what = match &entry.what {
-                What::Directory => Wire::Directory(true),
-                What::Link(to) => Wire::Link(bytes(to)),
-                What::File { content, mode } => Wire::File(wire::FolderFile {
+            let kind = match &entry.kind {
+                EntryKind::Directory => Wire::Directory(true),
+                EntryKind::Link(to) => Wire::Link(bytes(to)),
+                EntryKind::File { content, mode } => Wire::File(wire::FolderFile {
                     digests: content.digests().iter().flat_map(|part| part.to_bytes()).collect(),
                     size: content.size(),
                     mode: *mode,
                 }),
             };
-            wire::FolderEntry { path: bytes(entry.path.as_os_str()), what: Some(what) }
+            wire::FolderEntry { path: bytes(entry.path.as_os_str()), what: Some(kind) }
         };
         wire::FolderList { entries: self.0.iter().map(entry).collect() }.encode_to_vec()
     }
 
-    /// The entries.
+    /// Returns the entries, sorted by path.
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.0
     }
 
-    /// Whether the folder has at a path what there is in `place`.
+    /// Returns whether the list's entry at `path` matches what is on disk at `disk_path`.
     #[must_use]
-    pub fn has(&self, path: &Path, place: &Path) -> bool {
+    pub fn has(&self, path: &Path, disk_path: &Path) -> bool {
         let found = self.0.binary_search_by(|entry| (*entry.path).cmp(path));
-        match found.ok().map(|at| &self.0[at].what) {
+        match found.ok().map(|index| &self.0[index].kind) {
             None => false,
-            Some(What::Directory) => place.is_dir(),
-            Some(What::Link(to)) => std::fs::read_link(place).is_ok_and(|now| now == **to),
-            Some(What::File { content, .. }) => {
-                std::fs::metadata(place).is_ok_and(|file| file.len() == content.size())
-                    && Content::of_file(place).is_ok_and(|now| now == *content)
+            Some(EntryKind::Directory) => disk_path.is_dir(),
+            Some(EntryKind::Link(to)) => {
+                std::fs::read_link(disk_path).is_ok_and(|actual| actual == **to)
+            }
+            Some(EntryKind::File { content, .. }) => {
+                std::fs::metadata(disk_path).is_ok_and(|file| file.len() == content.size())
+                    && Content::of_file(disk_path).is_ok_and(|actual| actual == *content)
             }
         }
     }
 
-    /// The parts that its files consist of, with their sizes, each once.
+    /// Returns the distinct parts of all files, with their sizes.
     pub fn parts(&self) -> impl Iterator<Item = (Digest, u64)> {
         let mut seen = HashSet::new();
-        let files = self.0.iter().filter_map(|entry| match &entry.what {
-            What::File { content, .. } => Some(content),
+        let files = self.0.iter().filter_map(|entry| match &entry.kind {
+            EntryKind::File { content, .. } => Some(content),
             _ => None,
         });
         let parts = files.flat_map(Content::parts).map(|part| (part.digest, part.size));
@@ -160,23 +162,23 @@ mod tests {
 
     fn file(path: &str) -> Entry {
         let content = Content::new(vec![Digest::of(b"x")], 1).unwrap();
-        let what = What::File { content, mode: 0o644 };
-        Entry { path: path.into(), what }
+        let kind = EntryKind::File { content, mode: 0o644 };
+        Entry { path: path.into(), kind }
     }
 
     #[test]
     fn nothing_in_a_list_leads_out_of_its_folder() {
-        let link = Entry { path: "a".into(), what: What::Link("/etc".into()) };
-        for (entries, why) in [
-            (vec![file("/etc/passwd")], "no path"),
-            (vec![file("../x")], "no path"),
-            (vec![file("")], "no path"),
+        let link = Entry { path: "a".into(), kind: EntryKind::Link("/etc".into()) };
+        for (entries, reason) in [
+            (vec![file("/etc/passwd")], "invalid path"),
+            (vec![file("../x")], "invalid path"),
+            (vec![file("")], "invalid path"),
             (vec![file("x"), file("x")], "twice"),
-            (vec![link, file("a/passwd")], "no directory"),
-            (vec![file("a/b")], "no directory"),
+            (vec![link, file("a/passwd")], "not a directory"),
+            (vec![file("a/b")], "not a directory"),
         ] {
             let error = List::new(entries).unwrap_err().to_string();
-            assert!(error.contains(why), "{error}");
+            assert!(error.contains(reason), "{error}");
         }
     }
 
@@ -190,9 +192,9 @@ mod tests {
 
         #[test]
         fn a_list_stays_what_it_is(names in proptest::collection::btree_set("[a-z]{1,3}", 0..20)) {
-            let mut entries = vec![Entry { path: "dir.d".into(), what: What::Directory }];
+            let mut entries = vec![Entry { path: "dir.d".into(), kind: EntryKind::Directory }];
             entries.extend(names.iter().map(|name| file(&format!("dir.d/{name}"))));
-            entries.push(Entry { path: "link".into(), what: What::Link("dir.d".into()) });
+            entries.push(Entry { path: "link".into(), kind: EntryKind::Link("dir.d".into()) });
             let list = List::new(entries).unwrap();
             prop_assert_eq!(List::decode(&list.encode()).unwrap(), list);
         }

@@ -1,4 +1,4 @@
-//! The folder as it is now, at the side that sends it.
+//! Scans and hashes a local folder, and sends its parts.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, Metadata};
@@ -15,52 +15,52 @@ use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 
 use crate::content::{Content, Part};
+use crate::digest_cache::DigestCache;
 use crate::error::Error;
-use crate::known::Known;
-use crate::list::{Entry, List, What};
-use crate::parts::Sender;
+use crate::list::{Entry, EntryKind, List};
+use crate::parts::PartSender;
 
-/// What keeps files back, besides `.gitignore`.
+/// The ignore file that applies in addition to `.gitignore`.
 const IGNORE_FILE: &str = ".musterignore";
-/// What is of no use elsewhere, or made again there.
-const NEVER: [&str; 5] =
+/// Names that are never sent, because they are useless elsewhere or are regenerated there.
+const ALWAYS_EXCLUDED: [&str; 5] =
     [".git", "__pycache__", ".ipynb_checkpoints", ".pytest_cache", ".mypy_cache"];
-/// What lies in a virtual environment, which works on its own machine only.
-const ENVIRONMENT: &str = "pyvenv.cfg";
-/// Threads that hash.
-const THREADS: usize = 4;
+/// The file that marks a Python virtual environment, which works only on its own machine.
+const VENV_MARKER: &str = "pyvenv.cfg";
+/// The maximum number of threads that hash files.
+const MAX_HASH_THREADS: usize = 4;
 
-/// How much a folder may have.
+/// The maximum size of a folder.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes of all files.
+    /// The maximum total size of all files.
     pub bytes: u64,
-    /// Files, directories and links.
+    /// The maximum number of files, directories and links.
     pub entries: usize,
 }
 
-/// A folder that was read.
+/// The result of scanning a folder.
 #[derive(Debug)]
 pub struct Scan {
-    /// The folder's name.
+    /// The digest of the list, which identifies the folder.
     pub digest: Digest,
-    /// The part that is its list.
+    /// The encoded list of entries.
     pub list: Arc<[u8]>,
-    /// How many bytes its files have.
+    /// The total size of all files.
     pub bytes: u64,
-    /// How many files it has.
+    /// The number of files.
     pub files: usize,
-    /// What stays behind.
+    /// The paths that were excluded.
     pub left_out: Vec<String>,
-    /// Links that lead out of the folder. They are sent as they are.
+    /// Links that point outside the folder. They are sent unchanged.
     pub links_out: Vec<String>,
-    /// Where each part is.
-    places: HashMap<Digest, Place>,
+    /// The location of each part.
+    locations: HashMap<Digest, PartLocation>,
 }
 
-/// Where a part was read.
+/// The file that contains a part, and the position in it.
 #[derive(Debug)]
-struct Place {
+struct PartLocation {
     path: PathBuf,
     part: Part,
 }
@@ -68,77 +68,78 @@ struct Place {
 /// A file that is to be hashed.
 struct File {
     path: PathBuf,
-    found: Metadata,
+    metadata: Metadata,
 }
 
 impl Scan {
-    /// Reads a folder. `notes`: a file that remembers the digests until the next time.
+    /// Scans a folder. `cache_file` stores the digests for the next scan.
     ///
     /// # Errors
-    /// When a file cannot be read, or there is too much.
-    pub fn read(root: &Path, notes: &Path, limits: Limits) -> Result<Self, Error> {
+    /// If a file cannot be read, or the folder exceeds `limits`.
+    pub fn read(root: &Path, cache_file: &Path, limits: Limits) -> Result<Self, Error> {
         let since = SystemTime::now();
         let walked = Walked::new(root, limits)?;
         let Walked { mut entries, files, bytes, left_out, links_out } = walked;
-        let known = Known::read(notes);
-        let contents = hash(root, &files, &known)?;
-        let (mut now, mut places) = (Known::default(), HashMap::new());
-        let mut is_new = false;
+        let cache = DigestCache::read(cache_file);
+        let contents = hash(root, &files, &cache)?;
+        let (mut new_cache, mut locations) = (DigestCache::default(), HashMap::new());
+        let mut has_new_files = false;
         let count = files.len();
-        for (File { path, found }, content) in files.into_iter().zip(contents) {
-            is_new |= known.content(&path, &found).is_none();
-            // One that is written right now is hashed again the next time.
-            if content.size() == found.len() {
-                now.note(&path, &found, since, &content);
+        for (File { path, metadata }, content) in files.into_iter().zip(contents) {
+            has_new_files |= cache.content(&path, &metadata).is_none();
+            // A file that is being written is not cached, so the next scan hashes it again.
+            if content.size() == metadata.len() {
+                new_cache.insert(&path, &metadata, since, &content);
             }
-            let place = |part| Place { path: root.join(&path), part };
-            places.extend(content.parts().map(|part| (part.digest, place(part))));
-            let mode = found.permissions().mode() & 0o777;
-            entries.push(Entry { path, what: What::File { content, mode } });
+            let location = |part| PartLocation { path: root.join(&path), part };
+            locations.extend(content.parts().map(|part| (part.digest, location(part))));
+            let mode = metadata.permissions().mode() & 0o777;
+            entries.push(Entry { path, kind: EntryKind::File { content, mode } });
         }
-        if is_new {
-            now.write(notes);
+        if has_new_files {
+            new_cache.write(cache_file);
         }
         let list: Arc<[u8]> = List::new(entries)?.encode().into();
         let digest = Digest::of(&list);
-        Ok(Self { digest, list, bytes, files: count, left_out, links_out, places })
+        Ok(Self { digest, list, bytes, files: count, left_out, links_out, locations })
     }
 
-    /// Sends parts, and tells how many bytes. Blocks. What they are called for was their content when the folder was read: the other side refuses others.
+    /// Sends parts, and calls `on_progress` with the size of each message. Blocks. The receiver
+    /// rejects a part whose file has changed since the scan.
     ///
     /// # Errors
-    /// When a file cannot be read any more.
+    /// If a file can no longer be read.
     pub fn send(
         &self,
         parts: &[Digest],
         to: &mpsc::Sender<wire::FolderPart>,
-        mut told: impl FnMut(usize),
+        mut on_progress: impl FnMut(usize),
     ) -> Result<(), Error> {
         for part in parts {
-            let mut sender = match self.places.get(part) {
-                Some(place) => Sender::new(&place.path, place.part)?,
-                None => Sender::of(*part, Arc::clone(&self.list)),
+            let mut sender = match self.locations.get(part) {
+                Some(location) => PartSender::new(&location.path, location.part)?,
+                None => PartSender::from_bytes(*part, Arc::clone(&self.list)),
             };
             while let Some(message) = sender.next()? {
                 let length = message.data.len();
                 if to.blocking_send(message).is_err() {
-                    // Why is said by its answer.
+                    // The call has ended, and its response carries the reason.
                     return Ok(());
                 }
-                told(length);
+                on_progress(length);
             }
         }
         Ok(())
     }
 
-    /// The path in the folder of a file with such a part.
+    /// Returns the path of a file that contains the part.
     #[must_use]
     pub fn path(&self, part: Digest) -> Option<&Path> {
-        self.places.get(&part).map(|file| &*file.path)
+        self.locations.get(&part).map(|file| &*file.path)
     }
 }
 
-/// What was found, before anything is hashed.
+/// The entries found by walking a folder, before any file is hashed.
 struct Walked {
     /// Directories and links.
     entries: Vec<Entry>,
@@ -150,7 +151,7 @@ struct Walked {
 
 impl Walked {
     fn new(root: &Path, limits: Limits) -> Result<Self, Error> {
-        let mut found = Self {
+        let mut walked = Self {
             entries: Vec::new(),
             files: Vec::new(),
             bytes: 0,
@@ -158,13 +159,13 @@ impl Walked {
             links_out: Vec::new(),
         };
         let real = fs::canonicalize(root).map_err(Error::io(root))?;
-        let mut unread = Vec::new();
+        let mut errors = Vec::new();
         let mut sizes: BTreeMap<PathBuf, u64> = BTreeMap::new();
         for entry in walk(root) {
             let entry = match entry {
                 Ok(entry) => entry,
                 Err(error) => {
-                    unread.push(unreadable(&error));
+                    errors.push(unreadable(&error));
                     continue;
                 }
             };
@@ -175,104 +176,108 @@ impl Walked {
             if kind.is_symlink() {
                 let to = fs::read_link(entry.path()).map_err(Error::io(entry.path()))?;
                 let parent = path.parent().unwrap_or(Path::new(""));
-                let to = match inside(&to, parent, &[root, &real]) {
+                let to = match resolve_link(&to, parent, &[root, &real]) {
                     Some(_) if to.is_relative() => to,
-                    // Elsewhere the folder has another path.
-                    Some(place) => {
+                    // Make the link relative, because the folder has a different path on
+                    // other machines.
+                    Some(resolved) => {
                         let up = parent.components().map(|_| "..");
-                        up.collect::<PathBuf>().join(place)
+                        up.collect::<PathBuf>().join(resolved)
                     }
                     None => {
-                        found.links_out.push(path.display().to_string());
+                        walked.links_out.push(path.display().to_string());
                         to
                     }
                 };
-                found.entries.push(Entry { path, what: What::Link(to.into_os_string()) });
+                walked.entries.push(Entry { path, kind: EntryKind::Link(to.into_os_string()) });
             } else if kind.is_dir() {
-                found.entries.push(Entry { path, what: What::Directory });
+                walked.entries.push(Entry { path, kind: EntryKind::Directory });
             } else if kind.is_file() {
-                // One that has just gone does not belong to the folder any more.
+                // Skip a file that has just been deleted.
                 let Ok(metadata) = entry.metadata() else { continue };
-                found.bytes += metadata.size();
-                let top = path.components().next().map(|one| PathBuf::from(one.as_os_str()));
+                walked.bytes += metadata.size();
+                let top =
+                    path.components().next().map(|component| PathBuf::from(component.as_os_str()));
                 *sizes.entry(top.unwrap_or_default()).or_default() += metadata.size();
-                found.files.push(File { path, found: metadata });
+                walked.files.push(File { path, metadata });
             }
-            if found.files.len() + found.entries.len() > limits.entries {
-                let most = limits.entries;
+            if walked.files.len() + walked.entries.len() > limits.entries {
+                let limit = limits.entries;
                 return Err(Error::TooLarge(format!(
-                    "{} has more than {most} files, too many to send; name what the program does not need in {IGNORE_FILE}",
+                    "{} has more than {limit} files, too many to send; name what the program does not need in {IGNORE_FILE}",
                     root.display()
                 )));
             }
         }
-        if !unread.is_empty() {
-            return Err(Error::Unreadable(unread));
+        if !errors.is_empty() {
+            return Err(Error::Unreadable(errors));
         }
-        if found.bytes > limits.bytes {
-            return Err(Error::TooLarge(too_large(root, found.bytes, limits.bytes, sizes)));
+        if walked.bytes > limits.bytes {
+            return Err(Error::TooLarge(too_large(root, walked.bytes, limits.bytes, sizes)));
         }
-        found.left_out = left_out(root, &found);
-        Ok(found)
+        walked.left_out = left_out(root, &walked);
+        Ok(walked)
     }
 }
 
-/// Where a link in a directory of the folder leads, if it stays in the folder, which has these paths.
-fn inside(to: &Path, directory: &Path, roots: &[&Path]) -> Option<PathBuf> {
+/// Resolves the target of a link in `directory` to a path relative to the folder, or returns `None`
+/// if it is outside. `roots` are the folder's absolute paths.
+fn resolve_link(to: &Path, directory: &Path, roots: &[&Path]) -> Option<PathBuf> {
     let start = match to.is_absolute() {
         true => roots.iter().find_map(|root| to.strip_prefix(root).ok())?.to_owned(),
         false => directory.join(to),
     };
-    let mut place = PathBuf::new();
+    let mut resolved = PathBuf::new();
     for part in start.components() {
         match part {
-            Component::ParentDir if !place.pop() => return None,
+            Component::ParentDir if !resolved.pop() => return None,
             Component::ParentDir | Component::CurDir => {}
-            other => place.push(other),
+            other => resolved.push(other),
         }
     }
-    Some(place)
+    Some(resolved)
 }
 
-/// All that is sent, as git would see it; with `.gitignore` also where there is no repository.
+/// Walks the entries to send. `.gitignore` files apply even outside a git repository.
 fn walk(root: &Path) -> ignore::Walk {
     let mut builder = WalkBuilder::new(root);
     builder.hidden(false).ignore(false).require_git(false).follow_links(false);
     builder.add_custom_ignore_filename(IGNORE_FILE);
-    builder.filter_entry(|entry| !is_useless(entry));
+    builder.filter_entry(|entry| !is_always_excluded(entry));
     builder.build()
 }
 
-fn is_useless(entry: &DirEntry) -> bool {
+fn is_always_excluded(entry: &DirEntry) -> bool {
     let is_directory = entry.file_type().is_some_and(|kind| kind.is_dir());
-    let is_named = entry.file_name().to_str().is_some_and(|name| NEVER.contains(&name));
-    // Of a worktree, `.git` is a file.
-    entry.depth() > 0 && (is_named || is_directory && entry.path().join(ENVIRONMENT).is_file())
+    let is_named = entry.file_name().to_str().is_some_and(|name| ALWAYS_EXCLUDED.contains(&name));
+    // In a git worktree, `.git` is a file.
+    entry.depth() > 0 && (is_named || is_directory && entry.path().join(VENV_MARKER).is_file())
 }
 
-/// What is there and was not found, apart from what nobody misses. What stands in the folder itself comes first.
-fn left_out(root: &Path, found: &Walked) -> Vec<String> {
-    let files = found.files.iter().map(|file| &*file.path);
-    let sent: HashSet<&Path> = found.entries.iter().map(|one| &*one.path).chain(files).collect();
-    let is_directory = |entry: &&Entry| entry.what == What::Directory;
-    let directories = found.entries.iter().filter(is_directory).map(|entry| &*entry.path);
-    let mut all: Vec<PathBuf> = Vec::new();
+/// Lists the excluded paths other than [`ALWAYS_EXCLUDED`], shallowest first.
+fn left_out(root: &Path, walked: &Walked) -> Vec<String> {
+    let files = walked.files.iter().map(|file| &*file.path);
+    let sent: HashSet<&Path> =
+        walked.entries.iter().map(|entry| &*entry.path).chain(files).collect();
+    let is_directory = |entry: &&Entry| entry.kind == EntryKind::Directory;
+    let directories = walked.entries.iter().filter(is_directory).map(|entry| &*entry.path);
+    let mut paths: Vec<PathBuf> = Vec::new();
     for directory in [Path::new("")].into_iter().chain(directories) {
         let entries = fs::read_dir(root.join(directory)).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name());
-        let names = names.filter(|name| !NEVER.iter().any(|never| never == name));
-        all.extend(names.map(|name| directory.join(name)).filter(|path| !sent.contains(&**path)));
+        let names = names.filter(|name| !ALWAYS_EXCLUDED.iter().any(|excluded| excluded == name));
+        paths.extend(names.map(|name| directory.join(name)).filter(|path| !sent.contains(&**path)));
     }
-    all.sort_by_key(|path| (path.components().count(), path.clone()));
-    all.iter().map(|path| path.display().to_string()).collect()
+    paths.sort_by_key(|path| (path.components().count(), path.clone()));
+    paths.iter().map(|path| path.display().to_string()).collect()
 }
 
-/// What cannot be read, and why.
+/// Formats a walk error as a path and a reason.
 fn unreadable(error: &ignore::Error) -> String {
     match error {
         ignore::Error::WithPath { path, err } => {
-            let why = err.io_error().map_or_else(|| err.to_string(), ToString::to_string);
-            format!("{} ({why})", path.display())
+            let reason = err.io_error().map_or_else(|| err.to_string(), ToString::to_string);
+            format!("{} ({reason})", path.display())
         }
         ignore::Error::WithDepth { err, .. } => unreadable(err),
         other => other.to_string(),
@@ -298,39 +303,39 @@ fn too_large(root: &Path, bytes: u64, limit: u64, sizes: BTreeMap<PathBuf, u64>)
     )
 }
 
-/// What files have, in their order.
-fn hash(root: &Path, files: &[File], known: &Known) -> Result<Vec<Content>, Error> {
+/// Hashes files in parallel, and returns their contents in the same order.
+fn hash(root: &Path, files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
     let next = AtomicUsize::new(0);
     let work = || {
-        let mut done = Vec::new();
+        let mut hashed = Vec::new();
         while let index = next.fetch_add(1, Ordering::Relaxed)
-            && let Some(File { path, found }) = files.get(index)
+            && let Some(File { path, metadata }) = files.get(index)
         {
-            let content = match known.content(path, found) {
+            let content = match cache.content(path, metadata) {
                 Some(content) => Ok(content),
                 None => Content::of_file(&root.join(path)),
             };
-            done.push((index, content));
+            hashed.push((index, content));
         }
-        done
+        hashed
     };
-    let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS);
-    let mut all: Vec<_> = thread::scope(|scope| {
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_HASH_THREADS);
+    let mut results: Vec<_> = thread::scope(|scope| {
         let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-        let mut all = work();
-        // A thread that has panicked leaves a gap, which is found below.
-        others.into_iter().for_each(|other| all.extend(other.join().unwrap_or_default()));
-        all
+        let mut results = work();
+        // A thread that has panicked leaves a gap, which the assertion below detects.
+        others.into_iter().for_each(|other| results.extend(other.join().unwrap_or_default()));
+        results
     });
-    all.sort_by_key(|(index, _)| *index);
+    results.sort_by_key(|(index, _)| *index);
     let name = |index: usize| files[index].path.display().to_string();
-    let failed = all.iter().filter_map(|(index, one)| {
-        one.as_ref().err().map(|error| format!("{} ({error})", name(*index)))
+    let failed = results.iter().filter_map(|(index, content)| {
+        content.as_ref().err().map(|error| format!("{} ({error})", name(*index)))
     });
     let failed: Vec<String> = failed.collect();
     if !failed.is_empty() {
         return Err(Error::Unreadable(failed));
     }
-    assert_eq!(all.len(), files.len(), "every file was hashed");
-    Ok(all.into_iter().filter_map(|(_, content)| content.ok()).collect())
+    assert_eq!(results.len(), files.len(), "every file was hashed");
+    Ok(results.into_iter().filter_map(|(_, content)| content.ok()).collect())
 }

@@ -1,4 +1,4 @@
-//! Passing on what this machine has.
+//! Serves the parts in this machine's store to other machines.
 
 use std::time::Duration;
 
@@ -13,40 +13,42 @@ use tonic::Status;
 use crate::arrivals::Arrivals;
 use crate::content::Part;
 use crate::error::Error;
-use crate::parts::Sender;
+use crate::parts::PartSender;
 use crate::store::Store;
 
-/// How long another machine of the gang may be ahead of this one.
-const AHEAD: Duration = Duration::from_secs(2);
-/// After this time without a new part, the rest may come from elsewhere.
-const SILENCE: Duration = Duration::from_secs(10);
+/// How long a request waits for this machine to start fetching the folder, since another node of
+/// the gang may be ahead.
+const FETCH_START_TIMEOUT: Duration = Duration::from_secs(2);
+/// If no part arrives for this long, the response ends and the requester tries another source.
+const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store as a source of blobs for other machines.
 #[derive(Debug, Clone)]
-pub struct Parts {
+pub struct FolderSource {
     store: Store,
     arrivals: Arrivals,
 }
 
-/// What somebody is being sent.
-struct Sending {
-    parts: Parts,
+/// The state of one response.
+struct Transfer {
+    source: FolderSource,
     folder: Digest,
     wanted: std::vec::IntoIter<Digest>,
-    begun: Instant,
-    current: Option<Sender>,
+    started_at: Instant,
+    current: Option<PartSender>,
 }
 
-impl Parts {
-    /// Serves what is in a store, and what arrives there.
+impl FolderSource {
+    /// Serves the parts that are in `store` or are being fetched into it.
     #[must_use]
     pub fn new(store: Store, arrivals: Arrivals) -> Self {
         Self { store, arrivals }
     }
 }
 
-impl Sending {
-    /// The next message. None: that was all that is here, or that will be soon.
+impl Transfer {
+    /// Returns the next chunk, or `None` when no further requested part is available or
+    /// expected soon.
     async fn next(mut self) -> Result<Option<(BlobChunk, Self)>, Status> {
         loop {
             let mut sender = match self.current.take() {
@@ -56,11 +58,11 @@ impl Sending {
                     if !self.wait(part).await {
                         return Ok(None);
                     }
-                    let place = self.parts.store.place(part);
+                    let path = self.source.store.part_path(part);
                     let size =
-                        place.metadata().map_err(|error| Status::unavailable(error.to_string()));
+                        path.metadata().map_err(|error| Status::unavailable(error.to_string()));
                     let part = Part { digest: part, offset: 0, size: size?.len() };
-                    Sender::new(&place, part).map_err(unavailable)?
+                    PartSender::new(&path, part).map_err(unavailable)?
                 }
             };
             let read = spawn_blocking(move || sender.next().map(|message| (message, sender))).await;
@@ -73,18 +75,20 @@ impl Sending {
         }
     }
 
-    /// Waits for a part that is on its way. Answers whether it is there.
+    /// Waits for a part that is being fetched, and returns whether it is available.
     async fn wait(&self, part: Digest) -> bool {
-        let place = self.parts.store.place(part);
-        let mut arrivals = self.parts.arrivals.watch();
+        let path = self.source.store.part_path(part);
+        let mut arrivals = self.source.arrivals.watch();
         loop {
-            let is_coming = arrivals.borrow_and_update().contains_key(&self.folder);
-            if place.exists() {
+            let is_fetching = arrivals.borrow_and_update().contains_key(&self.folder);
+            if path.exists() {
                 return true;
             }
-            let changed = match is_coming {
-                true => timeout(SILENCE, arrivals.changed()).await,
-                false => timeout_at(self.begun + AHEAD, arrivals.changed()).await,
+            let changed = match is_fetching {
+                true => timeout(FETCH_STALL_TIMEOUT, arrivals.changed()).await,
+                false => {
+                    timeout_at(self.started_at + FETCH_START_TIMEOUT, arrivals.changed()).await
+                }
             };
             if !matches!(changed, Ok(Ok(()))) {
                 return false;
@@ -98,7 +102,7 @@ fn unavailable(error: Error) -> Status {
 }
 
 #[tonic::async_trait]
-impl Source for Parts {
+impl Source for FolderSource {
     async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
         let BlobRequest {
             collection: Collection::Folder(folder),
@@ -108,8 +112,8 @@ impl Source for Parts {
         else {
             return Err(Status::invalid_argument("request whole parts of a folder, by digest"));
         };
-        let (parts, wanted, begun) = (self.clone(), wanted.into_iter(), Instant::now());
-        let sending = Sending { parts, folder, wanted, begun, current: None };
-        Ok(Box::pin(stream::try_unfold(sending, Sending::next)))
+        let (source, wanted, started_at) = (self.clone(), wanted.into_iter(), Instant::now());
+        let transfer = Transfer { source, folder, wanted, started_at, current: None };
+        Ok(Box::pin(stream::try_unfold(transfer, Transfer::next)))
     }
 }

@@ -1,11 +1,11 @@
-//! The parts that a machine has, in one folder of its disk.
+//! A machine's on-disk store of parts.
 //!
 //! ```text
 //! ROOT/parts/01/23…   the bytes of a part
-//! ROOT/folders/0123…  an empty file for each folder that was whole; its time is that of the last use
-//! ROOT/new/           what is being written
-//! ROOT/ready/0123…/   a copy for the next job
-//! ROOT/lock           held alone by whoever deletes
+//! ROOT/folders/0123…  an empty marker for each complete folder; its mtime is the time of last use
+//! ROOT/new/           temporary files
+//! ROOT/ready/0123…/   a spare unpacked copy for the next job
+//! ROOT/lock           locked exclusively during eviction
 //! ```
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -20,26 +20,26 @@ use muster_blobs::Digest;
 use crate::error::Error;
 use crate::list::List;
 
-/// Tells the files apart that one process writes.
-static WRITTEN: AtomicU64 = AtomicU64::new(0);
+/// Makes the names of this process's temporary files unique.
+static NEXT_TEMP_ID: AtomicU64 = AtomicU64::new(0);
 
-/// A folder of parts, which several processes may use at once.
+/// A directory of parts, which several processes may use at once.
 #[derive(Debug, Clone)]
 pub struct Store {
     root: PathBuf,
 }
 
-/// As long as it is held, nothing is deleted.
+/// Prevents eviction from the store while it is held.
 #[derive(Debug)]
 pub struct Lease(#[allow(dead_code, reason = "it is the lock")] File);
 
 impl Store {
-    /// Opens a store; the folder is made if it is not there.
+    /// Opens a store, creating its directories if needed.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// If they cannot be created.
     pub fn open(root: &Path) -> Result<Self, Error> {
-        // The programs of users, and perhaps what they should not have written into them.
+        // The store holds users' code, which may contain secrets.
         let mut private = DirBuilder::new();
         private.mode(0o700).recursive(true);
         for folder in ["parts", "folders", "new", "ready"] {
@@ -49,20 +49,20 @@ impl Store {
         Ok(Self { root: root.to_owned() })
     }
 
-    /// Where it lies.
+    /// Returns the store's directory.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Where a part is, whether or not it is there.
+    /// Returns the path of a part, whether or not it exists.
     #[must_use]
-    pub fn place(&self, part: Digest) -> PathBuf {
+    pub fn part_path(&self, part: Digest) -> PathBuf {
         let digits = part.digits();
         self.root.join("parts").join(&digits[..2]).join(&digits[2..])
     }
 
-    pub(crate) fn mark(&self, folder: Digest) -> PathBuf {
+    pub(crate) fn marker_path(&self, folder: Digest) -> PathBuf {
         self.root.join("folders").join(folder.digits())
     }
 
@@ -82,73 +82,76 @@ impl Store {
         Ok(Lease(file))
     }
 
-    /// The list of a folder, if it is here.
+    /// Returns the list of a folder, or `None` if it is missing or does not match its digest.
     ///
     /// # Errors
-    /// When it is damaged, which another one replaces.
+    /// If the list matches its digest but is invalid.
     pub fn list(&self, folder: Digest) -> Result<Option<List>, Error> {
-        let Ok(bytes) = fs::read(self.place(folder)) else { return Ok(None) };
+        let Ok(bytes) = fs::read(self.part_path(folder)) else { return Ok(None) };
         if Digest::of(&bytes) != folder {
             return Ok(None);
         }
         List::decode(&bytes).map(Some)
     }
 
-    /// The parts that a folder lacks here. Without its list nothing else is known to be missing.
+    /// Returns the missing parts of a folder, and marks the folder as used if there are none. If
+    /// the list is missing, only the list is returned.
     ///
     /// # Errors
-    /// When its list cannot be that of a folder.
+    /// If the list is invalid, or the marker cannot be written.
     pub fn missing(&self, folder: Digest) -> Result<Vec<Digest>, Error> {
         let Some(list) = self.list(folder)? else { return Ok(vec![folder]) };
-        // After a power cut a file may be there without its bytes.
-        let has = |part, size| fs::metadata(self.place(part)).is_ok_and(|file| file.len() == size);
+        // Compare sizes, because a file may exist without its contents after a power failure.
+        let has =
+            |part, size| fs::metadata(self.part_path(part)).is_ok_and(|file| file.len() == size);
         let missing: Vec<Digest> =
             list.parts().filter(|(part, size)| !has(*part, *size)).map(|(part, _)| part).collect();
         if missing.is_empty() {
-            let mark = self.mark(folder);
-            let marked = File::create(&mark).and_then(|file| file.set_modified(SystemTime::now()));
-            marked.map_err(Error::io(&mark))?;
+            let marker_path = self.marker_path(folder);
+            let marked =
+                File::create(&marker_path).and_then(|file| file.set_modified(SystemTime::now()));
+            marked.map_err(Error::io(&marker_path))?;
         }
         Ok(missing)
     }
 
-    /// A path for what is being written.
-    pub(crate) fn new_path(&self) -> PathBuf {
-        let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
+    /// Returns a unique temporary path.
+    pub(crate) fn temp_path(&self) -> PathBuf {
+        let number = NEXT_TEMP_ID.fetch_add(1, Ordering::Relaxed);
         self.root.join("new").join(format!("{}-{number}", std::process::id()))
     }
 
-    /// A file for a part that is on its way.
-    pub(crate) fn new_file(&self) -> Result<(PathBuf, File), Error> {
-        let path = self.new_path();
+    /// Creates a temporary file for an incoming part.
+    pub(crate) fn create_temp_file(&self) -> Result<(PathBuf, File), Error> {
+        let path = self.temp_path();
         let file = File::create(&path).map_err(Error::io(&path))?;
         Ok((path, file))
     }
 
-    /// Puts a part that has come whole in its place.
+    /// Moves a complete part from its temporary file into the store.
     pub(crate) fn put(&self, new: &Path, part: Digest) -> Result<(), Error> {
-        let place = self.place(part);
-        let moved = match fs::rename(new, &place) {
+        let part_path = self.part_path(part);
+        let moved = match fs::rename(new, &part_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let folder = place.parent().unwrap_or(&self.root);
-                fs::create_dir_all(folder).and_then(|()| fs::rename(new, &place))
+                let folder = part_path.parent().unwrap_or(&self.root);
+                fs::create_dir_all(folder).and_then(|()| fs::rename(new, &part_path))
             }
             moved => moved,
         };
-        moved.map_err(Error::io(&place))
+        moved.map_err(Error::io(&part_path))
     }
 }
 
 /// All files below a directory, with their sizes.
 pub(crate) fn files_below(directory: &Path) -> Vec<(PathBuf, u64)> {
-    let mut all = Vec::new();
+    let mut files = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.metadata() {
-            Ok(found) if found.is_dir() => all.extend(files_below(&entry.path())),
-            Ok(found) => all.push((entry.path(), found.len())),
-            // Somebody has just deleted it.
+            Ok(metadata) if metadata.is_dir() => files.extend(files_below(&entry.path())),
+            Ok(metadata) => files.push((entry.path(), metadata.len())),
+            // Another process has just deleted the entry.
             Err(_) => {}
         }
     }
-    all
+    files
 }
