@@ -1,5 +1,5 @@
-//! Changes of one client travel on one stream, as many at once as there are callers: what a call of its own costs, a
-//! client that changes much would pay each time.
+//! Multiplexes all of a client's mutations on one stream, which saves the per-call overhead for
+//! clients that make many changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,79 +19,81 @@ use tonic::{Code, Status};
 
 use crate::leader_channel::Connection;
 
-/// What the number of a change takes at most.
-const NUMBER_BYTES: usize = 11;
+/// The maximum encoded size of a change's sequence number.
+const MAX_SEQUENCE_NUMBER_BYTES: usize = 11;
 
-/// The stream to the member that is asked now, if there was any change.
+/// The change stream to the current member, opened on first use.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Changes(Arc<Mutex<Streams>>);
 
 #[derive(Debug, Default)]
 struct Streams {
     current: Option<Stream>,
-    /// Who reads the answers, also those of members that were asked before. They end with the last client.
+    /// The tasks that read replies, including those of earlier streams. They end with the last
+    /// clone of the client.
     readers: JoinSet<()>,
 }
 
-/// A stream, and where it leads.
+/// A change stream and the address of its member.
 #[derive(Debug, Clone)]
 struct Stream {
     address: String,
     outbound: mpsc::UnboundedSender<api::ChangeRequest>,
-    waiting: Waiting,
+    waiting: PendingReplies,
 }
 
-/// Who waits for answers on a stream.
+/// The callers that are waiting for a reply on one stream.
 #[derive(Debug, Clone, Default)]
-struct Waiting(Arc<Mutex<Callers>>);
+struct PendingReplies(Arc<Mutex<Callers>>);
 
 #[derive(Debug, Default)]
 struct Callers {
     number: u64,
     waiting: HashMap<u64, oneshot::Sender<Result<Outcome, Status>>>,
-    /// Why no answer comes any more.
+    /// The status with which the stream ended, once it has.
     ended: Option<Status>,
 }
 
 // === impl Changes ===
 
 impl Changes {
-    /// Asks the member at `address` for one change.
-    pub(crate) async fn ask(
+    /// Sends one change to the member at `address`, and waits for its outcome.
+    pub(crate) async fn submit(
         &self,
         address: &str,
         service: MusterClient<Connection>,
         change: Change,
     ) -> Result<Outcome, Status> {
         let request = api::ChangeRequest { number: 0, change: Some(change) };
-        let (length, most) =
-            (request.encoded_len(), muster_proto::MAX_MESSAGE_BYTES - NUMBER_BYTES);
-        if length > most {
-            // It would end the stream for everybody.
+        let (length, max_length) =
+            (request.encoded_len(), muster_proto::MAX_MESSAGE_BYTES - MAX_SEQUENCE_NUMBER_BYTES);
+        if length > max_length {
+            // An oversized message would end the stream for all callers.
             return Err(Status::out_of_range(format!(
-                "a change of {length} bytes is too large; {most} is the most"
+                "a change of {length} bytes is too large; the limit is {max_length}"
             )));
         }
         let answer = self.stream(address, service).send(request)?;
-        answer.await.map_err(|_| gone())?
+        answer.await.map_err(|_| stream_ended())?
     }
 
     fn stream(&self, address: &str, service: MusterClient<Connection>) -> Stream {
         let mut streams = self.0.lock();
-        let goes_on =
+        let is_usable =
             |stream: &&Stream| stream.address == address && stream.waiting.0.lock().ended.is_none();
-        if let Some(stream) = streams.current.as_ref().filter(goes_on) {
+        if let Some(stream) = streams.current.as_ref().filter(is_usable) {
             return stream.clone();
         }
         let (outbound, requests) = mpsc::unbounded_channel();
-        let stream = Stream { address: address.to_owned(), outbound, waiting: Waiting::default() };
+        let stream =
+            Stream { address: address.to_owned(), outbound, waiting: PendingReplies::default() };
         while streams.readers.try_join_next().is_some() {}
-        streams.readers.spawn(answer(service, requests, stream.waiting.clone()));
+        streams.readers.spawn(read_replies(service, requests, stream.waiting.clone()));
         streams.current.insert(stream).clone()
     }
 }
 
-fn gone() -> Status {
+fn stream_ended() -> Status {
     Status::unavailable("the stream of changes has ended")
 }
 
@@ -110,16 +112,16 @@ impl Stream {
         callers.number += 1;
         request.number = callers.number;
         callers.waiting.insert(request.number, caller);
-        // When nobody takes it, everybody who waits is told why.
+        // If the stream has ended, its reader fails all waiting callers.
         let _ = self.outbound.send(request);
         Ok(answer)
     }
 }
 
-// === impl Waiting ===
+// === impl PendingReplies ===
 
-impl Waiting {
-    /// No answer comes any more.
+impl PendingReplies {
+    /// Fails all current and future callers with `status`.
     fn end(&self, status: Status) {
         let mut callers = self.0.lock();
         for (_, caller) in callers.waiting.drain() {
@@ -129,22 +131,22 @@ impl Waiting {
     }
 }
 
-/// Ends the waiting also when the one who reads the answers is dropped, with the runtime that it was on.
-struct Reader(Waiting);
+/// Fails the waiting callers if the reader task is dropped, as happens when its runtime shuts down.
+struct ReaderGuard(PendingReplies);
 
-impl Drop for Reader {
+impl Drop for ReaderGuard {
     fn drop(&mut self) {
-        self.0.end(gone());
+        self.0.end(stream_ended());
     }
 }
 
-/// Hands answers on until the stream ends; then nobody waits any longer.
-async fn answer(
+/// Dispatches replies to their callers until the stream ends, then fails the remaining callers.
+async fn read_replies(
     mut service: MusterClient<Connection>,
     requests: mpsc::UnboundedReceiver<api::ChangeRequest>,
-    waiting: Waiting,
+    waiting: PendingReplies,
 ) {
-    let Reader(waiting) = &Reader(waiting);
+    let ReaderGuard(waiting) = &ReaderGuard(waiting);
     let mut replies = match service.change(UnboundedReceiverStream::new(requests)).await {
         Ok(replies) => replies.into_inner(),
         Err(status) => return waiting.end(status),
@@ -152,13 +154,13 @@ async fn answer(
     loop {
         let reply = match replies.message().await {
             Ok(Some(reply)) => reply,
-            Ok(None) => return waiting.end(gone()),
+            Ok(None) => return waiting.end(stream_ended()),
             Err(status) if is_broken(&status) => return waiting.end(status),
-            // It says nothing about any one of them.
+            // An error of the stream says nothing about the outcome of any single change.
             Err(status) => return waiting.end(Status::unavailable(status.message())),
         };
         let outcome = match reply.outcome {
-            Some(Outcome::Refused(refusal)) => Err(status(refusal)),
+            Some(Outcome::Refused(refusal)) => Err(refusal_status(refusal)),
             Some(outcome) => Ok(outcome),
             None => Err(Status::internal("an answer without an outcome")),
         };
@@ -169,8 +171,8 @@ async fn answer(
     }
 }
 
-/// The status that a call of its own would have ended with.
-fn status(refusal: api::Refusal) -> Status {
+/// Converts a refusal to the status that the equivalent unary call would return.
+fn refusal_status(refusal: api::Refusal) -> Status {
     let kind = Code::from(i32::try_from(refusal.kind).unwrap_or_default());
     let mut status = Status::new(kind, refusal.message);
     for (key, value) in [("muster-code", refusal.code), ("muster-leader", refusal.leader)] {

@@ -1,4 +1,4 @@
-//! The client.
+//! The client and its calls.
 
 use std::time::Duration;
 
@@ -17,83 +17,86 @@ use uuid::Uuid;
 
 use crate::changes::Changes;
 use crate::error::Error;
-use crate::leader_channel::{Connection, LeaderChannel, Next};
-use crate::retry::{Notice, RetryPolicy, Tries};
+use crate::leader_channel::{Connection, LeaderChannel, NextTarget};
+use crate::retry::{RetryCallback, RetryPolicy, RetryState};
 use crate::stream::{
     BackupStream, ExecStream, FilesStream, LogStream, PipelineRunStream, ServerStream, WatchStream,
 };
 
-/// How long one call may take.
-const CALL_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for one attempt of a call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A client of a coordinator, whichever of its members leads; cheap to clone.
+/// A coordinator client that follows the current leader. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Client {
     channel: LeaderChannel,
     changes: Changes,
     retry: RetryPolicy,
-    notice: Option<Notice>,
+    on_retry: Option<RetryCallback>,
 }
 
-/// Asks with retries, each time a connection to the member that comes next.
-macro_rules! retried {
-    ($client:expr, |$address:ident, $service:ident: $of:ident| $ask:expr) => {{
-        let mut tries = Tries::new($client.retry, $client.notice, $client.channel.member_count());
+/// Runs a call with retries. Each attempt gets a connection to the member that should be
+/// tried next.
+macro_rules! with_retries {
+    ($client:expr, |$address:ident, $service:ident: $connect:ident| $attempt:expr) => {{
+        let mut retries =
+            RetryState::new($client.retry, $client.on_retry, $client.channel.member_count());
         loop {
-            let ($address, $service) = $client.$of();
-            let error = match $ask.await {
+            let ($address, $service) = $client.$connect();
+            let error = match $attempt.await {
                 Ok(reply) => {
-                    $client.channel.answered(&$address);
+                    $client.channel.record_success(&$address);
                     break Ok(reply);
                 }
-                Err(status) => Error::of(&status, &$address),
+                Err(status) => Error::from_status(&status, &$address),
             };
-            let next = $client.channel.failed(&$address, &error);
-            match tries.after(&error, next) {
+            let next = $client.channel.record_failure(&$address, &error);
+            match retries.next_delay(&error, next) {
                 Some(pause) => tokio::time::sleep(pause).await,
-                None => break Err(tries.verdict(error)),
+                None => break Err(retries.final_error(error)),
             }
         }
     }};
 }
 
-/// A call of its own.
+/// Makes a unary call with retries.
 macro_rules! call {
     ($client:expr, $service:ident, $method:ident, $request:expr) => {{
         let request = $request;
-        retried!($client, |address, service: $service| async {
+        with_retries!($client, |address, service: $service| async {
             let (mut service, mut message) = (service, Request::new(request.clone()));
-            message.set_timeout(CALL_WITHIN);
+            message.set_timeout(CALL_TIMEOUT);
             service.$method(message).await.map(Response::into_inner)
         })
     }};
 }
 
-/// A call that goes on to the next member until one knows the leader, or all were asked.
+/// Repeats a unary call on each member in turn, until a reply comes from one that knows the leader
+/// or all have been tried.
 macro_rules! call_until {
-    ($client:expr, $service:ident, $method:ident, $request:expr, |$reply:ident| $knows:expr) => {{
+    ($client:expr, $service:ident, $method:ident, $request:expr, |$reply:ident| $knows_leader:expr) => {{
         let mut $reply = call!($client, $service, $method, $request)?;
         for _ in 1..$client.channel.member_count() {
-            if $knows {
+            if $knows_leader {
                 break;
             }
-            $client.channel.move_on();
+            $client.channel.advance();
             $reply = call!($client, $service, $method, $request)?;
         }
         Ok($reply)
     }};
 }
 
-/// A change, on the stream that all of a client's changes share.
+/// Sends a mutation with retries, on the stream that all changes of a client share.
 macro_rules! change {
     ($client:expr, $change:ident, $outcome:ident, $request:expr) => {{
         let request = $request;
-        retried!($client, |address, service: muster| async {
+        with_retries!($client, |address, service: muster| async {
             let change = Change::$change(request.clone());
-            let asked = $client.changes.ask(&address, service, change);
-            match tokio::time::timeout(CALL_WITHIN, asked).await {
+            let outcome = $client.changes.submit(&address, service, change);
+            match tokio::time::timeout(CALL_TIMEOUT, outcome).await {
                 Ok(Ok(Outcome::$outcome(reply))) => Ok(reply),
-                Ok(Ok(_)) => Err(Status::internal("a change was answered as another one")),
+                Ok(Ok(_)) => Err(Status::internal("the reply does not match the kind of change")),
                 Ok(Err(status)) => Err(status),
                 Err(_) => Err(Status::deadline_exceeded("no answer within a minute")),
             }
@@ -104,20 +107,21 @@ macro_rules! change {
 // === impl Client ===
 
 impl Client {
-    /// What it shows to the coordinator.
+    /// Returns the credentials that the client presents.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.channel.credentials.clone()
     }
 
-    /// A client that connects when it is first used. Several members' addresses are separated by commas.
+    /// Creates a client that connects on first use. `addresses` is a comma-separated list
+    /// of members.
     ///
     /// # Errors
-    /// When an address cannot be used, or not with these credentials.
+    /// If an address is invalid or its scheme does not match the credentials.
     pub fn new(addresses: &str, credentials: Credentials) -> Result<Self, Error> {
         let channel = LeaderChannel::new(addresses, credentials)?;
         let (changes, retry) = (Changes::default(), RetryPolicy::default());
-        Ok(Self { channel, changes, retry, notice: None })
+        Ok(Self { channel, changes, retry, on_retry: None })
     }
 
     fn muster(&self) -> (String, MusterClient<Connection>) {
@@ -135,47 +139,48 @@ impl Client {
         (address, FoldersClient::new(connection).max_decoding_message_size(limit))
     }
 
-    fn of_members(&self) -> (String, MembersClient<Connection>) {
+    fn members_service(&self) -> (String, MembersClient<Connection>) {
         let (address, connection) = self.channel.current();
         (address, MembersClient::new(connection))
     }
 
-    fn of_trust(&self) -> (String, TrustClient<Connection>) {
+    fn trust_service(&self) -> (String, TrustClient<Connection>) {
         let (address, connection) = self.channel.current();
         (address, TrustClient::new(connection))
     }
 
-    /// The same client with other patience.
+    /// Sets the retry policy.
     #[must_use]
     pub fn with_retry(mut self, retry: RetryPolicy) -> Self {
         self.retry = retry;
         self
     }
 
-    /// The same client, which tells when a call has failed for a second and is tried again.
+    /// Sets a callback that is invoked once when a call has been retried for a second.
     #[must_use]
-    pub fn with_notice(mut self, notice: Notice) -> Self {
-        self.notice = Some(notice);
+    pub fn with_retry_callback(mut self, on_retry: RetryCallback) -> Self {
+        self.on_retry = Some(on_retry);
         self
     }
 
-    /// The same client, which tells when another member than the first of several has answered.
+    /// Sets a callback that receives a member's address whenever the responding member changes. It
+    /// is never invoked if only one address was given.
     #[must_use]
-    pub fn with_memory(mut self, remember: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        self.channel.remember(remember);
+    pub fn with_member_callback(mut self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.channel.set_member_callback(callback);
         self
     }
 
-    /// Where the coordinator is.
+    /// Returns the address of the member that the next call goes to.
     #[must_use]
     pub fn address(&self) -> String {
         self.channel.address()
     }
 
-    /// Creates or changes jobs. A request without an id gets one.
+    /// Creates or updates objects. A request id is generated if the request has none.
     ///
     /// # Errors
-    /// When the call fails; documents that are refused are in the reply.
+    /// If the call fails. Refused documents are reported in the reply instead.
     pub async fn apply(&self, mut request: api::ApplyRequest) -> Result<api::ApplyReply, Error> {
         if request.request_id.is_empty() {
             request.request_id = new_request_id();
@@ -183,31 +188,31 @@ impl Client {
         change!(self, Apply, Applied, request)
     }
 
-    /// One object.
+    /// Gets one object.
     ///
     /// # Errors
-    /// When the call fails or there is no such object.
+    /// If the call fails or the object does not exist.
     pub async fn get(&self, request: api::GetRequest) -> Result<api::Object, Error> {
         call!(self, muster, get, request)
     }
 
-    /// Objects.
+    /// Lists objects.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn list(&self, request: api::ListRequest) -> Result<api::ListReply, Error> {
-        let listed = retried!(self, |address, service: muster| async {
+        let listed = with_retries!(self, |address, service: muster| async {
             let mut service = service;
-            let mut pieces = service.list_all(request.clone()).await?.into_inner();
-            let mut all = api::ListReply::default();
-            while let Some(piece) = pieces.message().await? {
-                all.items.extend(piece.items);
-                all.resource_version = piece.resource_version;
+            let mut chunks = service.list_all(request.clone()).await?.into_inner();
+            let mut reply = api::ListReply::default();
+            while let Some(chunk) = chunks.message().await? {
+                reply.items.extend(chunk.items);
+                reply.resource_version = chunk.resource_version;
             }
-            Ok(all)
+            Ok(reply)
         });
         match listed {
-            // A coordinator of version 0.1.
+            // Coordinators of version 0.1 lack the streaming call.
             Err(error) if error.is_unimplemented() => call!(self, muster, list, request),
             listed => listed,
         }
@@ -216,7 +221,7 @@ impl Client {
     /// Deletes a job.
     ///
     /// # Errors
-    /// When the call fails or there is no such job.
+    /// If the call fails or there is no such job.
     pub async fn delete(&self, mut request: api::DeleteRequest) -> Result<api::DeleteReply, Error> {
         if request.request_id.is_empty() {
             request.request_id = new_request_id();
@@ -224,38 +229,38 @@ impl Client {
         change!(self, Delete, Deleted, request)
     }
 
-    /// Why a job waits.
+    /// Explains why a job is waiting.
     ///
     /// # Errors
-    /// When the call fails or there is no such job.
+    /// If the call fails or the job does not exist.
     pub async fn explain(&self, request: api::ExplainRequest) -> Result<api::ExplainReply, Error> {
         call!(self, muster, explain, request)
     }
 
-    /// Forgets a node.
+    /// Removes a node from the cluster.
     ///
     /// # Errors
-    /// When the call fails, or the node is in use or not known.
+    /// If the call fails, or the node is in use or unknown.
     pub async fn remove_node(&self, name: &str) -> Result<(), Error> {
         let request =
             api::RemoveNodeRequest { name: name.to_owned(), request_id: new_request_id() };
         call!(self, muster, remove_node, request).map(|_| ())
     }
 
-    /// Keeps new gangs off a node, or lets them on it again.
+    /// Cordons or uncordons a node. A cordoned node gets no new gangs.
     ///
     /// # Errors
-    /// When the call fails or there is no such node.
+    /// If the call fails or the node does not exist.
     pub async fn cordon_node(&self, name: &str, cordon: bool) -> Result<api::NodeReply, Error> {
         let (name, request_id) = (name.to_owned(), new_request_id());
         let request = api::CordonNodeRequest { name, cordon, request_id };
         change!(self, CordonNode, Node, request)
     }
 
-    /// Changes labels of a node. A request without an id gets one.
+    /// Changes a node's labels. A request id is generated if the request has none.
     ///
     /// # Errors
-    /// When the call fails, there is no such node, or a label has another value already.
+    /// If the call fails, the node does not exist, or a label already has a different value.
     pub async fn label_node(
         &self,
         mut request: api::LabelNodeRequest,
@@ -266,10 +271,11 @@ impl Client {
         change!(self, LabelNode, Node, request)
     }
 
-    /// Changes taints of a node. A request without an id gets one.
+    /// Changes a node's taints. A request id is generated if the request has none.
     ///
     /// # Errors
-    /// When the call fails, there is no such node or taint, or a taint has another value already.
+    /// If the call fails, the node or taint does not exist, or a taint already has a
+    /// different value.
     pub async fn taint_node(
         &self,
         mut request: api::TaintNodeRequest,
@@ -280,42 +286,43 @@ impl Client {
         change!(self, TaintNode, Node, request)
     }
 
-    /// The gangs that have live ranks on a node.
+    /// Lists the gangs that have live ranks on a node.
     ///
     /// # Errors
-    /// When the call fails or there is no such node.
+    /// If the call fails or the node does not exist.
     pub async fn gangs_on(&self, node: &str) -> Result<api::ListGangsReply, Error> {
         call!(self, muster, list_gangs, api::ListGangsRequest { node: node.to_owned() })
     }
 
-    /// Makes a gang leave a cordoned node. Its ranks are being stopped when this returns.
+    /// Evicts a gang from a cordoned node. Its ranks may still be stopping when this returns.
     ///
     /// # Errors
-    /// When the call fails, the node is not cordoned, or the job is never to be restarted.
+    /// If the call fails, the node is not cordoned, or the job's restart policy is `Never`.
     pub async fn evict_gang(&self, request: api::EvictGangRequest) -> Result<(), Error> {
         call!(self, muster, evict_gang, request).map(|_| ())
     }
 
-    /// How the coordinator is, as a member that knows the leader sees it, if there is one.
+    /// Returns the coordinator's status, preferably from a member that knows the leader.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn status(&self) -> Result<api::StatusReply, Error> {
         call_until!(self, muster, status, api::StatusRequest {}, |reply| reply.leader != 0)
     }
 
-    /// What nodes and replicas use at this moment; of all namespaces if none is named.
+    /// Returns the current resource usage of nodes and replicas. An empty namespace means
+    /// all namespaces.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn usage(&self, namespace: &str) -> Result<api::GetUsageReply, Error> {
         call!(self, muster, get_usage, api::GetUsageRequest { namespace: namespace.to_owned() })
     }
 
-    /// A job's checkpoints, generations and goodput.
+    /// Returns a job's checkpoints, generations and goodput.
     ///
     /// # Errors
-    /// When it is refused, or the call fails.
+    /// If the call fails or is refused.
     pub async fn training(&self, job: api::TrainingRequest) -> Result<api::TrainingReply, Error> {
         call!(self, muster, get_training, job)
     }
@@ -323,7 +330,7 @@ impl Client {
     /// Asks a job for a checkpoint.
     ///
     /// # Errors
-    /// When it is refused, or the call fails.
+    /// If it is refused, or the call fails.
     pub async fn request_checkpoint(
         &self,
         job: api::TrainingRequest,
@@ -334,7 +341,7 @@ impl Client {
     /// Removes checkpoints from a job's record.
     ///
     /// # Errors
-    /// When it is refused, or the call fails.
+    /// If it is refused, or the call fails.
     pub async fn remove_checkpoints(
         &self,
         job: api::TrainingRequest,
@@ -344,18 +351,18 @@ impl Client {
         call!(self, muster, remove_checkpoints, request)
     }
 
-    /// Where a job's training processes are.
+    /// Returns the stack traces of a job's training processes.
     ///
     /// # Errors
-    /// When it is refused, or the call fails.
+    /// If the call fails or is refused.
     pub async fn stacks(&self, job: api::TrainingRequest) -> Result<api::StacksReply, Error> {
         call!(self, muster, get_stacks, job)
     }
 
-    /// What a trial has measured.
+    /// Returns the metrics that a trial has reported.
     ///
     /// # Errors
-    /// When there is no such trial, or the call fails.
+    /// If the call fails or the trial does not exist.
     pub async fn metrics(
         &self,
         namespace: &str,
@@ -365,10 +372,11 @@ impl Client {
         call!(self, muster, get_metrics, api::GetMetricsRequest { namespace, trial })
     }
 
-    /// Follows a run of a pipeline until it has ended; `once`: says how it is now, and no more.
+    /// Streams the progress of a pipeline run until it ends. With `once`, only the current progress
+    /// is sent.
     ///
     /// # Errors
-    /// When there is no such run, or the call fails.
+    /// If the call fails or the run does not exist.
     pub async fn follow_pipeline_run(
         &self,
         namespace: &str,
@@ -377,7 +385,7 @@ impl Client {
     ) -> Result<PipelineRunStream, Error> {
         let (namespace, run) = (namespace.to_owned(), run.to_owned());
         let request = api::FollowPipelineRunRequest { namespace, run, once };
-        retried!(self, |address, service: muster| async {
+        with_retries!(self, |address, service: muster| async {
             let mut service = service;
             let progress = service.follow_pipeline_run(request.clone()).await?;
             Ok(ServerStream::new(progress, &address, &self.channel))
@@ -387,12 +395,12 @@ impl Client {
     /// Starts an all-reduce over nodes. Its one reply may take minutes.
     ///
     /// # Errors
-    /// When it is refused, or the call fails.
+    /// If it is refused, or the call fails.
     pub async fn check_nodes(
         &self,
         request: api::CheckNodesRequest,
     ) -> Result<ServerStream<api::CheckNodesReply>, Error> {
-        retried!(self, |address, service: muster| async {
+        with_retries!(self, |address, service: muster| async {
             let mut service = service;
             let replies = service.check_nodes(request.clone()).await?;
             Ok(ServerStream::new(replies, &address, &self.channel))
@@ -402,55 +410,58 @@ impl Client {
     /// Starts a watch.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// If it cannot be started.
     pub async fn watch(&self, request: api::WatchRequest) -> Result<WatchStream, Error> {
-        retried!(self, |address, service: muster| async {
+        with_retries!(self, |address, service: muster| async {
             let mut service = service;
             let events = service.watch(request.clone()).await?;
             Ok(ServerStream::new(events, &address, &self.channel))
         })
     }
 
-    /// Starts to read logs.
+    /// Starts streaming logs.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// If the logs cannot be read.
     pub async fn logs(&self, request: api::LogsRequest) -> Result<LogStream, Error> {
         let mut redirects = 3;
         loop {
             let (address, mut service) = self.muster();
             let error = match service.logs(request.clone()).await {
                 Ok(chunks) => return Ok(ServerStream::new(chunks, &address, &self.channel)),
-                Err(status) => Error::of(&status, &address),
+                Err(status) => Error::from_status(&status, &address),
             };
-            if self.channel.failed(&address, &error) != Next::NamedLeader || redirects == 0 {
+            if self.channel.record_failure(&address, &error) != NextTarget::NamedLeader
+                || redirects == 0
+            {
                 return Err(error);
             }
             redirects -= 1;
         }
     }
 
-    /// Runs a program in a replica, or goes on with one. The first message says which and where, and must be in the channel
-    /// already. Once only: what was said is gone when it fails.
+    /// Runs a program in a replica, or reattaches to one. The first message names the program and
+    /// the replica, and must already be in the channel. The call is not retried, because a failed
+    /// attempt consumes the inputs.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// If the program cannot be started.
     pub async fn exec(&self, inputs: mpsc::Receiver<api::ExecInput>) -> Result<ExecStream, Error> {
         let (address, mut service) = self.muster();
         match service.exec(ReceiverStream::new(inputs)).await {
             Ok(outputs) => Ok(ServerStream::new(outputs, &address, &self.channel)),
             Err(status) => {
-                let error = Error::of(&status, &address);
-                self.channel.failed(&address, &error);
+                let error = Error::from_status(&status, &address);
+                self.channel.record_failure(&address, &error);
                 Err(error)
             }
         }
     }
 
-    /// How many nodes have a file of this machine, because they share its file system.
+    /// Counts the nodes that can see a local file through a shared file system.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn find_file(
         &self,
         request: api::FindFileRequest,
@@ -458,24 +469,25 @@ impl Client {
         call!(self, folders, find_file, request)
     }
 
-    /// The parts of a folder that the coordinator lacks.
+    /// Returns the digests of the parts of a folder that the coordinator lacks.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn missing_parts(&self, folder: api::FolderName) -> Result<Vec<Vec<u8>>, Error> {
         let name = api::FolderPart { folder: Some(folder), ..api::FolderPart::default() };
-        retried!(self, |address, service: folders| async {
+        with_retries!(self, |address, service: folders| async {
             let mut service = service;
             let reply = service.send_folder(tokio_stream::once(name.clone())).await?;
             Ok(reply.into_inner().missing)
         })
     }
 
-    /// Sends parts of a folder; the first message names it. Answers which ones the coordinator lacks then. Once only: what has
-    /// come before it fails is kept.
+    /// Uploads parts of a folder, which the first message names, and returns the digests that are
+    /// still missing. The call is not retried, but the coordinator keeps the parts received before
+    /// a failure.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn send_folder(
         &self,
         parts: mpsc::Receiver<api::FolderPart>,
@@ -484,74 +496,76 @@ impl Client {
         match service.send_folder(ReceiverStream::new(parts)).await {
             Ok(reply) => Ok(reply.into_inner().missing),
             Err(status) => {
-                let error = Error::of(&status, &address);
-                self.channel.failed(&address, &error);
+                let error = Error::from_status(&status, &address);
+                self.channel.record_failure(&address, &error);
                 Err(error)
             }
         }
     }
 
-    /// Starts to read files of the folder in which a replica runs, as a tar archive.
+    /// Starts streaming a tar archive of files from a replica's working directory.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// If the files cannot be read.
     pub async fn files(&self, request: api::GetFilesRequest) -> Result<FilesStream, Error> {
-        retried!(self, |address, service: muster| async {
+        with_retries!(self, |address, service: muster| async {
             let mut service = service;
-            let pieces = service.get_files(request.clone()).await?;
-            Ok(ServerStream::new(pieces, &address, &self.channel))
+            let chunks = service.get_files(request.clone()).await?;
+            Ok(ServerStream::new(chunks, &address, &self.channel))
         })
     }
 
-    /// The members of the coordinator, as one that knows the leader sees them, if there is one.
+    /// Lists the coordinator's members, preferably from a member that knows the leader.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn members(&self) -> Result<api::ListMembersReply, Error> {
         let request = api::ListMembersRequest {};
-        call_until!(self, of_members, list_members, request, |reply| {
-            reply.members.iter().any(|one| one.role == "Leader")
+        call_until!(self, members_service, list_members, request, |reply| {
+            reply.members.iter().any(|member| member.role == "Leader")
         })
     }
 
-    /// Starts to read the state as of now, as `muster restore` takes it.
+    /// Starts streaming a backup of the current state, in the format that `muster restore` reads.
     ///
     /// # Errors
-    /// When the leader cannot be asked.
+    /// If the leader cannot be reached.
     pub async fn backup(&self) -> Result<BackupStream, Error> {
-        retried!(self, |address, service: of_members| async {
+        with_retries!(self, |address, service: members_service| async {
             let mut service = service;
-            let pieces = service.backup(api::BackupRequest {}).await?;
-            Ok(ServerStream::new(pieces, &address, &self.channel))
+            let chunks = service.backup(api::BackupRequest {}).await?;
+            Ok(ServerStream::new(chunks, &address, &self.channel))
         })
     }
 
-    /// Takes a member out.
+    /// Removes a member from the cluster.
     ///
     /// # Errors
-    /// When the call fails, or it is not known or the last one.
+    /// If the call fails, or the member is unknown or the last one.
     pub async fn remove_member(&self, member: u64) -> Result<(), Error> {
         let request = api::RemoveMemberRequest { member, request_id: new_request_id() };
-        call!(self, of_members, remove_member, request).map(|_| ())
+        call!(self, members_service, remove_member, request).map(|_| ())
     }
 
-    /// Lets another member lead; 0 is whichever is furthest. Answers whether that one led already.
+    /// Transfers leadership to member `to`, or to the most up-to-date member if `to` is 0. Returns
+    /// whether that member was already the leader.
     ///
     /// # Errors
-    /// When the call fails, or that member cannot lead.
+    /// If the call fails, or the member cannot lead.
     pub async fn transfer_leader(&self, to: u64) -> Result<bool, Error> {
         let request = api::TransferLeaderRequest { to };
-        call!(self, of_members, transfer_leader, request).map(|reply| reply.led)
+        call!(self, members_service, transfer_leader, request).map(|reply| reply.led)
     }
 }
 
 // === impl Client: trust ===
 
 impl Client {
-    /// Makes a token. The reply is the only place where it can be read. A request without a seed gets one.
+    /// Creates a token, whose secret appears only in this reply. A seed is generated if the request
+    /// has none.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn create_token(
         &self,
         mut request: api::CreateTokenRequest,
@@ -559,49 +573,51 @@ impl Client {
         if request.seed.is_empty() {
             request.seed = Seed::random().expose().to_vec();
         }
-        call!(self, of_trust, create_token, request)
+        call!(self, trust_service, create_token, request)
     }
 
-    /// All tokens, without their secrets.
+    /// Lists all tokens, without their secrets.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn list_tokens(&self) -> Result<Vec<api::TokenInfo>, Error> {
-        call!(self, of_trust, list_tokens, api::ListTokensRequest {}).map(|reply| reply.tokens)
+        call!(self, trust_service, list_tokens, api::ListTokensRequest {}).map(|reply| reply.tokens)
     }
 
-    /// Removes a token: it lets nobody in any more.
+    /// Removes a token, so that it no longer authenticates anyone.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn remove_token(&self, id: &str) -> Result<(), Error> {
         let request = api::RemoveTokenRequest { id: id.to_owned(), request_id: new_request_id() };
-        call!(self, of_trust, remove_token, request).map(|_| ())
+        call!(self, trust_service, remove_token, request).map(|_| ())
     }
 
-    /// Takes the certificates back that a subject has so far. Answers who that is, and whether anybody of that name is known.
+    /// Revokes all certificates issued to a subject so far. The reply has the full subject, and
+    /// whether the cluster knows it.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn revoke(&self, subject: &str) -> Result<api::RevokeReply, Error> {
         let request = api::RevokeRequest { subject: subject.to_owned() };
-        call!(self, of_trust, revoke, request)
+        call!(self, trust_service, revoke, request)
     }
 
-    /// A certificate for a user who shows his token, for the key of a PKCS #10 request in DER.
+    /// Requests a certificate for the user of this client's token. `csr` is a PKCS #10 request
+    /// in DER.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn certify(&self, csr: Vec<u8>) -> Result<api::RenewReply, Error> {
-        call!(self, of_trust, renew, api::RenewRequest { csr })
+        call!(self, trust_service, renew, api::RenewRequest { csr })
     }
 
-    /// Who the coordinator takes this client for.
+    /// Returns the identity and grants that the coordinator associates with this client.
     ///
     /// # Errors
-    /// When the call fails.
+    /// If the call fails.
     pub async fn who_am_i(&self) -> Result<api::WhoAmIReply, Error> {
-        call!(self, of_trust, who_am_i, api::WhoAmIRequest {})
+        call!(self, trust_service, who_am_i, api::WhoAmIRequest {})
     }
 }
 

@@ -1,4 +1,4 @@
-//! What can go wrong between a client and a coordinator.
+//! The errors of calls to a coordinator.
 
 use muster_model::ErrorCode;
 use muster_trust::{is_broken, is_distrust};
@@ -8,68 +8,68 @@ use tonic::{Code, Status};
 /// Why a call did not succeed.
 #[derive(Debug, Clone, Error)]
 pub enum Error {
-    /// The coordinator cannot be reached, or went away.
-    #[error("no coordinator answers at {address}: {why}")]
+    /// The coordinator cannot be reached, or the connection broke.
+    #[error("no coordinator answers at {address}: {reason}")]
     Unreachable {
-        /// Where it should be.
+        /// The address that was tried.
         address: String,
-        /// What the transport said.
-        why: String,
+        /// The transport's error message.
+        reason: String,
     },
     /// The coordinator refused.
     #[error("{message}")]
     Refused {
         /// The stable code, such as `M1004`, if there is one.
         code: Option<ErrorCode>,
-        /// The kind of refusal.
+        /// The gRPC status code.
         kind: Code,
         /// What is wrong and what to do.
         message: String,
-        /// HOST:PORT of the member that leads, when the one that was asked does not and knows who does.
+        /// The leader's `HOST:PORT`, if the member that was called is a follower and knows it.
         leader: Option<String>,
     },
-    /// The address is no address.
-    #[error("{address:?} is no address of a coordinator; write it as http://HOST:PORT")]
+    /// The address is malformed.
+    #[error("{address:?} is not a valid coordinator address; write it as http://HOST:PORT")]
     Address {
-        /// What was given.
+        /// The address as given.
         address: String,
     },
-    /// TLS is spoken there, and nothing says whom to believe.
+    /// The address uses TLS, but no certificate authority is configured.
     #[error(
-        "{address} speaks TLS, and nothing here says whom to believe there: log in with `muster login`, or name a user \
+        "{address} uses TLS, but no certificate authority is configured for it: log in with `muster login`, or name a user \
          token with --token-file"
     )]
     NoAuthority {
-        /// What was given.
+        /// The address as given.
         address: String,
     },
-    /// It was spoken to in the clear, and answered with something else: most likely TLS.
+    /// The server answered a plaintext request with a TLS alert.
     #[error(
-        "what answers at {address} is no coordinator in the clear; if it speaks TLS, write https://HOST:PORT, and log in with \
-         `muster login` if this machine is no member"
+        "the server at {address} is not a plaintext coordinator; if it uses TLS, write https://HOST:PORT, and log in with \
+         `muster login` if this machine is not a member"
     )]
     SpeaksTls {
-        /// What was given.
+        /// The address as given.
         address: String,
     },
-    /// The credential is for TLS, and the address is not.
+    /// The credentials require TLS, but the address is plaintext.
     #[error(
-        "{address} would be spoken to in the clear, and the token or certificate is for TLS; write it as https://HOST:PORT"
+        "{address} is a plaintext address, but the token or certificate requires TLS; write it as https://HOST:PORT"
     )]
     Tls {
-        /// What was given.
+        /// The address as given.
         address: String,
     },
 }
 
 impl Error {
-    pub(crate) fn of(status: &Status, address: &str) -> Self {
+    pub(crate) fn from_status(status: &Status, address: &str) -> Self {
         let code = status.metadata().get("muster-code").and_then(|value| value.to_str().ok());
         if address.starts_with("http://") && is_tls_alert(status) {
             return Self::SpeaksTls { address: address.to_owned() };
         }
         if code.is_none() && (is_broken(status) || is_distrust(status)) {
-            return Self::Unreachable { address: address.to_owned(), why: deepest(status) };
+            return Self::Unreachable { address: address.to_owned(), reason: root_cause(status) };
         }
         let leader = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
         Self::Refused {
@@ -80,7 +80,7 @@ impl Error {
         }
     }
 
-    /// The member that leads, if the one that was asked has told it.
+    /// Returns the leader's address if the error is a redirect.
     pub(crate) fn leader(&self) -> Option<&str> {
         match self {
             Self::Refused { leader, .. } => leader.as_deref(),
@@ -88,9 +88,10 @@ impl Error {
         }
     }
 
-    /// Whether another member may do better: this one does not answer, stops, or knows no leader.
+    /// Returns whether another member may succeed, because this one is unreachable, is stopping or
+    /// knows no leader.
     #[must_use]
-    pub fn is_elsewhere(&self) -> bool {
+    pub fn is_member_unavailable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Refused { kind, .. } => *kind == Code::Unavailable,
@@ -124,7 +125,7 @@ impl Error {
         matches!(self, Self::Refused { kind: Code::Unimplemented, .. })
     }
 
-    /// Whether what was asked for does not exist.
+    /// Whether the requested object does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { kind: Code::NotFound, .. })
@@ -137,8 +138,8 @@ fn is_tls_alert(error: &(dyn std::error::Error + 'static)) -> bool {
     reason == Some(h2::Reason::FRAME_SIZE_ERROR) || error.source().is_some_and(is_tls_alert)
 }
 
-/// The innermost cause, which says what really happened.
-fn deepest(error: &dyn std::error::Error) -> String {
+/// Returns the message of the innermost cause, which is the most specific one.
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {

@@ -1,4 +1,4 @@
-//! The connection to the member that leads, found among those that are known.
+//! A connection that finds and follows the leader among the known members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,26 +11,26 @@ use tonic::transport::Channel;
 
 use crate::error::Error;
 
-/// How long one attempt to connect may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// The same where another member can be asked instead.
-const ONE_OF_SEVERAL_CONNECTS_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for one connection attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shorter timeout that applies when there are other members to try.
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who is silent for so long is asked whether it lives, and given up after as long again.
-const ALIVE_WITHIN: Duration = Duration::from_secs(3);
-/// The same where another member can be asked instead.
-const ONE_OF_SEVERAL_ALIVE_WITHIN: Duration = Duration::from_secs(1);
+/// An idle connection is pinged after this time, and closed if the ping takes as long again.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
+/// The shorter interval that applies when there are other members to try.
+const FAILOVER_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection that shows the caller's credentials.
+/// A connection that adds the caller's credentials to each request.
 pub(crate) type Connection = InterceptedService<Channel, Credentials>;
 
-/// Calls go to the member that leads, as far as that is known; cheap to clone.
+/// Routes calls to the last known leader. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LeaderChannel {
     pub(crate) credentials: Credentials,
-    /// Is told which member answers, if that is another one than before.
-    memory: Arc<dyn Fn(&str) + Send + Sync>,
-    /// The members that the user named.
+    /// Called with a member's address whenever the responding member changes.
+    on_member_change: Arc<dyn Fn(&str) + Send + Sync>,
+    /// The configured member addresses.
     members: Arc<Vec<String>>,
     current: Arc<Mutex<Current>>,
 }
@@ -44,18 +44,19 @@ impl std::fmt::Debug for LeaderChannel {
 #[derive(Debug)]
 struct Current {
     address: String,
-    /// The member that answered last; at first the one that the user named first.
-    answered: String,
-    /// Which of the named members comes next when this one does not answer.
+    /// The member that responded last, initially the first configured one.
+    last_responder: String,
+    /// The index of the configured member to try next.
     next: usize,
-    /// To every member that was asked so far, so that a search for the leader does not connect to each again and again.
+    /// The channels to all members tried so far, so that searching for the leader does not
+    /// reconnect each time.
     channels: BTreeMap<String, Channel>,
 }
 
 /// Where the next call goes after one has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// To the member that was named as the leader.
+pub(crate) enum NextTarget {
+    /// To the leader named in a redirect.
     NamedLeader,
     /// To another member, which may know more.
     OtherMember,
@@ -64,10 +65,10 @@ pub(crate) enum Next {
 }
 
 impl LeaderChannel {
-    /// To the members at these addresses, separated by commas.
+    /// Creates a channel to the members in a comma-separated list of addresses.
     ///
     /// # Errors
-    /// When an address or the credentials cannot be used.
+    /// If an address is invalid or does not match the credentials.
     pub(crate) fn new(addresses: &str, credentials: Credentials) -> Result<Self, Error> {
         let members: Vec<String> = addresses
             .split(',')
@@ -85,77 +86,80 @@ impl LeaderChannel {
             .collect();
         let current = Current {
             address: first.clone(),
-            answered: first.clone(),
+            last_responder: first.clone(),
             next: 1,
             channels: channels?,
         };
         let (members, current) = (Arc::new(members), Arc::new(Mutex::new(current)));
-        Ok(Self { credentials, memory: Arc::new(|_| ()), members, current })
+        Ok(Self { credentials, on_member_change: Arc::new(|_| ()), members, current })
     }
 
-    pub(crate) fn remember(&mut self, memory: impl Fn(&str) + Send + Sync + 'static) {
-        self.memory = Arc::new(memory);
+    pub(crate) fn set_member_callback(
+        &mut self,
+        on_member_change: impl Fn(&str) + Send + Sync + 'static,
+    ) {
+        self.on_member_change = Arc::new(on_member_change);
     }
 
-    /// The member at `address` has answered.
-    pub(crate) fn answered(&self, address: &str) {
+    /// Records that the member at `address` has responded.
+    pub(crate) fn record_success(&self, address: &str) {
         let mut current = self.lock();
-        if current.answered != address && self.members.len() > 1 {
-            current.answered = address.to_owned();
+        if current.last_responder != address && self.members.len() > 1 {
+            current.last_responder = address.to_owned();
             drop(current);
-            (self.memory)(address);
+            (self.on_member_change)(address);
         }
     }
 
-    /// The next call goes to the next of the members that the user named.
-    pub(crate) fn move_on(&self) {
+    /// Switches to the next configured member.
+    pub(crate) fn advance(&self) {
         let mut current = self.lock();
-        current.address = self.next_of(&mut current.next);
+        current.address = self.next_member(&mut current.next);
     }
 
-    fn next_of(&self, next: &mut usize) -> String {
+    fn next_member(&self, next: &mut usize) -> String {
         *next += 1;
         self.members[(*next - 1) % self.members.len()].clone()
     }
 
-    /// The member to ask now, and a connection to it.
+    /// Returns the current member's address and a connection to it.
     pub(crate) fn current(&self) -> (String, Connection) {
         let current = self.lock();
         let channel = current.channels[&current.address].clone();
         (current.address.clone(), InterceptedService::new(channel, self.credentials.clone()))
     }
 
-    /// The address of the member to ask now.
+    /// Returns the current member's address.
     pub(crate) fn address(&self) -> String {
         self.lock().address.clone()
     }
 
-    /// How many members the user named.
+    /// Returns the number of configured members.
     pub(crate) fn member_count(&self) -> usize {
         self.members.len()
     }
 
-    /// A call to the member at `address` has failed. If another one leads, or this one does not answer or knows no leader,
-    /// the next call goes elsewhere.
-    pub(crate) fn failed(&self, address: &str, error: &Error) -> Next {
+    /// Records a failed call to the member at `address`. Switches to another member after a
+    /// redirect, or if this one is unreachable or knows no leader.
+    pub(crate) fn record_failure(&self, address: &str, error: &Error) -> NextTarget {
         let mut current = self.lock();
         if current.address != address {
-            // Another call has failed before and moved on.
-            return Next::OtherMember;
+            // A concurrent call has already failed and switched members.
+            return NextTarget::OtherMember;
         }
         let leader =
             error.leader().map(|leader| format!("{}://{leader}", self.credentials.scheme()));
         let is_only_choice = self.members.len() == 1 && self.members.contains(&current.address);
         let (address, next) = match leader {
-            Some(leader) => (leader, Next::NamedLeader),
-            None if error.is_elsewhere() && !is_only_choice => {
-                (self.next_of(&mut current.next), Next::OtherMember)
+            Some(leader) => (leader, NextTarget::NamedLeader),
+            None if error.is_member_unavailable() && !is_only_choice => {
+                (self.next_member(&mut current.next), NextTarget::OtherMember)
             }
-            None => return Next::SameMember,
+            None => return NextTarget::SameMember,
         };
         if !current.channels.contains_key(&address) {
             let Ok(channel) = channel(&address, &self.credentials, self.members.len() > 1) else {
-                return Next::SameMember;
+                return NextTarget::SameMember;
             };
             current.channels.insert(address.clone(), channel);
         }
@@ -168,33 +172,34 @@ impl LeaderChannel {
     }
 }
 
-/// A channel that connects when it is first used.
+/// Creates a channel that connects on first use.
 fn channel(
     address: &str,
     credentials: &Credentials,
-    is_one_of_several: bool,
+    can_fail_over: bool,
 ) -> Result<Channel, Error> {
-    // An https address that is spoken to in the clear would show the token to everybody in between.
-    let wrong = || Error::Address { address: address.to_owned() };
-    let (scheme, authority) = address.split_once("://").ok_or_else(wrong)?;
+    // The scheme must match the credentials: plaintext to an https address would expose the token
+    // on the network.
+    let invalid_address = || Error::Address { address: address.to_owned() };
+    let (scheme, authority) = address.split_once("://").ok_or_else(invalid_address)?;
     if scheme != credentials.scheme() {
         return Err(match scheme {
             "https" => Error::NoAuthority { address: address.to_owned() },
             "http" => Error::Tls { address: address.to_owned() },
-            _ => wrong(),
+            _ => invalid_address(),
         });
     }
-    let (connected, alive) = match is_one_of_several {
-        true => (ONE_OF_SEVERAL_CONNECTS_WITHIN, ONE_OF_SEVERAL_ALIVE_WITHIN),
-        false => (CONNECT_WITHIN, ALIVE_WITHIN),
+    let (connect_timeout, keep_alive) = match can_fail_over {
+        true => (FAILOVER_CONNECT_TIMEOUT, FAILOVER_KEEP_ALIVE_INTERVAL),
+        false => (CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL),
     };
     let dialler = credentials.dialler();
     let endpoint = dialler
         .endpoint(authority)
-        .map_err(|_| wrong())?
-        .connect_timeout(connected)
-        .http2_keep_alive_interval(alive)
-        .keep_alive_timeout(alive);
+        .map_err(|_| invalid_address())?
+        .connect_timeout(connect_timeout)
+        .http2_keep_alive_interval(keep_alive)
+        .keep_alive_timeout(keep_alive);
     Ok(dialler.channel(&endpoint))
 }
 
@@ -225,16 +230,20 @@ mod tests {
     #[tokio::test]
     async fn the_next_member_is_asked_when_one_does_not_answer_and_the_leader_when_it_is_named() {
         let channel = LeaderChannel::new("http://a:1, http://b:1", credentials()).unwrap();
-        let gone = Error::Unreachable { address: "http://a:1".into(), why: "gone".into() };
-        assert_eq!(channel.failed("http://a:1", &gone), Next::OtherMember);
+        let unreachable =
+            Error::Unreachable { address: "http://a:1".into(), reason: "gone".into() };
+        assert_eq!(channel.record_failure("http://a:1", &unreachable), NextTarget::OtherMember);
         assert_eq!(channel.address(), "http://b:1");
-        assert_eq!(channel.failed("http://a:1", &gone), Next::OtherMember);
+        assert_eq!(channel.record_failure("http://a:1", &unreachable), NextTarget::OtherMember);
         assert_eq!(channel.address(), "http://b:1", "an old failure changes nothing");
-        assert_eq!(channel.failed("http://b:1", &refused(Some("c:1"))), Next::NamedLeader);
+        assert_eq!(
+            channel.record_failure("http://b:1", &refused(Some("c:1"))),
+            NextTarget::NamedLeader
+        );
         assert_eq!(channel.address(), "http://c:1");
-        assert_eq!(channel.failed("http://c:1", &gone), Next::OtherMember);
+        assert_eq!(channel.record_failure("http://c:1", &unreachable), NextTarget::OtherMember);
         assert_eq!(channel.address(), "http://a:1", "back to the members that the user named");
-        assert_eq!(channel.failed("http://a:1", &refused(None)), Next::OtherMember);
+        assert_eq!(channel.record_failure("http://a:1", &refused(None)), NextTarget::OtherMember);
         assert_eq!(channel.address(), "http://b:1", "a member that knows no leader may be cut off");
     }
 
@@ -245,7 +254,8 @@ mod tests {
         let client = Client::new(&address, credentials()).unwrap();
         let member = async {
             let (mut connection, _) = listener.accept().await.unwrap();
-            // A fatal alert of TLS 1.2, decode_error (RFC 8446, section 6): what rustls says to anything else.
+            // A fatal TLS 1.2 decode_error alert (RFC 8446, section 6), which is how rustls answers
+            // anything but TLS.
             connection.write_all(&[0x15, 3, 3, 0, 2, 2, 50]).await.unwrap();
             connection.read_to_end(&mut Vec::new()).await.unwrap();
         };
@@ -261,7 +271,8 @@ mod tests {
         let client = Client::new(&address, credentials()).unwrap().with_retry(RetryPolicy::none());
         let member = async {
             let (mut connection, _) = listener.accept().await.unwrap();
-            // Empty settings (RFC 9113, section 6.5), and, once the call is there, nothing more.
+            // Send empty settings (RFC 9113, section 6.5), then close the connection once the call
+            // has arrived.
             connection.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
             connection.read_exact(&mut [0; 24]).await.unwrap();
             loop {
@@ -283,11 +294,12 @@ mod tests {
     #[tokio::test]
     async fn a_single_member_is_asked_again() {
         let channel = LeaderChannel::new("http://a:1/", credentials()).unwrap();
-        let gone = Error::Unreachable { address: "http://a:1".into(), why: "gone".into() };
-        assert_eq!(channel.failed("http://a:1", &gone), Next::SameMember);
+        let unreachable =
+            Error::Unreachable { address: "http://a:1".into(), reason: "gone".into() };
+        assert_eq!(channel.record_failure("http://a:1", &unreachable), NextTarget::SameMember);
         assert_eq!(channel.address(), "http://a:1");
-        for wrong in [" , ", "https://a:1", "a:1", "http://a:1/foo", "http://u@a:1", "http://"] {
-            assert!(LeaderChannel::new(wrong, credentials()).is_err(), "{wrong}");
+        for invalid in [" , ", "https://a:1", "a:1", "http://a:1/foo", "http://u@a:1", "http://"] {
+            assert!(LeaderChannel::new(invalid, credentials()).is_err(), "{invalid}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! L2: a typed client of the native API.
 //!
-//! Mutating calls carry a request id, so that a retry after a lost answer is applied once. Which errors are
-//! worth a retry, and for how long, is a value: [`RetryPolicy`].
+//! Mutating calls carry a request id, so that a retry after a lost reply is applied only once.
+//! [`RetryPolicy`] sets how long transient errors are retried.
 
 mod changes;
 mod client;
@@ -15,7 +15,7 @@ pub use error::Error;
 pub use muster_proto::SESSION_PROTOCOL;
 pub use muster_proto::v1 as api;
 pub use muster_trust::Credentials;
-pub use retry::{Notice, RetryPolicy};
+pub use retry::{RetryCallback, RetryPolicy};
 pub use stream::{
     BackupStream, ExecStream, FilesStream, LogStream, PipelineRunStream, ServerStream, WatchStream,
 };

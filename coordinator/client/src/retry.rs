@@ -1,4 +1,4 @@
-//! Retries as a value.
+//! The retry policy, and the retry state of a call.
 
 use std::time::{Duration, Instant};
 
@@ -6,109 +6,120 @@ use muster_model::ErrorCode;
 use muster_service::Backoff;
 
 use crate::error::Error;
-use crate::leader_channel::Next;
+use crate::leader_channel::NextTarget;
 
 /// Used while members do not answer or know no leader. A dead leader is replaced within
 /// milliseconds, a silent one within a second.
 const ELECTION_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
-/// How long and how often a call that fails for a passing reason is tried again.
+/// How often and for how long a call is retried after transient errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// The pause after the first answer that asks to try again later; doubles with each more. While no leader is found pauses
-    /// are shorter.
-    pub first: Duration,
-    /// The longest pause.
-    pub longest: Duration,
-    /// After this long the last error is given back.
-    pub give_up: Duration,
+    /// The delay after the first reply that asks to retry later. It doubles with each such reply.
+    /// Shorter delays apply while there is no leader.
+    pub initial_delay: Duration,
+    /// The upper bound of the delay.
+    pub max_delay: Duration,
+    /// The time after which the last error is returned.
+    pub timeout: Duration,
 }
 
 impl RetryPolicy {
     /// No retries.
     #[must_use]
     pub fn none() -> Self {
-        Self { first: Duration::ZERO, longest: Duration::ZERO, give_up: Duration::ZERO }
+        Self { initial_delay: Duration::ZERO, max_delay: Duration::ZERO, timeout: Duration::ZERO }
     }
 }
 
 impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
-            first: Duration::from_millis(50),
-            longest: Duration::from_millis(400),
-            give_up: Duration::from_secs(15),
+            initial_delay: Duration::from_millis(50),
+            max_delay: Duration::from_millis(400),
+            timeout: Duration::from_secs(15),
         }
     }
 }
 
-/// What is called once when a call takes longer than `NOTICE_AFTER`, because it fails and is tried again.
-pub type Notice = fn(&Error);
+/// A callback that is invoked once when a call is still being retried after `RETRY_CALLBACK_DELAY`.
+pub type RetryCallback = fn(&Error);
 
-/// After this long somebody who waits should know for what.
-const NOTICE_AFTER: Duration = Duration::from_secs(1);
+/// How long retries stay silent before the user is told what the client is waiting for.
+const RETRY_CALLBACK_DELAY: Duration = Duration::from_secs(1);
 
-/// The tries of one call.
+/// The retry state of one call.
 #[derive(Debug)]
-pub(crate) struct Tries {
+pub(crate) struct RetryState {
     policy: RetryPolicy,
-    notice: Option<Notice>,
-    begin: Instant,
+    on_retry: Option<RetryCallback>,
+    started_at: Instant,
     /// Used after an answer that asks the client to retry later.
     busy_backoff: Backoff,
     election_backoff: Backoff,
-    /// How many members can be asked one after the other, and how many of them are left until the next pause.
+    /// The number of attempts in one round over the members. `attempts_left` counts down to the
+    /// next delay.
     members: usize,
-    left: usize,
-    /// The answer of a member that lost its leadership during the call: it may be done.
-    undecided: Option<Error>,
+    attempts_left: usize,
+    /// The error of a member that lost leadership during the call, which may therefore have
+    /// been applied.
+    unknown_outcome: Option<Error>,
 }
 
-impl Tries {
-    /// `members`: how many the user named. One that is asked alone may name another one.
-    pub(crate) fn new(policy: RetryPolicy, notice: Option<Notice>, members: usize) -> Self {
+impl RetryState {
+    /// `members` is the number of configured members. A round has at least two attempts, because a
+    /// single member may redirect.
+    pub(crate) fn new(
+        policy: RetryPolicy,
+        on_retry: Option<RetryCallback>,
+        members: usize,
+    ) -> Self {
         let members = members.max(2);
         Self {
             policy,
-            notice,
-            begin: Instant::now(),
-            busy_backoff: Backoff::new(policy.first, policy.longest),
+            on_retry,
+            started_at: Instant::now(),
+            busy_backoff: Backoff::new(policy.initial_delay, policy.max_delay),
             election_backoff: ELECTION_BACKOFF,
             members,
-            left: members,
-            undecided: None,
+            attempts_left: members,
+            unknown_outcome: None,
         }
     }
 
-    /// What to tell after the last try. Only an answer that judges says more than that it may be done.
-    pub(crate) fn verdict(self, last: Error) -> Error {
-        if last.is_elsewhere() { self.undecided.unwrap_or(last) } else { last }
+    /// Returns the error to report after the last attempt. An earlier unknown outcome takes
+    /// precedence unless the last error is a definite answer.
+    pub(crate) fn final_error(self, last: Error) -> Error {
+        if last.is_member_unavailable() { self.unknown_outcome.unwrap_or(last) } else { last }
     }
 
-    /// The pause before the next try; `None` when there should be none.
-    pub(crate) fn after(&mut self, error: &Error, next: Next) -> Option<Duration> {
+    /// Returns the delay before the next attempt, or `None` to give up.
+    pub(crate) fn next_delay(&mut self, error: &Error, next: NextTarget) -> Option<Duration> {
         if error.code() == Some(ErrorCode::OUTCOME_UNKNOWN) {
-            self.undecided = Some(error.clone());
+            self.unknown_outcome = Some(error.clone());
         }
-        let is_over = self.begin.elapsed() >= self.policy.give_up;
-        if is_over || !(next == Next::NamedLeader || error.is_transient()) {
+        let is_expired = self.started_at.elapsed() >= self.policy.timeout;
+        if is_expired || !(next == NextTarget::NamedLeader || error.is_transient()) {
             return None;
         }
-        if self.begin.elapsed() >= NOTICE_AFTER
-            && let Some(notice) = self.notice.take()
+        if self.started_at.elapsed() >= RETRY_CALLBACK_DELAY
+            && let Some(on_retry) = self.on_retry.take()
         {
-            notice(error);
+            on_retry(error);
         }
-        // Every member is asked once before a pause, and a leader that was named is one of them: members that name each other,
-        // or one that is dead, are not asked without end.
-        self.left = self.left.saturating_sub(1);
-        if next != Next::SameMember && self.left > 0 {
+        // Try each member once, then back off. Redirects count as attempts, so that members that
+        // name each other, or a dead leader, do not cause a busy loop.
+        self.attempts_left = self.attempts_left.saturating_sub(1);
+        if next != NextTarget::SameMember && self.attempts_left > 0 {
             return Some(Duration::ZERO);
         }
-        self.left = self.members;
-        let backoff =
-            if error.is_elsewhere() { &mut self.election_backoff } else { &mut self.busy_backoff };
+        self.attempts_left = self.members;
+        let backoff = if error.is_member_unavailable() {
+            &mut self.election_backoff
+        } else {
+            &mut self.busy_backoff
+        };
         Some(backoff.next_delay())
     }
 }
@@ -123,15 +134,15 @@ mod tests {
         Error::Refused { code: None, kind, message: String::new(), leader: None }
     }
 
-    fn pauses(policy: RetryPolicy, error: &Error, next: Next, count: usize) -> Vec<u128> {
-        let mut tries = Tries::new(policy, None, 3);
-        let pauses = std::iter::from_fn(|| tries.after(error, next));
+    fn pauses(policy: RetryPolicy, error: &Error, next: NextTarget, count: usize) -> Vec<u128> {
+        let mut retries = RetryState::new(policy, None, 3);
+        let pauses = std::iter::from_fn(|| retries.next_delay(error, next));
         pauses.take(count).map(|pause| pause.as_millis()).collect()
     }
 
     #[test]
     fn pauses_double_up_to_the_longest() {
-        let pauses = |policy, kind| pauses(policy, &refused(kind), Next::SameMember, 5);
+        let pauses = |policy, kind| pauses(policy, &refused(kind), NextTarget::SameMember, 5);
         let delays = pauses(RetryPolicy::default(), Code::Aborted);
         for (index, bound) in [50, 100, 200, 400, 400].into_iter().enumerate() {
             assert!((bound / 2..=bound).contains(&delays[index]), "{delays:?}");
@@ -143,39 +154,42 @@ mod tests {
     #[test]
     fn every_member_is_asked_before_a_pause_and_pauses_stay_short_until_there_is_a_leader() {
         let unavailable = refused(Code::Unavailable);
-        for next in [Next::OtherMember, Next::NamedLeader] {
+        for next in [NextTarget::OtherMember, NextTarget::NamedLeader] {
             let pauses = pauses(RetryPolicy::default(), &unavailable, next, 30);
-            let mut longest = 5;
+            let mut bound = 5;
             for round in pauses.chunks(3) {
                 assert_eq!(round[..2], [0, 0], "{pauses:?}");
-                assert!((longest / 2..=longest).contains(&round[2]), "{pauses:?}");
-                longest = (longest * 2).min(100);
+                assert!((bound / 2..=bound).contains(&round[2]), "{pauses:?}");
+                bound = (bound * 2).min(100);
             }
         }
     }
 
     #[test]
     fn what_may_be_done_is_not_told_to_be_refused() {
-        let undecided = Error::Refused {
+        let unknown_outcome = Error::Refused {
             code: Some(ErrorCode::OUTCOME_UNKNOWN),
             kind: Code::Unavailable,
             message: String::new(),
             leader: None,
         };
-        let verdict = |last| {
-            let mut tries = Tries::new(RetryPolicy::default(), None, 3);
-            tries.after(&undecided, Next::OtherMember);
-            tries.after(&refused(Code::Unavailable), Next::OtherMember);
-            tries.verdict(last)
+        let final_error = |last| {
+            let mut retries = RetryState::new(RetryPolicy::default(), None, 3);
+            retries.next_delay(&unknown_outcome, NextTarget::OtherMember);
+            retries.next_delay(&refused(Code::Unavailable), NextTarget::OtherMember);
+            retries.final_error(last)
         };
-        assert_eq!(verdict(refused(Code::Unavailable)).code(), Some(ErrorCode::OUTCOME_UNKNOWN));
-        assert_eq!(verdict(refused(Code::NotFound)).code(), None);
+        assert_eq!(
+            final_error(refused(Code::Unavailable)).code(),
+            Some(ErrorCode::OUTCOME_UNKNOWN)
+        );
+        assert_eq!(final_error(refused(Code::NotFound)).code(), None);
     }
 
     #[test]
     fn a_member_that_is_asked_alone_may_name_the_leader() {
-        let mut tries = Tries::new(RetryPolicy::default(), None, 1);
-        let pause = tries.after(&refused(Code::Unavailable), Next::NamedLeader);
+        let mut retries = RetryState::new(RetryPolicy::default(), None, 1);
+        let pause = retries.next_delay(&refused(Code::Unavailable), NextTarget::NamedLeader);
         assert_eq!(pause, Some(Duration::ZERO));
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that the coordinator sends until it has said everything or the connection breaks.
+//! Server-streaming responses.
 
 use muster_proto::v1 as api;
 use tonic::{Response, Streaming};
@@ -6,7 +6,7 @@ use tonic::{Response, Streaming};
 use crate::error::Error;
 use crate::leader_channel::LeaderChannel;
 
-/// Messages from the member that was asked.
+/// A stream of messages from one member.
 #[derive(Debug)]
 pub struct ServerStream<T> {
     messages: Streaming<T>,
@@ -14,18 +14,18 @@ pub struct ServerStream<T> {
     channel: LeaderChannel,
 }
 
-/// Changes of objects. When it breaks, a new watch starts with everything that exists.
+/// Changes of objects. If the stream breaks, a new watch starts by listing all objects.
 pub type WatchStream = ServerStream<api::WatchEvent>;
 
-/// How far a run of a pipeline is.
+/// The progress of a pipeline run.
 pub type PipelineRunStream = ServerStream<api::PipelineRunProgress>;
 /// Logs of replicas.
 pub type LogStream = ServerStream<api::LogChunk>;
-/// What a program says that runs in a replica. The program goes on when the stream breaks.
+/// The output of a program in a replica. The program keeps running if the stream breaks.
 pub type ExecStream = ServerStream<api::ExecOutput>;
-/// An archive in pieces. When the stream breaks, it must be read anew.
+/// The chunks of a tar archive. If the stream breaks, the download must start over.
 pub type FilesStream = ServerStream<api::FilesPiece>;
-/// A backup in pieces. When the stream breaks, it must be taken anew.
+/// The chunks of a backup. If the stream breaks, the backup must start over.
 pub type BackupStream = ServerStream<api::BackupPiece>;
 
 impl<T> ServerStream<T> {
@@ -38,14 +38,14 @@ impl<T> ServerStream<T> {
         Self { messages: response.into_inner(), address, channel }
     }
 
-    /// The next message; nothing when that was all.
+    /// Returns the next message, or `None` at the end of the stream.
     ///
     /// # Errors
-    /// When the stream broke. The next call goes where the coordinator is then.
+    /// If the stream breaks. The client's next call may then go to another member.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
         self.messages.message().await.map_err(|status| {
-            let error = Error::of(&status, &self.address);
-            self.channel.failed(&self.address, &error);
+            let error = Error::from_status(&status, &self.address);
+            self.channel.record_failure(&self.address, &error);
             error
         })
     }
