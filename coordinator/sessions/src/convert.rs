@@ -1,4 +1,4 @@
-//! Between the session's wire types and the model.
+//! Conversions between the session protocol's wire types and the model.
 
 use muster_coordinator_core::Beat;
 use muster_kinds::replica_labels;
@@ -9,7 +9,7 @@ use muster_model::{
 use muster_proto::v1 as wire;
 use muster_state::{Order, Ordered, RegisterNode, ReplicaReport, Reported, State};
 
-/// A replica and its fence.
+/// Converts a replica reference to its id and fence.
 pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
     let wire = wire?;
     let id = ReplicaId { job: JobId(wire.job), rank: Rank(wire.rank) };
@@ -17,7 +17,7 @@ pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
     Some((id, fence))
 }
 
-/// What an agent reports; `None` for what this version does not know.
+/// Converts an agent's report. Returns `None` if it is malformed or unknown to this version.
 pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
     let (id, fence) = replica(wire.replica)?;
     let what = match wire.what? {
@@ -90,7 +90,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
     Some(Exit { status, after_stop: wire.after_stop, message: wire.message })
 }
 
-/// What an agent says of itself.
+/// Converts an agent's `Hello` to the command that registers its node.
 pub fn register(hello: &wire::Hello, name: NodeName) -> RegisterNode {
     let capacity = hello.capacity.iter();
     RegisterNode {
@@ -112,21 +112,20 @@ fn peer_role(replicas: &[Peer]) -> wire::PeerRole {
     wire::PeerRole { replicas: replicas.iter().map(peer).collect() }
 }
 
-/// A heartbeat.
-pub fn beat(wire: &wire::Heartbeat) -> Beat {
+pub fn heartbeat(wire: &wire::Heartbeat) -> Beat {
     let wire::Heartbeat { number, hearing, lapses, heard, disk_full: _ } = *wire;
     Beat { number, hearing, lapses, heard }
 }
 
-/// An order as its agent gets it: a replica has all labels that its pod is shown with, since its program may ask for them.
-pub fn told(state: &State, mut ordered: Ordered) -> wire::Order {
+/// Converts an order for sending to its agent. The launch spec gets all labels of the replica's
+/// pod, because the program may read them.
+pub fn order_for_agent(state: &State, mut ordered: Ordered) -> wire::Order {
     if let (Order::Prepare(spec), Some(job)) = (&mut ordered.order, state.job(ordered.id.job)) {
         spec.role.pod.labels = replica_labels(&job.key, &job.gang, ordered.id.rank);
     }
     order(&ordered)
 }
 
-/// An order.
 fn order(ordered: &Ordered) -> wire::Order {
     use wire::order::What;
     let what = match &ordered.order {
@@ -149,7 +148,7 @@ fn order(ordered: &Ordered) -> wire::Order {
     wire::Order { replica: Some(reference(ordered.id, ordered.fence)), what: Some(what), training }
 }
 
-/// The order to clear a replica that the state no longer knows, whatever its fence.
+/// Returns an order that clears a replica which is no longer in the state, regardless of its fence.
 pub fn clear(id: ReplicaId) -> wire::Order {
     let newest = Fence { attempt: Attempt(u32::MAX), generation: Generation(u32::MAX) };
     wire::Order {

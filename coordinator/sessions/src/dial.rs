@@ -1,4 +1,4 @@
-//! How a member calls another one.
+//! Connections from one member to another.
 
 use std::time::Duration;
 
@@ -8,26 +8,26 @@ use muster_trust::{AddressError, Credentials};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-/// How long one attempt to connect may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// A silent connection is asked whether it lives after so long, and given up after as long again.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Timeout for one connection attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// An idle connection is pinged after this time, and closed if the ping takes as long again.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 type Connection = InterceptedService<Channel, Credentials>;
 
 /// A client of another member.
 pub type PeerClient = PeersClient<Connection>;
 
-/// Calls other members; cheap to clone.
+/// Creates clients for other members. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Dial {
-    pass: Credentials,
+pub struct PeerDialer {
+    credentials: Credentials,
 }
 
-impl Dial {
-    /// As somebody.
-    pub fn new(pass: Credentials) -> Self {
-        Self { pass }
+impl PeerDialer {
+    /// Creates a dialer whose clients present `credentials`.
+    pub fn new(credentials: Credentials) -> Self {
+        Self { credentials }
     }
 
     /// A connection to the member at HOST:PORT, which is established on first use.
@@ -35,20 +35,20 @@ impl Dial {
     /// # Errors
     /// When the address is invalid.
     pub fn connection(&self, address: &str) -> Result<Connection, AddressError> {
-        let dialler = self.pass.dialler();
+        let dialler = self.credentials.dialler();
         let endpoint = dialler
             .endpoint(address)?
-            .connect_timeout(CONNECT_WITHIN)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
             .keep_alive_while_idle(true);
-        Ok(InterceptedService::new(dialler.channel(&endpoint), self.pass.clone()))
+        Ok(InterceptedService::new(dialler.channel(&endpoint), self.credentials.clone()))
     }
 
-    /// A client of the member at HOST:PORT, which connects when it is used.
+    /// Returns a `Peers` client for the member at `HOST:PORT`, which connects on first use.
     ///
     /// # Errors
-    /// When that is no address.
+    /// When the address is invalid.
     pub fn client(&self, address: &str) -> Result<PeerClient, AddressError> {
         let limit = muster_proto::MAX_MESSAGE_BYTES;
         Ok(PeersClient::new(self.connection(address)?)
@@ -56,10 +56,10 @@ impl Dial {
             .max_encoding_message_size(limit))
     }
 
-    /// A client of the cluster's trust at the member at HOST:PORT.
+    /// Returns a `Trust` client for the member at `HOST:PORT`, which connects on first use.
     ///
     /// # Errors
-    /// When that is no address.
+    /// When the address is invalid.
     pub fn trust(&self, address: &str) -> Result<TrustClient<Connection>, AddressError> {
         self.connection(address).map(TrustClient::new)
     }

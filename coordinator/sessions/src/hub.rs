@@ -1,8 +1,8 @@
-//! From commits to everyone who waits for them: agent sessions, watchers, the planner.
+//! Fans out the effects of commits to agent sessions, watchers and the planner.
 //!
-//! Nobody gets a queue. Each subscriber has a set of what has changed since it last looked, so a slow one costs
-//! memory in proportion to what exists and not to what happened, and sees the latest state when it
-//! comes round. What subscribers send out they read from the state then.
+//! Subscribers have no queues. Each has a set of the items that have changed since its last read,
+//! and reads their current values from the state. A slow subscriber therefore costs memory in
+//! proportion to the number of objects, not of changes, and always sees the latest state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -16,58 +16,59 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::calls::CallOrder;
 
-/// What has changed for one subscriber since it last looked.
+/// The pending changes of one subscriber.
 #[derive(Debug, Default)]
 pub struct Inbox<T> {
     changed: Mutex<T>,
     wake: Notify,
 }
 
-/// What has changed for an agent's session.
+/// The pending changes of an agent's session.
 #[derive(Debug, Default)]
 pub struct SessionChanges {
     /// Replicas whose order may have changed.
     pub replicas: BTreeSet<ReplicaId>,
-    /// Jobs that are gone.
+    /// Jobs that have been deleted.
     pub gone: BTreeSet<Uid>,
     /// Calls that were opened or closed, in their order.
     pub calls: Vec<CallOrder>,
 }
 
-/// What has changed for a watcher.
+/// The pending changes of a watcher.
 #[derive(Debug, Default)]
 pub struct WatchChanges {
     /// Jobs that were created or have changed.
     pub jobs: BTreeSet<JobId>,
-    /// Jobs that are gone.
+    /// Jobs that have been deleted.
     pub gone: BTreeMap<JobId, (JobKey, Uid)>,
     /// Nodes that have changed.
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// The session by which a node is reached.
+/// A node's current session.
 #[derive(Debug)]
 struct Session {
     inbox: Arc<Inbox<SessionChanges>>,
-    /// Dropped with it, or when it is to begin anew, which [`Replaced`] hears.
+    /// Dropped when the session is replaced or must restart, which resolves its [`Replaced`].
     current: Option<oneshot::Sender<Infallible>>,
 }
 
-/// Resolves, to an error, once a session is no longer the one by which its node is reached, or shall not be.
+/// Resolves to an error once a session has been replaced or must restart.
 pub type Replaced = oneshot::Receiver<Infallible>;
 
 #[derive(Debug, Default)]
 struct Subscribers {
     sessions: BTreeMap<NodeId, Session>,
     watchers: BTreeMap<u64, Arc<Inbox<WatchChanges>>>,
-    /// What of jobs has changed that no commit tells: the feed of the HTTP API compares states for the rest.
+    /// Jobs that have changed without a commit. The HTTP API's feed finds all other changes by
+    /// comparing states.
     feed: Option<Arc<Inbox<BTreeSet<JobId>>>>,
-    /// How many clients watch over HTTP.
-    followers: usize,
+    /// The number of clients that watch over HTTP.
+    http_watchers: usize,
     next_watcher: u64,
 }
 
-/// Tells subscribers what commits have changed.
+/// Notifies subscribers of the changes that commits make.
 #[derive(Debug, Default)]
 pub struct Hub {
     subscribers: Mutex<Subscribers>,
@@ -75,9 +76,9 @@ pub struct Hub {
     submissions: AtomicU64,
 }
 
-/// A client that watches over HTTP, until it is dropped.
+/// Counts a client as watching over HTTP until it is dropped.
 #[derive(Debug)]
-pub struct Follower(Arc<Hub>);
+pub struct HttpWatchGuard(Arc<Hub>);
 
 /// A watcher's subscription; dropping it ends it.
 #[derive(Debug)]
@@ -96,17 +97,17 @@ impl<T: Default> Inbox<T> {
         std::mem::take(&mut *self.changed.lock())
     }
 
-    /// Waits until something has changed, and leaves it there.
+    /// Waits until something has changed, without taking the changes.
     pub async fn changed(&self) {
         self.wake.notified().await;
     }
 
-    /// Takes what has changed, if anything has.
+    /// Takes the pending changes without waiting.
     pub fn take_now(&self) -> T {
         std::mem::take(&mut *self.changed.lock())
     }
 
-    /// Adds to what has changed.
+    /// Adds to the pending changes, and wakes the subscriber.
     pub fn put(&self, add: impl FnOnce(&mut T)) {
         add(&mut self.changed.lock());
         self.wake.notify_one();
@@ -116,10 +117,10 @@ impl<T: Default> Inbox<T> {
 // === impl Hub ===
 
 impl Hub {
-    /// Spreads the effects of a commit.
+    /// Notifies the subscribers that the effects of a commit concern.
     pub fn publish(&self, effects: &[Effect]) {
         let subscribers = self.subscribers.lock();
-        let to_session = |node: &NodeId, replica: ReplicaId| {
+        let notify_session = |node: &NodeId, replica: ReplicaId| {
             if let Some(session) = subscribers.sessions.get(node) {
                 session.inbox.put(|changes| {
                     changes.replicas.insert(replica);
@@ -129,13 +130,13 @@ impl Hub {
         for effect in effects {
             match effect {
                 Effect::Order(node, replica) | Effect::Clear(node, replica) => {
-                    to_session(node, *replica);
+                    notify_session(node, *replica);
                 }
-                Effect::JobChanged(job) => subscribers.to_watchers(|changes| {
+                Effect::JobChanged(job) => subscribers.notify_watchers(|changes| {
                     changes.jobs.insert(*job);
                 }),
                 Effect::JobGone(job, key, uid) => {
-                    subscribers.to_watchers(|changes| {
+                    subscribers.notify_watchers(|changes| {
                         changes.jobs.remove(job);
                         changes.gone.insert(*job, (key.clone(), uid.clone()));
                     });
@@ -145,20 +146,21 @@ impl Hub {
                         });
                     }
                 }
-                Effect::NodeChanged(node) => subscribers.to_watchers(|changes| {
+                Effect::NodeChanged(node) => subscribers.notify_watchers(|changes| {
                     changes.nodes.insert(*node);
                 }),
-                // The address book follows the state itself.
+                // The driver publishes the address book itself.
                 Effect::MembersChanged => {}
                 Effect::Plan => self.plan.notify_one(),
             }
         }
     }
 
-    /// Something that only this leader knows of a job has changed, such as why it waits.
+    /// Notifies watchers of a change to a job that is not stored in the state, such as why
+    /// it waits.
     pub fn job_detail_changed(&self, job: JobId) {
         let subscribers = self.subscribers.lock();
-        subscribers.to_watchers(|changes| {
+        subscribers.notify_watchers(|changes| {
             changes.jobs.insert(job);
         });
         if let Some(feed) = &subscribers.feed {
@@ -168,7 +170,7 @@ impl Hub {
         }
     }
 
-    /// Waits until planning may find something.
+    /// Waits until a new plan is requested.
     pub async fn plan_needed(&self) {
         self.plan.notified().await;
     }
@@ -178,17 +180,18 @@ impl Hub {
         self.submissions.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many submissions by clients there were since the start.
+    /// Returns the number of client submissions since this member started.
     pub fn submissions(&self) -> u64 {
         self.submissions.load(Ordering::Relaxed)
     }
 
-    /// Asks for planning.
-    pub fn ask_for_plan(&self) {
+    /// Requests a new plan.
+    pub fn request_plan(&self) {
         self.plan.notify_one();
     }
 
-    /// Makes the inbox of a node's session, replacing that of an earlier one, which hears of nothing any more and has to end.
+    /// Creates the inbox of a node's session. An earlier session of the node receives no more
+    /// changes and must end.
     pub fn attach_session(&self, node: NodeId) -> (Arc<Inbox<SessionChanges>>, Replaced) {
         let (current, replaced) = oneshot::channel();
         let inbox = Arc::new(Inbox::default());
@@ -197,22 +200,22 @@ impl Hub {
         (inbox, replaced)
     }
 
-    /// Makes the agent of a node, if it has a session, begin another one.
+    /// Ends a node's session, if it has one, so that its agent reconnects.
     pub fn renew_session(&self, node: NodeId) {
         if let Some(session) = self.subscribers.lock().sessions.get_mut(&node) {
             session.current = None;
         }
     }
 
-    /// Ends a session's inbox, unless a later session has replaced it; answers whether it did.
+    /// Removes a session unless a later one has replaced it. Returns whether it was removed.
     pub fn detach_session(&self, node: NodeId, inbox: &Arc<Inbox<SessionChanges>>) -> bool {
         let mut subscribers = self.subscribers.lock();
         let current = subscribers.sessions.get(&node);
-        let ours = current.is_some_and(|current| Arc::ptr_eq(&current.inbox, inbox));
-        if ours {
+        let is_current = current.is_some_and(|current| Arc::ptr_eq(&current.inbox, inbox));
+        if is_current {
             subscribers.sessions.remove(&node);
         }
-        ours
+        is_current
     }
 
     /// The inbox of a node's session.
@@ -225,31 +228,32 @@ impl Hub {
         self.subscribers.lock().sessions.keys().copied().collect()
     }
 
-    /// How many sessions there are.
+    /// Returns the number of agent sessions.
     pub fn session_count(&self) -> usize {
         self.subscribers.lock().sessions.len()
     }
 
-    /// How many watchers there are.
+    /// Returns the number of watchers over gRPC and HTTP.
     pub fn watcher_count(&self) -> usize {
         let subscribers = self.subscribers.lock();
-        subscribers.watchers.len() + subscribers.followers
+        subscribers.watchers.len() + subscribers.http_watchers
     }
 
-    /// A client begins to watch over HTTP.
-    pub fn follow(self: &Arc<Self>) -> Follower {
-        self.subscribers.lock().followers += 1;
-        Follower(Arc::clone(self))
+    /// Registers a client that watches over HTTP.
+    pub fn register_http_watcher(self: &Arc<Self>) -> HttpWatchGuard {
+        self.subscribers.lock().http_watchers += 1;
+        HttpWatchGuard(Arc::clone(self))
     }
 
-    /// The inbox of jobs of which something has changed that no commit tells. Replaces an earlier one.
+    /// Creates the feed's inbox of jobs that have changed without a commit, replacing any
+    /// earlier one.
     pub fn attach_feed(&self) -> Arc<Inbox<BTreeSet<JobId>>> {
         let inbox = Arc::new(Inbox::default());
         self.subscribers.lock().feed = Some(Arc::clone(&inbox));
         inbox
     }
 
-    /// Nobody renders objects any more.
+    /// Removes the feed's inbox.
     pub fn detach_feed(&self) {
         self.subscribers.lock().feed = None;
     }
@@ -267,16 +271,16 @@ impl Hub {
 }
 
 impl Subscribers {
-    fn to_watchers(&self, mut add: impl FnMut(&mut WatchChanges)) {
+    fn notify_watchers(&self, mut add: impl FnMut(&mut WatchChanges)) {
         for inbox in self.watchers.values() {
             inbox.put(&mut add);
         }
     }
 }
 
-impl Drop for Follower {
+impl Drop for HttpWatchGuard {
     fn drop(&mut self) {
-        self.0.subscribers.lock().followers -= 1;
+        self.0.subscribers.lock().http_watchers -= 1;
     }
 }
 
@@ -322,7 +326,7 @@ mod tests {
         hub.detach_session(NodeId(1), &inbox);
         assert_eq!(hub.session_count(), 1, "a replaced session does not detach its successor");
         hub.renew_session(NodeId(1));
-        assert_eq!(renewed.try_recv(), Err(TryRecvError::Closed), "it has to begin anew");
+        assert_eq!(renewed.try_recv(), Err(TryRecvError::Closed), "it has to restart");
         assert!(hub.detach_session(NodeId(1), &other), "and is the node's until it has ended");
         assert_eq!(hub.session_count(), 0);
     }

@@ -15,8 +15,8 @@ pub use calls::{
     AgentCalls, Call, CallError, CallInputs, CallOrder, CallOutput, CallOutputs, ExecInputs,
     ExecOutputs, LogReader, first_input, port_from_member, port_to_member,
 };
-pub use dial::{Dial, PeerClient};
-pub use hub::{Follower, Hub, Inbox, Replaced, SessionChanges, WatchChanges, Watcher};
-pub use location::{NotRunning, ReplicaLocation, running};
+pub use dial::{PeerClient, PeerDialer};
+pub use hub::{HttpWatchGuard, Hub, Inbox, Replaced, SessionChanges, WatchChanges, Watcher};
+pub use location::{NotRunning, ReplicaLocation, locate_running};
 pub use preparation::PreparationProgress;
 pub use witness::WitnessService;

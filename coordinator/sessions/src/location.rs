@@ -1,4 +1,4 @@
-//! Where a replica runs, for those who want to reach a program or a port in it.
+//! Locates a running replica, in order to reach a program or a port in it.
 
 use muster_model::{ExitStatus, Fence, NodeId, ReplicaId, ReplicaPhase};
 use muster_state::State;
@@ -25,7 +25,7 @@ pub enum NotRunning {
 ///
 /// # Errors
 /// If it has not started, or has ended.
-pub fn running(state: &State, id: ReplicaId) -> Result<ReplicaLocation, NotRunning> {
+pub fn locate_running(state: &State, id: ReplicaId) -> Result<ReplicaLocation, NotRunning> {
     let name = state.job(id.job).map(|job| {
         if job.gang.is_own_replica() {
             job.key.name.to_string()

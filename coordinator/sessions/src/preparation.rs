@@ -1,21 +1,22 @@
-//! How preparations go on: sentences that agents send and people read, and that nobody stores.
+//! Progress messages of replicas that are being prepared. Agents send them for display, and they
+//! are not stored in the state.
 
 use std::collections::BTreeMap;
 
 use muster_model::{Fence, ReplicaId};
 use parking_lot::Mutex;
 
-/// The latest sentence about each replica that is being prepared.
+/// The latest progress message of each replica that is being prepared.
 #[derive(Debug, Default)]
 pub struct PreparationProgress {
     by_replica: Mutex<BTreeMap<ReplicaId, (Fence, String)>>,
 }
 
-/// Longer sentences are cut; nobody reads them in a table.
+/// Longer messages are truncated, because they are shown in tables.
 const MAX_CHARS: usize = 300;
 
 impl PreparationProgress {
-    /// Takes a sentence; answers whether it is new.
+    /// Stores a replica's message, and returns whether it has changed.
     pub fn set(&self, id: ReplicaId, fence: Fence, text: &str) -> bool {
         let text: String = text.chars().take(MAX_CHARS).collect();
         let mut by_replica = self.by_replica.lock();
@@ -23,7 +24,7 @@ impl PreparationProgress {
         old != Some((fence, text))
     }
 
-    /// The sentence about a replica under a fence.
+    /// Returns a replica's message if it was sent under `fence`.
     pub fn get(&self, id: ReplicaId, fence: Fence) -> Option<String> {
         let by_replica = self.by_replica.lock();
         by_replica.get(&id).filter(|(known, _)| *known == fence).map(|(_, text)| text.clone())

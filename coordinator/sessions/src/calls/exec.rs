@@ -29,8 +29,9 @@ impl AgentCalls {
     ) -> Result<ExecOutputs, Status> {
         let inputs = inputs.map(call_input::Body::Exec).boxed();
         let outputs = self.open(replica.node, Call::Exec { replica, inputs }).await;
-        let outputs = outputs
-            .map_err(|error| Status::unavailable(format!("{error}; what runs there goes on")))?;
+        let outputs = outputs.map_err(|error| {
+            Status::unavailable(format!("{error}; the program keeps running if it was started"))
+        })?;
         // A client that has not seen the program's end reconnects, whatever has ended the stream.
         Ok(self.until_stop(outputs.filter_map(|output| match output {
             Ok(CallOutput::Exec(output)) => ready(Some(Ok(output))),
