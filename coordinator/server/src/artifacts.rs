@@ -1,5 +1,6 @@
-//! Deletes artifacts of pipelines that nobody needs: those of runs that are gone, and beyond the limit those that were used least
-//! recently. What a run that is there has taken from an earlier one stays with it.
+//! Garbage collection of pipeline artifacts. Deletes the artifacts of runs that no longer exist,
+//! and the least recently used ones when the size limit is exceeded. An artifact that an existing
+//! run has reused from an earlier run is kept with that run.
 
 mod existing;
 
@@ -19,16 +20,17 @@ use muster_pipelines::local_path;
 use muster_state::State;
 use tracing::{info, warn};
 
-pub(crate) use existing::are_there;
+pub(crate) use existing::all_exist;
 
-/// How often the leader looks.
-const LOOK: Duration = Duration::from_secs(10);
-/// Of those looks, so many go by between two that add up sizes.
-const SIZES: u32 = 30;
-/// Has the cluster's name, so that no other one cleans up here.
-const MARK: &str = ".muster";
+/// How often the leader scans the artifact root.
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Sizes are expensive to compute, so the limit is enforced only once in this many scans.
+const SCANS_PER_SIZE_CHECK: u32 = 30;
+/// A file in the root that holds the cluster's uid, so that no other cluster deletes
+/// artifacts there.
+const OWNER_FILE: &str = ".muster";
 
-/// Where artifacts go, and how many may be there.
+/// The location and size limit of the artifact store.
 #[derive(Debug, Clone)]
 pub(crate) struct Artifacts {
     pub(crate) root: PathBuf,
@@ -36,69 +38,70 @@ pub(crate) struct Artifacts {
     pub(crate) cluster: String,
 }
 
-/// What a step has made.
+/// The output folder of one step.
 #[derive(Debug, PartialEq, Eq)]
-struct Made {
+struct StepOutput {
     run: Uid,
     folder: PathBuf,
 }
 
-/// Folders by when they were used last; `None`: they are in use.
-type Uses = BTreeMap<PathBuf, Option<Timestamp>>;
+/// The time of last use of each folder, or `None` if it is still in use.
+type LastUseByFolder = BTreeMap<PathBuf, Option<Timestamp>>;
 
 impl Artifacts {
-    /// Cleans up as long as this member leads and sees the folder.
-    pub(crate) async fn keep(self, driver: Driver) -> Result<Infallible, DriverError> {
-        let mut ticks = tokio::time::interval(LOOK);
+    /// Collects garbage whenever this member is the leader and can access the root.
+    pub(crate) async fn collect_garbage(self, driver: Driver) -> Result<Infallible, DriverError> {
+        let mut ticks = tokio::time::interval(SCAN_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut looks, mut warned) = (0, false);
+        let (mut scans, mut warned) = (0, false);
         loop {
             ticks.tick().await;
             driver.leads().await?;
-            let here = self.clone();
-            let found = tokio::task::spawn_blocking(move || {
-                here.is_ours().and_then(|ours| Ok((ours, here.made()?)))
+            let artifacts = self.clone();
+            let scan = tokio::task::spawn_blocking(move || {
+                artifacts.claim_root().and_then(|ours| Ok((ours, artifacts.step_outputs()?)))
             });
-            let (is_ours, made) = match found.await.map_err(|_| DriverError::Stopping)? {
-                Ok(found) => found,
+            let (is_ours, outputs) = match scan.await.map_err(|_| DriverError::Stopping)? {
+                Ok(scan) => scan,
                 Err(error) => {
                     if !std::mem::replace(&mut warned, true) {
-                        warn!(root = %self.root.display(), %error, "artifacts cannot be cleaned up");
+                        warn!(root = %self.root.display(), %error, "cannot clean up artifacts");
                     }
                     continue;
                 }
             };
             if !is_ours {
                 if !std::mem::replace(&mut warned, true) {
-                    warn!(root = %self.root.display(), "artifacts are not cleaned up: another cluster has them there, too");
+                    warn!(root = %self.root.display(), "artifacts are not cleaned up, because the root belongs to another cluster");
                 }
                 continue;
             }
-            // Read after the folders were listed: whose run is not there now has none.
+            // Read the state after listing the folders, so that a run missing from it has really
+            // been deleted.
             let Ok(state) = driver.snapshot().await else { continue };
-            let limit = self.limit.filter(|_| looks % SIZES == 0);
-            looks += 1;
-            let work = move || clean(&state, made, limit);
+            let limit = self.limit.filter(|_| scans % SCANS_PER_SIZE_CHECK == 0);
+            scans += 1;
+            let work = move || clean(&state, outputs, limit);
             tokio::task::spawn_blocking(work).await.map_err(|_| DriverError::Stopping)?;
         }
     }
 
-    /// Whether no other cluster has its artifacts here.
-    fn is_ours(&self) -> io::Result<bool> {
-        match fs::read_to_string(self.root.join(MARK)) {
+    /// Returns whether the root belongs to this cluster, and claims it if it has no owner yet.
+    fn claim_root(&self) -> io::Result<bool> {
+        match fs::read_to_string(self.root.join(OWNER_FILE)) {
             Ok(name) => Ok(name == self.cluster),
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.root.is_dir() => {
-                fs::write(self.root.join(MARK), &self.cluster).map(|()| true)
+                fs::write(self.root.join(OWNER_FILE), &self.cluster).map(|()| true)
             }
-            // Nothing was made yet.
+            // The root does not exist yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
             Err(error) => Err(error),
         }
     }
 
-    /// What steps have made: `PIPELINE/RUN/TASK/STEP` below the root.
-    fn made(&self) -> io::Result<Vec<Made>> {
-        let mut made = Vec::new();
+    /// Lists the output folders of all steps: `PIPELINE/RUN/TASK/STEP` below the root.
+    fn step_outputs(&self) -> io::Result<Vec<StepOutput>> {
+        let mut outputs = Vec::new();
         for pipeline in folders(&self.root)? {
             for run in folders(&pipeline)? {
                 let name = run.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -107,16 +110,17 @@ impl Artifacts {
                 }
                 for task in folders(&run)? {
                     let steps = folders(&task)?.into_iter();
-                    made.extend(steps.map(|folder| Made { run: Uid(name.clone()), folder }));
+                    outputs
+                        .extend(steps.map(|folder| StepOutput { run: Uid(name.clone()), folder }));
                 }
             }
         }
-        Ok(made)
+        Ok(outputs)
     }
 }
 
-fn folders(of: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(of) {
+fn folders(parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(parent) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -125,18 +129,19 @@ fn folders(of: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(folders.map(|entry| entry.path()).collect())
 }
 
-/// Deletes what is needed no more, and then what is too much.
-fn clean(state: &State, made: Vec<Made>, limit: Option<u64>) {
-    let (runs, taken) = uses(state);
+/// Deletes unreferenced outputs, then evicts the least recently used ones until the rest fit
+/// in `limit`.
+fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) {
+    let (runs, reused) = last_uses(state);
     let mut kept = Vec::new();
-    for Made { run, folder } in made {
-        let used = [runs.get(&run), taken.get(&folder)].into_iter().flatten().max_by_key(|used| {
-            // What is in use counts as used last.
+    for StepOutput { run, folder } in outputs {
+        let used = [runs.get(&run), reused.get(&folder)].into_iter().flatten().max_by_key(|used| {
+            // A folder that is in use counts as the most recently used.
             used.map_or(u64::MAX, |at| at.0)
         });
         match used {
             Some(used) => kept.push((*used, folder)),
-            None => delete(&folder, "its run is gone"),
+            None => delete(&folder, "its run was deleted"),
         }
     }
     let Some(limit) = limit else { return };
@@ -177,29 +182,30 @@ impl Cache for StepFolders {
     }
 }
 
-/// When the results of each run, and each folder that one has taken from another, were used last.
-fn uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, Uses) {
-    let (mut runs, mut taken) = (BTreeMap::new(), Uses::new());
+/// Returns the time of last use of each run's outputs, and of each folder that a run has reused
+/// from another run.
+fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByFolder) {
+    let (mut runs, mut reused) = (BTreeMap::new(), LastUseByFolder::new());
     for (_, run) in state.objects_of(RUNS) {
         let status = RunStatus::read(run.status.as_deref());
         let ended = timestamp(&status.completion_time).filter(|_| state::is_final(&status.state));
         runs.insert(run.uid.clone(), ended);
         for result in status.cached.values() {
-            let used = taken.entry(local_path(&result.folder).into()).or_insert(ended);
+            let used = reused.entry(local_path(&result.folder).into()).or_insert(ended);
             *used = used.and_then(|used| Some(used.max(ended?)));
         }
     }
-    (runs, taken)
+    (runs, reused)
 }
 
-fn delete(folder: &Path, why: &str) {
+fn delete(folder: &Path, reason: &str) {
     match fs::remove_dir_all(folder) {
-        Ok(()) => info!(folder = %folder.display(), why, "deleted artifacts"),
-        Err(error) => warn!(folder = %folder.display(), %error, "artifacts cannot be deleted"),
+        Ok(()) => info!(folder = %folder.display(), reason, "deleted artifacts"),
+        Err(error) => warn!(folder = %folder.display(), %error, "cannot delete artifacts"),
     }
-    // The folders of its task, run and pipeline, if nothing else is in them.
-    for above in folder.ancestors().skip(1).take(3) {
-        if fs::remove_dir(above).is_err() {
+    // Remove the folders of the task, run and pipeline if they are now empty.
+    for parent in folder.ancestors().skip(1).take(3) {
+        if fs::remove_dir(parent).is_err() {
             return;
         }
     }

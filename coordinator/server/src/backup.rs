@@ -1,10 +1,10 @@
-//! Backups: the whole state in one file, from which a new cluster of one member can be made.
+//! Backups: the whole state in one file, from which a new single-member cluster can be created.
 //!
 //! ```text
-//!   "MUSTERBK"  version (4 bytes)  length of the head (4 bytes)  head, JSON  the state, as in a snapshot
+//!   "MUSTERBK"  version (4 bytes)  header length (4 bytes)  header (JSON)  the state, as in a snapshot
 //! ```
 //!
-//! The state carries its digest, so that a file which was cut off or changed is noticed. Numbers are big-endian.
+//! The state carries its digest, so that a file that was truncated or modified is detected. Numbers are big-endian.
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +16,9 @@ use thiserror::Error as ThisError;
 use muster_driver::Clock;
 
 const MAGIC: &[u8; 8] = b"MUSTERBK";
-/// The version of the format.
-const FORMAT: u32 = 1;
-/// Pieces are about this large.
-const PIECE: usize = 256 << 10;
+const FORMAT_VERSION: u32 = 1;
+/// The approximate size of the chunks in which a backup is streamed.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Why a backup cannot be restored.
 #[derive(Debug, ThisError)]
@@ -27,46 +26,46 @@ pub enum Error {
     /// The file cannot be read.
     #[error("{path}: {source}")]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is no backup, or not a whole one.
+    /// The file is not a backup, or is incomplete or corrupt.
     #[error("{path} {what}")]
     Damaged {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// The kind of corruption.
         what: Damage,
     },
     /// The directory is in use.
-    #[error("{0} belongs to a member already; restore into an empty --data-dir")]
+    #[error("{0} already belongs to a member; restore into an empty --data-dir")]
     InUse(PathBuf),
     /// The directory cannot be written.
     #[error("{0}")]
     Store(String),
 }
 
-/// What is wrong with a backup's file.
+/// The ways in which a backup file can be invalid.
 #[derive(Debug, ThisError)]
 pub enum Damage {
     #[error("is not a Muster backup")]
     NotABackup,
-    #[error("ends too early: it is not a whole backup")]
+    #[error("is truncated: it is not a complete backup")]
     Truncated,
-    #[error("has format {0}, and this version of Muster reads {FORMAT}")]
+    #[error("has format {0}, and this version of Muster reads {FORMAT_VERSION}")]
     Format(u32),
     #[error("is damaged: {0}")]
-    Head(#[from] serde_json::Error),
+    Header(#[from] serde_json::Error),
     /// The state cannot be decoded, for this reason.
     #[error("{0}")]
     State(String),
 }
 
-/// What stands in front of the state.
+/// The header that precedes the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Head {
+struct Header {
     cluster: String,
     index: u64,
     term: u64,
@@ -74,100 +73,105 @@ struct Head {
     version: String,
 }
 
-/// What a restored backup holds.
+/// A summary of a restored backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The cluster's uid.
     pub cluster: String,
-    /// The entry that it had applied.
+    /// The index of the last log entry that the backup includes.
     pub index: u64,
-    /// When it was taken, in milliseconds since 1970.
+    /// The time of the backup, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
-    /// How many jobs and nodes it knows.
+    /// The number of jobs and the number of nodes.
     pub counts: (usize, usize),
-    /// The jobs that had not ended, as `KIND NAMESPACE/NAME`. One that has ended since runs again.
+    /// The jobs that had not finished, as `KIND NAMESPACE/NAME`. They run again, even if they have
+    /// finished since the backup.
     pub unfinished: Vec<String>,
 }
 
-/// A backup's bytes.
-pub(crate) fn pieces(state: &State, cluster: &str, term: u64) -> impl Iterator<Item = Vec<u8>> {
-    let head = Head {
+/// Encodes a backup of `state` as a sequence of chunks.
+pub(crate) fn encode_chunks(
+    state: &State,
+    cluster: &str,
+    term: u64,
+) -> impl Iterator<Item = Vec<u8>> {
+    let header = Header {
         cluster: cluster.to_owned(),
         index: state.applied().0,
         term,
         taken_ms: Clock.now().0,
         version: env!("CARGO_PKG_VERSION").into(),
     };
-    let head = serde_json::to_vec(&head).expect("a head is plain data");
+    let header = serde_json::to_vec(&header).expect("a header is plain data");
     let mut first = MAGIC.to_vec();
-    first.extend(FORMAT.to_be_bytes());
-    first.extend(u32::try_from(head.len()).expect("a head is short").to_be_bytes());
-    first.extend(head);
+    first.extend(FORMAT_VERSION.to_be_bytes());
+    first.extend(u32::try_from(header.len()).expect("a header is short").to_be_bytes());
+    first.extend(header);
     let mut rows = std::iter::once(first).chain(muster_driver::snapshot_pieces(state));
     std::iter::from_fn(move || {
-        let mut piece = Vec::new();
-        while piece.len() < PIECE {
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES {
             let Some(row) = rows.next() else { break };
-            piece.extend(row);
+            chunk.extend(row);
         }
-        (!piece.is_empty()).then_some(piece)
+        (!chunk.is_empty()).then_some(chunk)
     })
 }
 
-/// Makes the data directory of a cluster's only member from a backup. Other members join it as new ones; agents of the old
-/// cluster know it again.
+/// Creates the data directory of a single-member cluster from a backup. Other members must join it
+/// as new members. Agents of the old cluster recognize the restored one.
 ///
 /// # Errors
-/// See [`Error`]; the directory is left alone then, or is no member's.
+/// See [`Error`]. After an error the directory is either unchanged or not a valid member directory.
 pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
     let damaged = |what| Error::Damaged { path: file.to_path_buf(), what };
     let bytes =
         std::fs::read(file).map_err(|source| Error::File { path: file.to_path_buf(), source })?;
-    let (head, rows) = split(&bytes).map_err(damaged)?;
-    let mut state = muster_driver::from_snapshot(Index(head.index), rows)
+    let (header, rows) = split_header(&bytes).map_err(damaged)?;
+    let mut state = muster_driver::from_snapshot(Index(header.index), rows)
         .map_err(|error| damaged(Damage::State(error)))?;
     let counts = (state.tables().jobs.len(), state.tables().nodes.len());
     let statuses = state.tables().statuses.iter();
     let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
     let unfinished = unfinished.filter_map(|(id, _)| Some(state.job(*id)?.key.to_string()));
     let unfinished = unfinished.collect();
-    // The members of old are gone; whoever starts from this directory tells where it is.
-    let gone = state.tables().members.iter().map(|(id, _)| Change::Member(*id, None)).collect();
-    let at = Position::new(LogIndex(head.index + 1), Term(head.term));
-    state.apply(Index(at.index.0), &Changes::new(gone));
+    // Drop the old members. The member that starts from this directory announces its own address.
+    let removals = state.tables().members.iter().map(|(id, _)| Change::Member(*id, None)).collect();
+    let at = Position::new(LogIndex(header.index + 1), Term(header.term));
+    state.apply(Index(at.index.0), &Changes::new(removals));
     let dir = data.join("coordinator");
     if muster_driver::is_member(&dir) {
         return Err(Error::InUse(dir));
     }
-    make_private(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
-    muster_driver::make_from(&dir, &head.cluster, at, &state)
+    create_private_dir(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
+    muster_driver::make_from(&dir, &header.cluster, at, &state)
         .map_err(|error| Error::Store(error.to_string()))?;
     Ok(Restored {
-        cluster: head.cluster,
-        index: head.index,
-        taken_ms: head.taken_ms,
+        cluster: header.cluster,
+        index: header.index,
+        taken_ms: header.taken_ms,
         counts,
         unfinished,
     })
 }
 
-fn make_private(path: &Path) -> std::io::Result<()> {
+fn create_private_dir(path: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-fn split(bytes: &[u8]) -> Result<(Head, &[u8]), Damage> {
+fn split_header(bytes: &[u8]) -> Result<(Header, &[u8]), Damage> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(Damage::NotABackup)?;
     let (version, rest) = rest.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
     let version = u32::from_be_bytes(*version);
-    if version != FORMAT {
+    if version != FORMAT_VERSION {
         return Err(Damage::Format(version));
     }
     let (length, rest) = rest.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
     let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| Damage::NotABackup)?;
-    let (head, rows) = rest.split_at_checked(length).ok_or(Damage::Truncated)?;
-    let head = serde_json::from_slice(head)?;
-    Ok((head, rows))
+    let (header, rows) = rest.split_at_checked(length).ok_or(Damage::Truncated)?;
+    let header = serde_json::from_slice(header)?;
+    Ok((header, rows))
 }
 
 #[cfg(test)]
@@ -192,10 +196,11 @@ mod tests {
     fn a_backup_is_restored_without_its_members_and_never_over_a_member() {
         let folder = tempfile::tempdir().unwrap();
         let cluster = uuid::Uuid::new_v4().to_string();
-        let bytes: Vec<u8> = pieces(&state(), &cluster, 3).flatten().collect();
+        let bytes: Vec<u8> = encode_chunks(&state(), &cluster, 3).flatten().collect();
         let file = folder.path().join("backup");
         let data = folder.path().join("data");
-        // Cut off anywhere, or changed anywhere behind the head, it is refused and nothing is made.
+        // A backup that is truncated, or modified after the header, is rejected and nothing
+        // is created.
         for cut in [0, 5, 14, 40, bytes.len() - 1] {
             std::fs::write(&file, &bytes[..cut]).unwrap();
             let error = restore(&file, &data).unwrap_err();

@@ -1,4 +1,4 @@
-//! What a member stores besides its state, and the limits for it.
+//! The caches that a member keeps on disk besides its state, and their size limits.
 
 use std::fs;
 use std::io::{self, ErrorKind};

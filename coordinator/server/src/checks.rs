@@ -1,4 +1,5 @@
-//! Proves nodes by an all-reduce over them, and finds the node or link that makes it fail.
+//! Node checks: runs an all-reduce over a set of nodes and, if it fails, finds the faulty node
+//! or link.
 
 mod history;
 mod preflight;
@@ -13,105 +14,114 @@ use muster_model::{JobId, Millis, NodeId};
 use muster_sessions::AgentCalls;
 use muster_state::{Body, NodesMeasured, State};
 
-pub(crate) use preflight::preflights;
+pub(crate) use preflight::run_preflights;
 pub(crate) use ring::Outcome;
 pub(crate) use search::Findings;
 
-/// How a check is run.
+/// The parameters of a node check.
 #[derive(Debug)]
 pub(crate) struct Check {
     pub(crate) agents: Arc<AgentCalls>,
-    /// For the names and the history of nodes.
+    /// The source of node names and past measurements.
     pub(crate) state: Arc<State>,
     /// The job whose nodes are checked.
     pub(crate) job: Option<JobId>,
-    /// How long a node may be silent.
+    /// How long to wait for an unresponsive node.
     pub(crate) timeout: Millis,
-    /// Less bus bandwidth than this, in bytes a second, is a failure. 0: less than half of the usual is.
+    /// The minimum bus bandwidth in bytes per second. With 0, the minimum is half of the
+    /// historical bandwidth.
     pub(crate) min_bandwidth: u64,
 }
 
 impl Check {
-    pub(crate) const TIMEOUT: Millis = Millis(10_000);
+    pub(crate) const DEFAULT_TIMEOUT: Millis = Millis(10_000);
 
     pub(crate) async fn run(&self, driver: &Driver, nodes: &[NodeId]) -> Findings {
-        let whole = OnceLock::new();
+        let full_ring = OnceLock::new();
         let findings = search::search(nodes, |ring| async {
             let ring: Vec<NodeId> = ring;
             let outcome = self.all_reduce(&ring).await;
             let Outcome::Passed { bandwidth: bandwidth @ 1.., gpus, .. } = outcome else {
                 return outcome;
             };
-            if ring == nodes && driver.read_applied(|state| self.is_alone(state, nodes)) {
-                whole.get_or_init(|| Measurement { nodes: nodes.len() as u32, gpus, bandwidth });
+            if ring == nodes && driver.read_applied(|state| self.has_exclusive_use(state, nodes)) {
+                full_ring.get_or_init(|| Measurement {
+                    nodes: nodes.len() as u32,
+                    gpus,
+                    bandwidth,
+                });
             }
-            // Pairs are held to what is usual for the whole ring.
-            let known = nodes.iter().filter_map(|node| self.state.node(*node));
-            let known = known.map(|node| &node.all_reduces[..]);
-            let usual = whole.get().and_then(|whole| history::usual(known, *whole));
-            self.too_slow(bandwidth, usual).map_or(outcome, Outcome::Failed)
+            // Pairs are compared with the historical bandwidth of the whole ring.
+            let histories = nodes.iter().filter_map(|node| self.state.node(*node));
+            let histories = histories.map(|node| &node.all_reduces[..]);
+            let expected = full_ring
+                .get()
+                .and_then(|full_ring| history::expected_bandwidth(histories, *full_ring));
+            self.low_bandwidth_reason(bandwidth, expected).map_or(outcome, Outcome::Failed)
         })
         .await;
-        if let Some(measurement) = whole.into_inner()
+        if let Some(measurement) = full_ring.into_inner()
             && findings.nodes.is_empty()
         {
             let measured = NodesMeasured { nodes: nodes.to_vec(), measurement };
-            // The findings hold without it.
+            // The findings are valid even if the measurement cannot be stored.
             let _ = driver.submit(None, Body::NodesMeasured(measured)).await;
         }
         findings
     }
 
-    /// Beside another job, bandwidth says little about a node.
-    fn is_alone(&self, now: &State, nodes: &[NodeId]) -> bool {
-        [&self.state, now].into_iter().all(|state| {
-            let all = nodes.iter().flat_map(|node| state.replicas_on(*node));
-            let others = all.filter(|id| Some(id.job) != self.job);
-            others.filter_map(|id| state.replica(id)).all(|one| one.phase.is_exited())
+    /// Returns whether no other job runs on `nodes`. If one does, bandwidth says little about
+    /// a node.
+    fn has_exclusive_use(&self, current: &State, nodes: &[NodeId]) -> bool {
+        [&self.state, current].into_iter().all(|state| {
+            let replicas = nodes.iter().flat_map(|node| state.replicas_on(*node));
+            let others = replicas.filter(|id| Some(id.job) != self.job);
+            others.filter_map(|id| state.replica(id)).all(|replica| replica.phase.is_exited())
         })
     }
 
-    fn too_slow(&self, bandwidth: u64, usual: Option<u64>) -> Option<String> {
-        let only = format!("only {}", ring::speed(bandwidth));
+    fn low_bandwidth_reason(&self, bandwidth: u64, expected: Option<u64>) -> Option<String> {
+        let measured = format!("only {}", ring::format_bandwidth(bandwidth));
         if self.min_bandwidth > 0 {
-            return (bandwidth < self.min_bandwidth).then_some(only);
+            return (bandwidth < self.min_bandwidth).then_some(measured);
         }
-        let usual = usual.filter(|usual| bandwidth < usual / 2)?;
-        Some(format!("{only}, {} % of the usual", bandwidth.saturating_mul(100) / usual))
+        let expected = expected.filter(|expected| bandwidth < expected / 2)?;
+        Some(format!("{measured}, {} % of the usual", bandwidth.saturating_mul(100) / expected))
     }
 
     pub(crate) fn name(&self, node: NodeId) -> &str {
         self.state.node(node).map_or("?", |node| node.name.as_str())
     }
 
-    /// What was found, a sentence for each thing.
-    pub(crate) fn sentences(&self, findings: &Findings) -> Vec<String> {
-        let mut all = match &findings.whole {
+    /// Describes the findings, one sentence each.
+    pub(crate) fn describe(&self, findings: &Findings) -> Vec<String> {
+        let mut sentences = match &findings.full_ring {
             Outcome::Passed { bandwidth, gpus, notes } => {
-                let over = if *gpus == 0 { "TCP".into() } else { format!("NCCL on {gpus} GPUs") };
+                let transport =
+                    if *gpus == 0 { "TCP".into() } else { format!("NCCL on {gpus} GPUs") };
                 let speed = if *bandwidth == 0 {
                     String::new()
                 } else {
-                    format!(", at {}", ring::speed(*bandwidth))
+                    format!(", at {}", ring::format_bandwidth(*bandwidth))
                 };
-                [&[format!("the all-reduce passed over {over}{speed}")], &notes[..]].concat()
+                [&[format!("the all-reduce passed over {transport}{speed}")], &notes[..]].concat()
             }
-            Outcome::Failed(why) => vec![format!("the all-reduce failed ({why})")],
-            Outcome::Unknown(why) => vec![format!("the all-reduce was not run: {why}")],
+            Outcome::Failed(reason) => vec![format!("the all-reduce failed ({reason})")],
+            Outcome::Unknown(reason) => vec![format!("the all-reduce was not run: {reason}")],
         };
-        for (node, why) in &findings.nodes {
-            all.push(format!(
-                "node {} fails with nodes that pass with each other ({why})",
+        for (node, reason) in &findings.nodes {
+            sentences.push(format!(
+                "node {} fails with nodes that pass with each other ({reason})",
                 self.name(*node)
             ));
         }
-        for ([one, other], why) in &findings.links {
-            all.push(format!(
-                "the link between {} and {} fails ({why})",
-                self.name(*one),
-                self.name(*other)
+        for ([first, second], reason) in &findings.links {
+            sentences.push(format!(
+                "the link between {} and {} fails ({reason})",
+                self.name(*first),
+                self.name(*second)
             ));
         }
-        all
+        sentences
     }
 }

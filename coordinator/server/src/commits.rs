@@ -1,4 +1,4 @@
-//! Who hears of commits: whatever waits for changes, and whoever judges callers.
+//! Notifies the rest of the coordinator of commits.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use muster_sessions::Hub;
 use muster_state::{Changes, Effect};
 use tokio::sync::watch;
 
-/// See the module.
+/// Forwards the effects of commits to the hub, and signals changes that affect authorization.
 #[derive(Debug)]
-pub(crate) struct Commits {
+pub(crate) struct CommitSubscriber {
     pub(crate) hub: Arc<Hub>,
     /// Counts the changes of tokens, revocations and roles.
     pub(crate) auth_changes: watch::Sender<u64>,
 }
 
-impl Subscriber for Commits {
+impl Subscriber for CommitSubscriber {
     fn applied(&mut self, changes: Option<&Changes>) {
         if changes.is_none_or(AuthSnapshot::depends_on) {
             self.auth_changes.send_modify(|count| *count += 1);

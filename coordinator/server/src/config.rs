@@ -1,4 +1,4 @@
-//! What a coordinator needs to know.
+//! The coordinator's configuration.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,77 +7,79 @@ use std::time::Duration;
 use muster_trust::JoinToken;
 use thiserror::Error;
 
-/// The port of the gRPC API when none is given.
+/// The default port of the gRPC API.
 pub const GRPC_PORT: u16 = 7450;
-/// The port of the HTTP API when none is given.
+/// The default port of the HTTP API.
 pub const HTTP_PORT: u16 = 7451;
 
-/// A configuration that cannot be used.
+/// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
-    /// An address that others could reach, in the clear.
+    /// A non-loopback address would be served without TLS.
     #[error(
-        "refusing to listen on {0} without TLS: everybody on the way could read what is said there; use a loopback \
+        "refusing to listen on {0} without TLS: anyone on the network could read the traffic; use a loopback \
          address such as 127.0.0.1:{port}, or --tls",
         port = .0.port()
     )]
     NotLoopback(SocketAddr),
-    /// Others are told an address that means everybody's own machine.
+    /// The listen address is unspecified, such as `0.0.0.0`, and there is no address to
+    /// advertise instead.
     #[error(
-        "{0} cannot be dialled by others; say with --advertise HOST:PORT where they reach this member"
+        "{0} cannot be dialled by others; use --advertise HOST:PORT to set the address at which they reach this member"
     )]
     Advertise(SocketAddr),
-    /// A lease that makes no sense.
+    /// The lease is too short.
     #[error(
-        "a lease of {0:?} is too short: agents speak up four times in its length; use at least 1s"
+        "a lease of {0:?} is too short: agents send four heartbeats per lease; use at least 1s"
     )]
     Lease(Duration),
 }
 
-/// What a coordinator needs to know.
+/// The configuration of a coordinator member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where it keeps everything.
+    /// The data directory.
     pub data: PathBuf,
-    /// Where the gRPC API listens. Port 0: any free one.
+    /// The listen address of the gRPC API. Port 0 selects a free port.
     pub grpc: SocketAddr,
-    /// Where the HTTP API listens.
+    /// The listen address of the HTTP API.
     pub http: SocketAddr,
     /// How long an agent may be silent before its node counts as unreachable.
     pub lease: Duration,
-    /// HOST:PORT at which others reach the gRPC API, if that is not where it listens.
+    /// The `HOST:PORT` at which others reach the gRPC API, if it differs from the listen address.
     pub advertise: Option<String>,
-    /// The cluster that a new member is to join; none for the first member of a new cluster. A member that belongs to a
-    /// cluster already stays there.
+    /// The cluster to join, or `None` for the first member of a new cluster. Ignored if the member
+    /// already belongs to a cluster.
     pub join: Option<Join>,
-    /// TLS also on loopback. Elsewhere there is nothing else.
+    /// Whether to use TLS on loopback too. Other addresses always use TLS.
     pub tls: bool,
-    /// Where artifacts of pipelines go: a folder that all nodes see. None: one in the data directory.
+    /// The root of pipeline artifacts, which all nodes must be able to access. Defaults to a folder
+    /// in the data directory.
     pub pipeline_root: Option<PathBuf>,
-    /// So many bytes they may have. None: there is no limit.
+    /// The maximum total size of artifacts in bytes, or `None` for no limit.
     pub artifact_limit: Option<u64>,
 }
 
 /// How a new member joins a cluster.
 #[derive(Debug, Clone)]
 pub struct Join {
-    /// HOST:PORT of any of its members.
+    /// The `HOST:PORT` of any existing member.
     pub through: String,
-    /// What lets it in.
-    pub with: JoinWith,
+    /// The credential that admits the new member.
+    pub with: JoinCredential,
 }
 
-/// What lets a new member into a cluster.
+/// A credential that admits a new member to a cluster.
 #[derive(Debug, Clone)]
-pub enum JoinWith {
-    /// The token of the others' data directories, in the clear, on loopback.
+pub enum JoinCredential {
+    /// The token from an existing member's data directory, sent in plaintext over loopback.
     OwnersToken(String),
-    /// A join token of the role member, over TLS.
+    /// A join token with the role `member`, sent over TLS.
     Token(JoinToken),
 }
 
 impl Config {
-    /// The usual configuration.
+    /// Returns the default configuration for a data directory.
     #[must_use]
     pub fn new(data: PathBuf) -> Self {
         Self {
@@ -93,13 +95,13 @@ impl Config {
         }
     }
 
-    /// Whether the gRPC API speaks TLS: always where others can reach it.
+    /// Returns whether the gRPC API uses TLS. It always does on a non-loopback address.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.tls || !self.grpc.ip().is_loopback()
     }
 
-    /// Where artifacts of pipelines go.
+    /// Returns the root of pipeline artifacts as an absolute path or a URI.
     pub(crate) fn pipeline_root(&self) -> String {
         let root = self.pipeline_root.clone();
         let root = root.unwrap_or_else(|| self.data.join("artifacts"));
@@ -109,10 +111,10 @@ impl Config {
         }
     }
 
-    /// Checks everything.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// What cannot be used.
+    /// Returns the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
         if !self.is_tls() && !self.http.ip().is_loopback() {
             return Err(Error::NotLoopback(self.http));

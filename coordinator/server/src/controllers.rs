@@ -17,8 +17,8 @@ use muster_state::State;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use crate::artifacts::are_there;
-use crate::checks::preflights;
+use crate::artifacts::all_exist;
+use crate::checks::run_preflights;
 
 /// A pass that takes longer than this and finds nothing to do, as for a run with thousands of
 /// steps, is followed by a pause of `PAUSE_FACTOR` times its duration, up to `MAX_PAUSE`. Otherwise
@@ -49,7 +49,7 @@ pub(crate) async fn run(
         driver.leads().await?;
         let ended = tokio::select! {
             ended = lead(&driver, &agents, &pipeline_root) => ended,
-            Err(error) = preflights(&driver, &agents) => Err(error),
+            Err(error) = run_preflights(&driver, &agents) => Err(error),
         };
         match ended {
             Err(DriverError::Stopping) => return Err(DriverError::Stopping),
@@ -137,7 +137,7 @@ async fn ask(
                 .map_or_else(unavailable, Answer::StoppingRules)
         }
         Question::FilesExist { uris } => {
-            Answer::FilesExist(are_there(&agents, &state, namespace, uris).await)
+            Answer::FilesExist(all_exist(&agents, &state, namespace, uris).await)
         }
     };
     Answered { object, question, answer }

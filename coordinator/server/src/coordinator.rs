@@ -1,4 +1,5 @@
-//! A coordinator: sockets bound first, state recovered, then everything started under a supervisor.
+//! Coordinator startup: binds the sockets, recovers the state, then starts all tasks under
+//! a supervisor.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use muster_blobs::BlobService;
 use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
 };
-use muster_folders::{Arrivals, Parts as FolderParts, Store as FolderStore};
+use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
 use muster_model::Uid;
 use muster_proto::v1::agents_server::AgentsServer;
 use muster_proto::v1::blobs_server::BlobsServer;
@@ -24,7 +25,7 @@ use muster_proto::v1::peers_server::PeersServer;
 use muster_proto::v1::trust_server::TrustServer;
 use muster_proto::v1::witness_server::WitnessServer;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
-use muster_sessions::{AgentCalls, Dial, Hub, PreparationProgress, WitnessService};
+use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, WitnessService};
 use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Subject};
 use muster_web::{BrowserGuard, WebService, WebStreams};
 use thiserror::Error;
@@ -36,13 +37,13 @@ use tracing::info;
 
 use crate::artifacts::Artifacts;
 use crate::caches;
-use crate::commits::Commits;
-use crate::config::{Config, Error as ConfigError, JoinWith};
+use crate::commits::CommitSubscriber;
+use crate::config::{Config, Error as ConfigError, JoinCredential};
 use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi};
-use crate::http::{HttpContext, router, serve_visitors};
+use crate::http::{HttpContext, router, serve_connections};
 use crate::leader::Leader;
 use crate::metrics::Metrics;
-use crate::peers::{self, InboundStreams, Joined, PeerContext, PeerService, Room};
+use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService};
 use crate::routes::HttpApis;
 use crate::sessions::{AgentService, SessionContext};
 use crate::trust::{Error as TrustError, Trust, TrustApi};
@@ -67,55 +68,55 @@ const ANNOUNCE: TaskKind =
 const RENEW: TaskKind =
     TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 
-/// Streams of one connection that may be open at a time.
-const STREAMS: u32 = 1024;
+/// The maximum number of concurrent streams per gRPC connection.
+const MAX_CONCURRENT_STREAMS: u32 = 1024;
 
 /// Why a coordinator cannot start.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// An address that cannot be listened on.
-    #[error("cannot listen on {address}: {source}{}", advice(.source, .flag))]
+    /// A socket cannot be bound.
+    #[error("cannot listen on {address}: {source}{}", listen_hint(.source, .flag))]
     Listen {
-        /// The address.
+        /// The address that was requested.
         address: SocketAddr,
         /// The flag that sets it.
         flag: &'static str,
-        /// Why not.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error("the data directory {path}: {source}")]
     Data {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Why it cannot be used.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// What is stored.
+    /// The stored state cannot be opened.
     #[error("{0}")]
     Store(String),
-    /// The cluster does not take this member in.
-    #[error("cannot join through {through}: {why}")]
+    /// Joining the cluster failed.
+    #[error("cannot join through {through}: {reason}")]
     Join {
-        /// The member that was asked.
+        /// The address of the member that was contacted.
         through: String,
-        /// What it said.
-        why: String,
-        /// Whether somebody was there to say it.
+        /// The error message.
+        reason: String,
+        /// Whether the cluster responded, as opposed to being unreachable.
         answered: bool,
     },
-    /// The cluster's authority, or a certificate of it.
+    /// The cluster's certificate authority or a certificate cannot be loaded or created.
     #[error("the cluster's trust: {0}")]
     Trust(String),
-    /// The token has characters that no token has.
-    #[error("the cluster's token cannot be used: it has characters that no token has")]
+    /// The token contains invalid characters.
+    #[error("the cluster's token cannot be used: it contains invalid characters")]
     Token,
 }
 
-fn advice(error: &std::io::Error, flag: &str) -> String {
+fn listen_hint(error: &std::io::Error, flag: &str) -> String {
     if error.kind() == std::io::ErrorKind::AddrInUse {
         format!(
             ". Something else listens there, perhaps another coordinator; stop it, or choose \
@@ -131,14 +132,14 @@ pub struct Coordinator {
     config: Config,
     grpc: TcpListener,
     http: TcpListener,
-    /// The token of the data directory; none with TLS.
+    /// The token from the data directory, or `None` with TLS.
     token: Option<String>,
-    /// Where the others reach it, HOST:PORT.
+    /// The advertised `HOST:PORT`.
     address: String,
     browsers: Arc<BrowserGuard>,
 }
 
-/// What is served.
+/// The services that the listeners expose.
 struct Apis {
     native: ApiContext,
     sessions: SessionContext,
@@ -159,52 +160,52 @@ pub struct Started {
     trust: Option<Trust>,
 }
 
-/// Makes certificates for what runs in the same process as a member.
+/// Issues certificates for components that run in the same process as a member.
 #[derive(Debug, Clone)]
 pub struct Certifier(Trust);
 
 impl Certifier {
-    /// An identity for a subject.
+    /// Issues an identity for `subject`.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If the key or the certificate cannot be created.
     pub fn certify(&self, subject: &Subject) -> Result<Identity, crate::TrustError> {
         self.0.certify(subject)
     }
 }
 
 impl Started {
-    /// Makes certificates for what runs in the same process; none without TLS.
+    /// Returns a certificate issuer for components in this process, or `None` without TLS.
     #[must_use]
     pub fn certifier(&self) -> Option<Certifier> {
         self.trust.clone().map(Certifier)
     }
 
-    /// Waits until nobody has needed the coordinator for `span`: no request came, nobody watched, and every
-    /// job had ended. Never ends when there is no span.
+    /// Waits until the coordinator has been idle for `span`: no requests, no watchers and no
+    /// unfinished jobs. Never returns if `span` is `None`.
     pub async fn idle(self, span: Option<Duration>) {
         match span {
-            Some(span) => idle::idle(span, self.driver, self.hub, self.activity).await,
+            Some(span) => idle::wait_until_idle(span, self.driver, self.hub, self.activity).await,
             None => std::future::pending().await,
         }
     }
 }
 
-/// What others need to reach a coordinator.
+/// The addresses and credentials needed to connect to a coordinator.
 #[derive(Debug, Clone)]
 pub struct Addresses {
-    /// The gRPC API.
+    /// The address of the gRPC API.
     pub grpc: SocketAddr,
-    /// The HTTP API.
+    /// The address of the HTTP API.
     pub http: SocketAddr,
-    /// The token that the gRPC API asks for; none with TLS.
+    /// The token that the gRPC API requires, or `None` with TLS.
     pub token: Option<String>,
-    /// Whether the gRPC API speaks TLS.
+    /// Whether the gRPC API uses TLS.
     pub tls: bool,
 }
 
 impl Coordinator {
-    /// Checks the configuration, makes the data directory and binds the sockets.
+    /// Validates the configuration, creates the data directory and binds the sockets.
     ///
     /// # Errors
     /// See [`enum@Error`].
@@ -213,27 +214,27 @@ impl Coordinator {
         let grpc = listen(config.grpc, "--listen").await?;
         let http = listen(config.http, "--http-listen").await?;
         let data = |source| Error::Data { path: config.data.display().to_string(), source };
-        make_private(&config.data).map_err(data)?;
+        create_private_dir(&config.data).map_err(data)?;
         let token = match (config.is_tls(), config.join.as_ref().filter(|_| !is_member(&config))) {
             (true, _) => None,
-            (false, joins) => {
-                if let Some(JoinWith::OwnersToken(token)) = joins.map(|join| &join.with) {
+            (false, join) => {
+                if let Some(JoinCredential::OwnersToken(token)) = join.map(|join| &join.with) {
                     token::adopt(&config.data, token).map_err(data)?;
                 }
                 Some(token::load_or_create(&config.data).map_err(data)?)
             }
         };
-        let listens = grpc.local_addr().map_err(data)?;
-        let address = config.advertise.clone().unwrap_or_else(|| listens.to_string());
+        let local_address = grpc.local_addr().map_err(data)?;
+        let address = config.advertise.clone().unwrap_or_else(|| local_address.to_string());
         let browsers = BrowserGuard::open(&config.data, http.local_addr().map_err(data)?);
         let browsers = Arc::new(browsers.map_err(data)?);
         Ok(Self { config, grpc, http, token, address, browsers })
     }
 
-    /// Where it can be reached.
+    /// Returns the bound addresses.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// If the local address of a socket cannot be read.
     pub fn addresses(&self) -> std::io::Result<Addresses> {
         Ok(Addresses {
             grpc: self.grpc.local_addr()?,
@@ -243,45 +244,46 @@ impl Coordinator {
         })
     }
 
-    /// What this member shows as long as it has no certificate.
-    fn plain(&self) -> Result<Option<Credentials>, Error> {
+    /// Returns the token credentials that this member presents without TLS.
+    fn token_credentials(&self) -> Result<Option<Credentials>, Error> {
         let Some(token) = &self.token else { return Ok(None) };
         Credentials::plain(token).map(Some).ok_or(Error::Token)
     }
 
-    /// What this member begins as. One that is new asks its cluster to take it in.
+    /// Determines the cluster that this member starts in. A new member that is configured to join
+    /// does so here.
     async fn origin(&self) -> Result<(Origin, AddressBook), Error> {
         let Some(join) = &self.config.join else {
             return Ok((Origin::NewCluster, AddressBook::new()));
         };
         if is_member(&self.config) {
-            info!(data = %self.config.data.display(), "this member belongs to a cluster already, and does not join again");
+            info!(data = %self.config.data.display(), "this member already belongs to a cluster, and does not join again");
             return Ok((Origin::NewCluster, AddressBook::new()));
         }
         let failed = |status: tonic::Status| Error::Join {
             through: join.through.clone(),
-            why: status.message().to_owned(),
+            reason: status.message().to_owned(),
             answered: status.code() != tonic::Code::Unavailable,
         };
-        let joined = match (&join.with, self.plain()?) {
-            (JoinWith::Token(token), None) => {
+        let joined = match (&join.with, self.token_credentials()?) {
+            (JoinCredential::Token(token), None) => {
                 let enrolled = peers::enrol(token, &join.through, &self.address).await;
                 let (joined, authority) = enrolled.map_err(failed)?;
                 let directory = Trust::directory(&self.config.data);
                 authority.store(&directory).map_err(|error| Error::Trust(error.to_string()))?;
                 joined
             }
-            (JoinWith::OwnersToken(_), Some(pass)) => {
-                let dial = Dial::new(pass);
-                peers::join(&dial, &join.through, &self.address).await.map_err(failed)?
+            (JoinCredential::OwnersToken(_), Some(credentials)) => {
+                let dialer = PeerDialer::new(credentials);
+                peers::join(&dialer, &join.through, &self.address).await.map_err(failed)?
             }
-            (JoinWith::Token(_), Some(_)) => {
+            (JoinCredential::Token(_), Some(_)) => {
                 return Err(Error::Trust(
-                    "with a join token a member speaks TLS: add --tls, or listen on an address that others can reach"
+                    "a join token requires TLS: add --tls, or listen on an address that others can reach"
                         .into(),
                 ));
             }
-            (JoinWith::OwnersToken(_), None) => {
+            (JoinCredential::OwnersToken(_), None) => {
                 return Err(Error::Trust(
                     "with TLS a member joins with a join token: `muster token create --role member` on a member makes one"
                         .into(),
@@ -292,7 +294,7 @@ impl Coordinator {
         Ok((Origin::Joined { cluster, member }, known))
     }
 
-    /// What this member holds of its cluster's trust.
+    /// Opens this member's certificate authority and identity. Returns `None` without TLS.
     async fn trust(
         &self,
         driver: &Driver,
@@ -308,10 +310,10 @@ impl Coordinator {
         opened.map(Some).map_err(|error: TrustError| Error::Trust(error.to_string()))
     }
 
-    /// Recovers the state and starts everything. Ready once `readiness` says so.
+    /// Recovers the state and starts all tasks. `readiness` reports when the coordinator is ready.
     ///
     /// # Errors
-    /// When the state cannot be recovered, or the cluster does not take this member in.
+    /// If the state cannot be recovered, or joining the cluster fails.
     pub async fn start(self, tasks: &Tasks, readiness: &Readiness) -> Result<Started, Error> {
         let (origin, known) = self.origin().await?;
         let hub = Arc::new(Hub::default());
@@ -320,7 +322,7 @@ impl Coordinator {
         let outbox = Outbox::default();
         let (auth_changes, changes) = watch::channel(0);
         let parts = Parts {
-            subscriber: Box::new(Commits { hub: Arc::clone(&hub), auth_changes }),
+            subscriber: Box::new(CommitSubscriber { hub: Arc::clone(&hub), auth_changes }),
             metrics: metrics.driver.clone(),
             outbox: outbox.clone(),
             stop: tasks.token().child_token(),
@@ -329,60 +331,66 @@ impl Coordinator {
         let Opened { driver, peers: inbox, cluster, member, snapshots, ended } =
             muster_driver::open(&config, parts).map_err(|error| Error::Store(error.to_string()))?;
         let authorities = Authorities::new(driver.states(), changes);
-        let over = CancellationToken::new();
-        let ending = over.clone().drop_guard();
+        let driver_stopped = CancellationToken::new();
+        let stopped_guard = driver_stopped.clone().drop_guard();
         tasks.spawn(RAFT, async move {
-            let _ending = ending;
-            // The sender is dropped without a word only if the thread panicked.
+            let _stopped_guard = stopped_guard;
+            // The sender is dropped without a result only if the thread panicked.
             ended.await.unwrap_or(Err(Fatal::Panicked))
         });
         let trust = self.trust(&driver, &cluster, member).await?;
-        let pass = match &trust {
+        let credentials = match &trust {
             Some(trust) => Some(Credentials::identity(trust.identity())),
-            None => self.plain()?,
+            None => self.token_credentials()?,
         };
-        let dial = Dial::new(pass.ok_or(Error::Token)?);
-        // Where agents and members speak in the clear, HTTP has an authority of its own.
+        let dialer = PeerDialer::new(credentials.ok_or(Error::Token)?);
+        // If gRPC runs without TLS, the HTTP API has a certificate authority of its own.
         let https = match &trust {
             Some(trust) => trust.clone(),
             None => Trust::open_https(&self.config.data, &cluster, member)
                 .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
         };
-        let renewing = https.clone();
+        let renewer = https.clone();
         tasks.spawn(RENEW, async move {
-            let never: Result<(), Infallible> = Err(renewing.renew().await);
+            let never: Result<(), Infallible> = Err(renewer.renew().await);
             never
         });
         let peers = PeerContext {
             cluster: cluster.clone(),
             member,
-            dial: dial.clone(),
+            dialer: dialer.clone(),
             inbox,
             outbox,
             inbound: InboundStreams::default(),
-            room: Room::new(member, self.config.data.join("coordinator")),
+            disk_status: DiskStatus::new(member, self.config.data.join("coordinator")),
             snapshots,
             tasks: tasks.clone(),
-            over: over.clone(),
+            driver_stopped: driver_stopped.clone(),
         };
-        tasks.spawn(PEERS, stopping(peers::run(peers.clone(), driver.clone())));
-        let announcing =
-            peers::announce(driver.clone(), dial.clone(), member, self.address.clone());
-        tasks.spawn(ANNOUNCE, stopping(announcing));
-        let waits = Arc::new(PendingReasons::default());
-        let details = Arc::new(PreparationProgress::default());
+        tasks.spawn(PEERS, run_with_driver(peers::run(peers.clone(), driver.clone())));
+        let announce =
+            peers::announce(driver.clone(), dialer.clone(), member, self.address.clone());
+        tasks.spawn(ANNOUNCE, run_with_driver(announce));
+        let pending_reasons = Arc::new(PendingReasons::default());
+        let preparation = Arc::new(PreparationProgress::default());
         let lease = self.config.lease;
-        let leader = Leader::new(driver.clone(), Arc::clone(&hub), Arc::clone(&waits), lease);
+        let leader =
+            Leader::new(driver.clone(), Arc::clone(&hub), Arc::clone(&pending_reasons), lease);
         let leader = Arc::new(leader);
-        tasks.spawn(LEADER, stopping(Arc::clone(&leader).run()));
+        tasks.spawn(LEADER, run_with_driver(Arc::clone(&leader).run()));
         let calls = Arc::new(AgentCalls::new(Arc::clone(&hub), tasks.token().clone()));
-        let feed = Feed::new(driver.clone(), Arc::clone(&hub), Arc::clone(&waits), cluster.clone());
+        let feed = Feed::new(
+            driver.clone(),
+            Arc::clone(&hub),
+            Arc::clone(&pending_reasons),
+            cluster.clone(),
+        );
         let feed = Arc::new(feed);
-        let following = Arc::clone(&feed);
-        tasks.spawn(FEED, async move { stopping(following.run()).await });
+        let feed_task = Arc::clone(&feed);
+        tasks.spawn(FEED, async move { run_with_driver(feed_task.run()).await });
         tasks.spawn(
             CONTROLLERS,
-            stopping(controllers::run(
+            run_with_driver(controllers::run(
                 driver.clone(),
                 Arc::clone(&calls),
                 self.config.pipeline_root(),
@@ -393,23 +401,24 @@ impl Coordinator {
             limit: self.config.artifact_limit,
             cluster: cluster.clone(),
         };
-        tasks.spawn(ARTIFACTS, stopping(artifacts.keep(driver.clone())));
+        tasks.spawn(ARTIFACTS, run_with_driver(artifacts.collect_garbage(driver.clone())));
         caches::save_settings(&self.config);
         let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
         let folders = folders.map_err(|error| Error::Store(error.to_string()))?;
         let arrivals = Arrivals::default();
-        let keeping =
-            folders::keep(driver.clone(), dial.clone(), folders.clone(), arrivals.clone());
-        tasks.spawn(FOLDERS, stopping(keeping));
+        let replicate =
+            folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
+        tasks.spawn(FOLDERS, run_with_driver(replicate));
         let writer = Writer::new(driver.clone(), Arc::clone(&hub), cluster.clone());
-        let streams = Arc::new(WebStreams::new(Arc::clone(&waits), Arc::clone(&details)));
+        let streams =
+            Arc::new(WebStreams::new(Arc::clone(&pending_reasons), Arc::clone(&preparation)));
         let api = ApiContext {
             driver: driver.clone(),
             writer: writer.clone(),
             feed: Arc::clone(&feed),
             hub: Arc::clone(&hub),
-            waits,
-            details: Arc::clone(&details),
+            pending_reasons,
+            preparation: Arc::clone(&preparation),
             calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: cluster.clone(),
@@ -419,7 +428,7 @@ impl Coordinator {
             authorities: authorities.clone(),
             hub: Arc::clone(&hub),
             leader,
-            details,
+            preparation,
             calls: Arc::clone(&calls),
             tasks: tasks.clone(),
             cluster: Uid(cluster.clone()),
@@ -435,32 +444,39 @@ impl Coordinator {
             hub: Arc::clone(&hub),
             calls: Arc::clone(&calls),
             guard: Arc::new(guard),
-            dial,
+            dial: dialer,
             tasks: tasks.clone(),
         };
         let browsers = Arc::clone(&self.browsers);
         let web = WebService { context: context.clone(), browsers, streams };
         let rest = HttpApis { context, web };
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
-        metrics.certificate(https.identity().clone());
-        metrics.disk(self.config.data.join("coordinator"));
+        metrics.track_certificate(https.identity().clone());
+        metrics.track_disk(self.config.data.join("coordinator"));
         let http = HttpContext { readiness: readiness.clone(), metrics, driver, hub, calls };
         let https = https.identity().clone();
         let apis = Apis { native: api, sessions, peers, http, rest, https, folders, arrivals };
-        self.serve(apis, &started, tasks, over);
+        self.serve(apis, &started, tasks, driver_stopped);
         Ok(started)
     }
 
-    fn serve(self, apis: Apis, started: &Started, tasks: &Tasks, over: CancellationToken) {
+    fn serve(
+        self,
+        apis: Apis,
+        started: &Started,
+        tasks: &Tasks,
+        driver_stopped: CancellationToken,
+    ) {
         let Apis { native, sessions, peers, http, rest, https, folders, arrivals } = apis;
         let guard = Arc::clone(&rest.context.guard);
         let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
         let driver = started.driver.clone();
         let limit = muster_proto::MAX_MESSAGE_BYTES;
-        let members = MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.room());
+        let members =
+            MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.disk_status());
         let blobs = BlobService {
-            folders: Some(Arc::new(FolderParts::new(folders.clone(), arrivals))),
+            folders: Some(Arc::new(FolderSource::new(folders.clone(), arrivals))),
             images: None,
         };
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
@@ -474,7 +490,7 @@ impl Coordinator {
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit);
         let server = Server::builder()
-            .max_concurrent_streams(STREAMS)
+            .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
             .http2_keepalive_timeout(Some(Duration::from_secs(20)))
             .layer(AccessLayer::new(guard))
@@ -492,8 +508,9 @@ impl Coordinator {
         let metrics = http.metrics.clone();
         let stop = tasks.token().clone();
         tasks.spawn(GRPC, async move {
-            // Whoever connects early to a lone member waits in the backlog until there is somebody to answer. A member
-            // of several must hear the others to find out who leads.
+            // A single member accepts connections only once it leads; until then they wait in the
+            // backlog. A member of a larger cluster must accept them at once to take part
+            // in elections.
             let is_alone = driver.read_applied(|state| state.tables().members.len() <= 1);
             if is_alone && !is_joining && driver.leads().await.is_err() {
                 return Ok(());
@@ -503,39 +520,41 @@ impl Coordinator {
                 Some(identity) => Listener::tls(self.grpc, identity, limits),
                 None => Listener::plain(self.grpc, limits),
             };
-            let (incoming, driven) = listener.open();
-            metrics.door("grpc", incoming.counts());
+            let (incoming, accept_loop) = listener.open();
+            metrics.track_listener("grpc", incoming.counts());
             tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()) => served,
-                never = driven => match never {},
-                () = lingered(&over) => Ok(()),
+                never = accept_loop => match never {},
+                () = linger_after(&driver_stopped) => Ok(()),
             }
         });
         let connections = tasks.clone();
         tasks.spawn(HTTP, async move {
             let address = self.http.local_addr()?;
-            // On loopback nobody listens in, and what asks for metrics there has no way to know the authority.
+            // Loopback also accepts plaintext: it cannot be eavesdropped on, and metrics scrapers
+            // do not know the certificate authority.
             let new = if address.ip().is_loopback() { Listener::either } else { Listener::tls };
-            let (incoming, driven) = new(self.http, &https, ListenerLimits::http()).open();
-            http.metrics.door("http", incoming.counts());
+            let (incoming, accept_loop) = new(self.http, &https, ListenerLimits::http()).open();
+            http.metrics.track_listener("http", incoming.counts());
             let routes = router(http, rest);
             tokio::select! {
-                () = serve_visitors(incoming, routes, &connections) => Ok::<(), std::io::Error>(()),
-                never = driven => match never {},
+                () = serve_connections(incoming, routes, &connections) => Ok::<(), std::io::Error>(()),
+                never = accept_loop => match never {},
             }
         });
     }
 }
 
-/// Once the Raft thread has ended, connections have this long to hear it: agents and clients that hold on would wait in vain.
-const LINGER: Duration = Duration::from_secs(1);
+/// How long connections stay open after the Raft thread has ended, so that agents and clients learn
+/// of it. They are then closed, because they would wait in vain.
+const SHUTDOWN_LINGER: Duration = Duration::from_secs(1);
 
-async fn lingered(over: &CancellationToken) {
-    over.cancelled().await;
-    tokio::time::sleep(LINGER).await;
+async fn linger_after(driver_stopped: &CancellationToken) {
+    driver_stopped.cancelled().await;
+    tokio::time::sleep(SHUTDOWN_LINGER).await;
 }
 
-/// Where the member's own files lie.
+/// Returns the directory of the member's own files.
 fn member_dir(config: &Config) -> std::path::PathBuf {
     config.data.join("coordinator")
 }
@@ -544,8 +563,9 @@ fn is_member(config: &Config) -> bool {
     muster_driver::is_member(&member_dir(config))
 }
 
-/// An end that comes with the driver's own is none of its own.
-async fn stopping<F>(task: F) -> Result<(), DriverError>
+/// Runs a task that depends on the driver. If the driver stops, this never returns, so that the
+/// supervisor reports the driver's exit rather than this task's.
+async fn run_with_driver<F>(task: F) -> Result<(), DriverError>
 where
     F: Future<Output = Result<Infallible, DriverError>>,
 {
@@ -561,8 +581,8 @@ async fn listen(address: SocketAddr, flag: &'static str) -> Result<TcpListener, 
     bound.map_err(|source| Error::Listen { address, flag, source })
 }
 
-/// Makes a directory that only its owner may enter.
-fn make_private(path: &std::path::Path) -> std::io::Result<()> {
+/// Creates a directory that only its owner can access.
+fn create_private_dir(path: &std::path::Path) -> std::io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

@@ -1,4 +1,5 @@
-//! What is served over HTTP: liveness, readiness and metrics.
+//! The HTTP listener: serves liveness, readiness and metrics, and passes other requests to the
+//! HTTP APIs.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -28,13 +29,14 @@ use crate::routes::HttpApis;
 
 const CONNECTION: TaskKind =
     TaskKind { name: "http-connection", on_stop: OnStop::Wait, on_end: OnEnd::Log };
-/// How long a client may take for the head of a request, and how long he may keep a connection between two.
-const HEAD_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for reading request headers, which also limits how long a connection may idle
+/// between requests.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many requests of one connection are answered at a time, as by a Kubernetes API server.
-const STREAMS: u32 = 250;
+/// The maximum number of concurrent requests per connection, as in the Kubernetes API server.
+const MAX_CONCURRENT_STREAMS: u32 = 250;
 
-/// What the listener shows.
+/// The state behind the health and metrics endpoints.
 #[derive(Debug, Clone)]
 pub(crate) struct HttpContext {
     pub(crate) readiness: Readiness,
@@ -44,40 +46,42 @@ pub(crate) struct HttpContext {
     pub(crate) calls: Arc<AgentCalls>,
 }
 
-/// Serves whoever comes in until the daemon stops. axum's own server would wait for the head of a request for ever.
-pub(crate) async fn serve_visitors(mut incoming: Incoming, routes: Router, tasks: &Tasks) {
+/// Serves connections until the daemon stops. axum's own server is not used because it has no
+/// header timeout.
+pub(crate) async fn serve_connections(mut incoming: Incoming, routes: Router, tasks: &Tasks) {
     let stop = tasks.token();
-    while let Some(Some(visitor)) = stop.run_until_cancelled(incoming.next()).await {
-        tasks.spawn(CONNECTION, serve_one(visitor, routes.clone(), stop.clone()));
+    while let Some(Some(connection)) = stop.run_until_cancelled(incoming.next()).await {
+        tasks.spawn(CONNECTION, handle_connection(connection, routes.clone(), stop.clone()));
     }
 }
 
-async fn serve_one(
-    visitor: Connection,
+async fn handle_connection(
+    connection: Connection,
     routes: Router,
     stop: CancellationToken,
 ) -> Result<(), Infallible> {
-    let peer = ConnectInfo(visitor.peer().clone());
+    let peer = ConnectInfo(connection.peer().clone());
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(peer.clone());
         routes.clone().call(request.map(Body::new))
     });
-    if visitor.speaks_http2() {
+    if connection.speaks_http2() {
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
-            .keep_alive_interval(HEAD_WITHIN)
-            .max_concurrent_streams(STREAMS);
-        let served = http.serve_connection(TokioIo::new(visitor), service);
-        return finish(served, stop, |served| served.graceful_shutdown()).await;
+            .keep_alive_interval(HEADER_TIMEOUT)
+            .max_concurrent_streams(MAX_CONCURRENT_STREAMS);
+        let served = http.serve_connection(TokioIo::new(connection), service);
+        return drive_connection(served, stop, |served| served.graceful_shutdown()).await;
     }
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN);
-    let served = http.serve_connection(TokioIo::new(visitor), service).with_upgrades();
-    finish(served, stop, |served| served.graceful_shutdown()).await
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    let served = http.serve_connection(TokioIo::new(connection), service).with_upgrades();
+    drive_connection(served, stop, |served| served.graceful_shutdown()).await
 }
 
-/// Serves a connection to its end, or, when the daemon stops, to that of its last request.
-async fn finish<C: Future<Output = hyper::Result<()>>>(
+/// Drives a connection until it closes. When the daemon stops, the requests in flight are
+/// finished first.
+async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     served: C,
     stop: CancellationToken,
     shut_down: impl FnOnce(Pin<&mut C>),
@@ -96,7 +100,7 @@ async fn finish<C: Future<Output = hyper::Result<()>>>(
     Ok(())
 }
 
-/// The routes.
+/// Builds the router of the HTTP listener.
 pub(crate) fn router(context: HttpContext, apis: HttpApis) -> Router {
     let apis = Router::new().fallback(serve_api).with_state(apis);
     Router::new()
@@ -137,7 +141,7 @@ async fn metrics(State(context): State<HttpContext>) -> impl IntoResponse {
     context.metrics.sessions.set(gauge(context.hub.session_count()));
     context.metrics.watchers.set(gauge(context.hub.watcher_count()));
     context.metrics.log_readers.set(gauge(context.calls.download_count()));
-    context.metrics.count(&context.driver.applied());
+    context.metrics.update_from_state(&context.driver.applied());
     let kind =
         [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];
     match context.metrics.encode() {

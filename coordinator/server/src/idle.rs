@@ -1,5 +1,4 @@
-//! Noticing that nobody needs this coordinator any more. Only an embedded one that a client started on its
-//! own uses it.
+//! Idle detection, which stops an embedded coordinator that a client has started automatically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +7,13 @@ use muster_apiserver::Activity;
 use muster_driver::{Driver, DriverError};
 use muster_sessions::Hub;
 
-/// Waits until, for the given span, no request came, nobody watched and every job had ended.
-pub(crate) async fn idle(span: Duration, driver: Driver, hub: Arc<Hub>, activity: Activity) {
+/// Waits until there have been no requests, no watchers and no unfinished jobs for `span`.
+pub(crate) async fn wait_until_idle(
+    span: Duration,
+    driver: Driver,
+    hub: Arc<Hub>,
+    activity: Activity,
+) {
     loop {
         let quiet_since = activity.last();
         tokio::time::sleep_until(quiet_since + span).await;

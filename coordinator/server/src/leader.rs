@@ -1,5 +1,5 @@
-//! Drives [`LeaderServices`] whenever this member leads: does what they name, and tells them what has come of it. See
-//! `docs/adr/0014-cut-off-agents.md` for leases and what follows when they end.
+//! Drives [`LeaderServices`] while this member is the leader: performs the tasks that they return,
+//! and reports the results back. See `docs/adr/0014-cut-off-agents.md` for leases and their expiry.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,68 +22,69 @@ use tokio::time::Instant;
 use tonic::Status;
 use tracing::{debug, info, warn};
 
-/// What goes to an agent.
+/// The sending side of an agent's session.
 pub(crate) type Outbound = mpsc::Sender<Result<wire::CoordinatorMessage, Status>>;
 
-/// See the module.
+/// The I/O side of the leader's lease tracking and planning.
 #[derive(Debug)]
 pub(crate) struct Leader {
     driver: Driver,
     hub: Arc<Hub>,
-    waits: Arc<PendingReasons>,
+    pending_reasons: Arc<PendingReasons>,
     lease: Duration,
-    /// What the moments of the services are counted from.
-    zero: Instant,
+    /// The origin of the timestamps that are passed to the services.
+    epoch: Instant,
     services: Mutex<LeaderServices<Outbound>>,
     changed: Notify,
 }
 
-// === impl Leader: what sessions tell ===
+// === impl Leader: session events ===
 
 impl Leader {
-    /// Of a member that does not lead yet, with leases of this length for agents.
+    /// Creates the services of a member that is not yet the leader. `lease` is the duration of
+    /// agent leases.
     pub(crate) fn new(
         driver: Driver,
         hub: Arc<Hub>,
-        waits: Arc<PendingReasons>,
+        pending_reasons: Arc<PendingReasons>,
         lease: Duration,
     ) -> Self {
         let services = Mutex::new(LeaderServices::new(lease.into()));
-        let (zero, changed) = (Instant::now(), Notify::new());
-        Self { driver, hub, waits, lease, zero, services, changed }
+        let (epoch, changed) = (Instant::now(), Notify::new());
+        Self { driver, hub, pending_reasons, lease, epoch, services, changed }
     }
 
-    /// The length of a lease.
+    /// Returns the duration of agent leases.
     pub(crate) fn lease(&self) -> Duration {
         self.lease
     }
 
-    /// A node has a session.
+    /// Records that a node's session has started.
     pub(crate) fn attached(&self, node: NodeId) {
         self.lock().attached(node, self.now());
         self.changed.notify_one();
     }
 
-    /// A node's session has ended.
+    /// Records that a node's session has ended.
     pub(crate) fn detached(&self, node: NodeId) {
         self.lock().detached(node, self.now());
         self.changed.notify_one();
     }
 
-    /// A node was registered for a session that had ended by then.
+    /// Records that a node was registered for a session that had already ended.
     pub(crate) fn registered(&self, node: NodeId) {
         self.lock().registered(node, self.now());
         self.changed.notify_one();
     }
 
-    /// A heartbeat has come.
-    pub(crate) fn heard(&self, node: NodeId, beat: Beat, answer: Outbound) {
-        self.lock().heard(node, beat, answer, self.now());
+    /// Records a heartbeat. Its acknowledgement is sent on `outbound`.
+    pub(crate) fn record_heartbeat(&self, node: NodeId, beat: Beat, outbound: Outbound) {
+        self.lock().heard(node, beat, outbound, self.now());
         self.changed.notify_one();
     }
 
     fn now(&self) -> Millis {
-        self.zero.elapsed().into()
+        self.epoch.elapsed().into()
     }
 
     fn lock(&self) -> MutexGuard<'_, LeaderServices<Outbound>> {
@@ -94,7 +95,7 @@ impl Leader {
 // === impl Leader: the loop ===
 
 impl Leader {
-    /// Does what a leader has to whenever this member is one, until the driver stops.
+    /// Performs the leader's duties whenever this member is the leader, until the driver stops.
     pub(crate) async fn run(self: Arc<Self>) -> Result<Infallible, DriverError> {
         loop {
             self.driver.leads().await?;
@@ -108,12 +109,12 @@ impl Leader {
             self.lock().ended();
             match ended {
                 DriverError::Stopping => return Err(ended),
-                _ => debug!(error = %ended, "this member leads no longer"),
+                _ => debug!(error = %ended, "this member is no longer the leader"),
             }
         }
     }
 
-    /// As long as this member leads.
+    /// Runs for one term of leadership.
     async fn lead(self: &Arc<Self>) -> Result<Infallible, DriverError> {
         let nodes = |state: &State| {
             let nodes = state.tables().nodes.iter();
@@ -124,7 +125,7 @@ impl Leader {
             let mut services = self.lock();
             services.began(nodes, self.hub.connected(), self.now());
         }
-        // Dropped with the leadership: whatever is on its way then follows again at the next leader.
+        // These tasks are dropped when leadership is lost. The next leader derives them again.
         let mut running = JoinSet::new();
         loop {
             let (due, wakes_at) = {
@@ -132,26 +133,26 @@ impl Leader {
                 (services.due(self.now(), self.hub.submissions()), services.wakes_at())
             };
             for task in due {
-                running.spawn(Arc::clone(self).work(task));
+                running.spawn(Arc::clone(self).perform_all(task));
             }
             tokio::select! {
                 () = self.changed.notified() => {}
                 () = self.hub.plan_needed() => self.lock().ask_for_plan(self.now()),
                 Some(done) = running.join_next() => done.map_err(|_| DriverError::Stopping)??,
-                () = self.until(wakes_at) => {}
+                () = self.sleep_until(wakes_at) => {}
             }
         }
     }
 
-    async fn until(&self, at: Option<Millis>) {
+    async fn sleep_until(&self, at: Option<Millis>) {
         match at {
-            Some(at) => tokio::time::sleep_until(self.zero + Duration::from_millis(at.0)).await,
+            Some(at) => tokio::time::sleep_until(self.epoch + Duration::from_millis(at.0)).await,
             None => std::future::pending().await,
         }
     }
 
-    /// Does a task, and all that follows from it.
-    async fn work(self: Arc<Self>, task: Task<Outbound>) -> Result<(), DriverError> {
+    /// Performs a task and all of its follow-up tasks.
+    async fn perform_all(self: Arc<Self>, task: Task<Outbound>) -> Result<(), DriverError> {
         let mut tasks = vec![task];
         while let Some(task) = tasks.pop() {
             tasks.extend(self.perform(task).await?);
@@ -162,18 +163,18 @@ impl Leader {
     async fn perform(&self, task: Task<Outbound>) -> Result<Vec<Task<Outbound>>, DriverError> {
         match task {
             Task::Confirm => {
-                let leads = passed(self.driver.read_linearizable(|_| ()).await)?.is_some();
+                let leads = ok_or_retry(self.driver.read_linearizable(|_| ()).await)?.is_some();
                 return Ok(self.lock().confirmed(leads, self.now()));
             }
             Task::Answer(agent, number) => {
                 let body = Some(ToAgent::Heard(wire::Heard { number }));
-                // One that takes nothing more is told next time.
+                // If the channel is full, the next heartbeat is acknowledged instead.
                 let _ = agent.try_send(Ok(wire::CoordinatorMessage { body }));
             }
             Task::Declare(node) => {
                 info!(muster.node.id = %node, "no session within the lease");
                 let body = Body::NodeUnreachable(NodeUnreachable { node });
-                let is_committed = passed(self.driver.submit(None, body).await)?.is_some();
+                let is_committed = ok_or_retry(self.driver.submit(None, body).await)?.is_some();
                 return Ok(self.lock().declared(node, is_committed).into_iter().collect());
             }
             Task::Renew(node) => {
@@ -185,16 +186,16 @@ impl Leader {
             }
             Task::FindLost(nodes) => {
                 let find = move |state: &State| Lost::find(state, &nodes);
-                let found = passed(self.driver.read_linearizable(find).await)?;
+                let found = ok_or_retry(self.driver.read_linearizable(find).await)?;
                 return Ok(self.lock().found(found.unwrap_or_default(), self.now()));
             }
             Task::GiveUp(CutOff { node, since, jobs }) => {
-                info!(muster.node.id = %node, jobs = jobs.len(), "cut off for so long that its agent has stopped what it ran");
+                info!(muster.node.id = %node, jobs = jobs.len(), "the node is past its self-fencing timeout, so its agent has stopped its replicas");
                 let body = Body::CutOff(CutOff { node, since, jobs });
-                passed(self.driver.submit(None, body).await)?;
+                ok_or_retry(self.driver.submit(None, body).await)?;
             }
             Task::Plan(connected) => {
-                let is_done = match passed(self.find_places(connected).await)? {
+                let is_done = match ok_or_retry(self.plan_placements(connected).await)? {
                     Some(placements) => self.bind(placements).await?,
                     None => false,
                 };
@@ -208,8 +209,9 @@ impl Leader {
 // === impl Leader: planning ===
 
 impl Leader {
-    /// Plans on a snapshot, where nothing else waits, and says why other gangs have to.
-    async fn find_places(
+    /// Plans placements on a snapshot, off the async runtime, and publishes why the remaining
+    /// gangs wait.
+    async fn plan_placements(
         &self,
         connected: BTreeSet<NodeId>,
     ) -> Result<Vec<Placement>, DriverError> {
@@ -219,14 +221,15 @@ impl Leader {
             Some(plan(&view, &Policy::default(), Clock.now()))
         });
         let Plan { placements, waits } = planned.await?.unwrap_or_default();
-        for job in self.waits.replace(waits) {
+        for job in self.pending_reasons.replace(waits) {
             self.hub.job_detail_changed(job);
         }
         Ok(placements)
     }
 
-    /// Commits placements, many in one entry; decide() checks each again. One that is refused was overtaken by something that
-    /// asked for planning again; one that failed otherwise, as on a full disk, must be asked for: the answer is then no.
+    /// Commits placements in a batch; `decide` validates each one again. Returns `false` if
+    /// planning must be retried because a commit failed, for example on a full disk. A rejected
+    /// placement needs no retry: the change that invalidated it has already requested a new plan.
     async fn bind(&self, placements: Vec<Placement>) -> Result<bool, DriverError> {
         let mut is_done = true;
         let jobs: Vec<JobId> = placements.iter().map(|placement| placement.job).collect();
@@ -234,23 +237,23 @@ impl Leader {
         for (job, outcome) in jobs.into_iter().zip(self.driver.submit_all(bodies).await) {
             match outcome {
                 Err(DriverError::Rejected(reason)) => {
-                    debug!(muster.job.id = %job, %reason, "overtaken");
+                    debug!(muster.job.id = %job, %reason, "the placement is out of date");
                 }
-                outcome => is_done &= passed(outcome)?.is_some(),
+                outcome => is_done &= ok_or_retry(outcome)?.is_some(),
             }
         }
         Ok(is_done)
     }
 }
 
-/// What has come of something that a leader does by itself; nothing when it failed and is to be tried again. An error ends the
-/// leadership.
-fn passed<T>(outcome: Result<T, DriverError>) -> Result<Option<T>, DriverError> {
+/// Returns the value of a leader operation, or `None` if it failed and should be retried. Returns
+/// an error only if leadership has ended.
+fn ok_or_retry<T>(outcome: Result<T, DriverError>) -> Result<Option<T>, DriverError> {
     match outcome {
         Ok(value) => Ok(Some(value)),
         Err(error @ (DriverError::Stopping | DriverError::NotLeader { .. })) => Err(error),
         Err(error) => {
-            warn!(%error, "something that a leader does by itself has failed; trying again");
+            warn!(%error, "a leader task failed; retrying");
             Ok(None)
         }
     }

@@ -1,7 +1,7 @@
 //! L2: the coordinator daemon.
 //!
-//! Puts the Raft driver and the API server together with the gRPC API, agents' sessions, peers and the leader's loops. See
-//! `docs/architecture.md`.
+//! Combines the Raft driver and the API server with the gRPC API, agent sessions, peer connections
+//! and the leader's loops. See `docs/architecture.md`.
 
 mod artifacts;
 mod backup;
@@ -26,7 +26,7 @@ mod trust;
 
 pub use backup::{Damage, Error as RestoreError, Restored, restore};
 pub use caches::disk_usage;
-pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinWith};
+pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential};
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started};
 pub use token::token_path;
 pub use trust::{Error as TrustError, https_authority_path, operator_path};

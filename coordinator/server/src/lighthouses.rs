@@ -1,4 +1,5 @@
-//! The leader's end of torchft's lighthouses: a stream for each shim, and a task for each lighthouse that has any.
+//! The leader's side of torchft lighthouses: one stream per shim, and one task per lighthouse that
+//! has streams.
 
 mod rounds;
 
@@ -24,29 +25,29 @@ use self::rounds::{Input, Rounds};
 
 const LIGHTHOUSE: TaskKind =
     TaskKind { name: "lighthouse", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(10);
-/// How many reports may wait for a lighthouse.
-const QUEUE: usize = 1024;
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of reports buffered for a lighthouse.
+const CHANNEL_CAPACITY: usize = 1024;
 
 pub(crate) type Replies = ReceiverStream<Result<wire::LighthouseRound, Status>>;
 
-/// The lighthouses that run, by `NAMESPACE/NAME`.
+/// The running lighthouses, by `NAMESPACE/NAME`.
 #[derive(Debug, Clone)]
 pub(crate) struct Lighthouses {
     driver: Driver,
     tasks: Tasks,
-    running: Arc<Mutex<BTreeMap<String, Running>>>,
+    running: Arc<Mutex<BTreeMap<String, RunningLighthouse>>>,
 }
 
 #[derive(Debug)]
-struct Running {
-    /// The task ends with its last stream.
+struct RunningLighthouse {
+    /// A weak sender, so that the task ends with its last stream.
     inputs: mpsc::WeakSender<Input>,
     latest: watch::Receiver<Round>,
 }
 
 /// A shim's connection to its lighthouse.
-struct Attached {
+struct ShimConnection {
     host: GroupHost,
     settings: LighthouseSettings,
     inputs: mpsc::Sender<Input>,
@@ -58,32 +59,33 @@ impl Lighthouses {
         Self { driver, tasks, running: Arc::default() }
     }
 
-    /// Serves a shim until either side goes, or this member stops leading.
+    /// Serves a shim until either side disconnects, or this member loses leadership.
     pub(crate) async fn serve(
         &self,
         request: Request<Streaming<wire::LighthouseReport>>,
     ) -> Result<Replies, Status> {
         let caller = caller(&request)?;
         let mut reports = request.into_inner();
-        let first = tokio::time::timeout(FIRST_REPORT_WITHIN, reports.message()).await;
+        let first = tokio::time::timeout(FIRST_REPORT_TIMEOUT, reports.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no report came"))??;
         let first = first.unwrap_or_default();
         let state = self.driver.snapshot().await.map_err(|error| status_of(&error))?;
-        let attached = replica(first.replica)
+        let connection = replica(first.replica)
             .and_then(|(id, fence)| self.attach(&state, GroupHost { id, fence }, &caller))
             .ok_or_else(|| Status::not_found("this node runs no such replica with a lighthouse"))?;
         let (outbound, replies) = mpsc::channel(1);
         self.tasks.spawn(LIGHTHOUSE, async move {
             tokio::select! {
-                ended = attached.read(first, reports) => ended,
-                () = attached.write(outbound) => Ok(()),
+                ended = connection.read(first, reports) => ended,
+                () = connection.write(outbound) => Ok(()),
             }
         });
         Ok(ReceiverStream::new(replies))
     }
 
-    /// Which lighthouse it is follows from the job, never from what a shim says.
-    fn attach(&self, state: &State, host: GroupHost, caller: &Caller) -> Option<Attached> {
+    /// Connects a replica to its lighthouse, starting it if needed. The lighthouse is derived from
+    /// the job, never from the shim's input.
+    fn attach(&self, state: &State, host: GroupHost, caller: &Caller) -> Option<ShimConnection> {
         let replica = state.replica(host.id).filter(|_| state.can_step(host))?;
         if let Caller::Agent { node, .. } = caller
             && state.node_id(node) != Some(replica.node)
@@ -95,21 +97,29 @@ impl Lighthouses {
             job.gang.role(replica.role).pod.options().lighthouse().ok()??;
         let key = format!("{}/{name}", job.key.namespace);
         let mut running = self.running.lock();
-        running.retain(|_, one| one.latest.has_changed().is_ok());
-        if let Some(one) = running.get(&key)
-            && let Some(inputs) = one.inputs.upgrade()
+        running.retain(|_, lighthouse| lighthouse.latest.has_changed().is_ok());
+        if let Some(lighthouse) = running.get(&key)
+            && let Some(inputs) = lighthouse.inputs.upgrade()
         {
-            return Some(Attached { host, settings, inputs, latest: one.latest.clone() });
+            return Some(ShimConnection {
+                host,
+                settings,
+                inputs,
+                latest: lighthouse.latest.clone(),
+            });
         }
-        let (inputs, inbox) = mpsc::channel(QUEUE);
+        let (inputs, inbox) = mpsc::channel(CHANNEL_CAPACITY);
         let (publish, latest) = watch::channel(Round::default());
-        running.insert(key.clone(), Running { inputs: inputs.downgrade(), latest: latest.clone() });
+        running.insert(
+            key.clone(),
+            RunningLighthouse { inputs: inputs.downgrade(), latest: latest.clone() },
+        );
         self.tasks.spawn(LIGHTHOUSE, Rounds::new(key, self.driver.clone(), publish).run(inbox));
-        Some(Attached { host, settings, inputs, latest })
+        Some(ShimConnection { host, settings, inputs, latest })
     }
 }
 
-impl Attached {
+impl ShimConnection {
     async fn read(
         &self,
         first: wire::LighthouseReport,
@@ -124,7 +134,7 @@ impl Attached {
         Ok(())
     }
 
-    /// Begins with the latest round, if there is one: the shim may have missed it.
+    /// Sends rounds to the shim, starting with the latest one, which it may have missed.
     async fn write(&self, outbound: mpsc::Sender<Result<wire::LighthouseRound, Status>>) {
         let mut latest = self.latest.clone();
         while latest.changed().await.is_ok() {
@@ -151,7 +161,7 @@ impl Attached {
         Ok(Input {
             host: self.host,
             report: Report { number: report.number, settings: self.settings, groups },
-            recalled: report.latest.map(|round| Round {
+            last_round: report.latest.map(|round| Round {
                 quorum: QuorumId(round.quorum),
                 calls: round.calls.into_iter().map(CallId).collect(),
                 reply: round.reply,

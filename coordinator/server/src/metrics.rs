@@ -16,7 +16,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-/// The taint of nodes whose disk is full, as in Kubernetes: they take no new gangs.
+/// The taint of nodes whose disk is full, as in Kubernetes. Such nodes accept no new gangs.
 pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
 
 const PHASES: [&str; 7] =
@@ -28,9 +28,9 @@ struct PhaseLabel {
     phase: &'static str,
 }
 
-/// A listener, and what became of connections that it refused.
+/// A listener's name as a label. The exported label name is `door`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct DoorLabel {
+pub(crate) struct ListenerLabel {
     door: &'static str,
 }
 
@@ -40,23 +40,23 @@ pub(crate) struct RefusalLabel {
     reason: &'static str,
 }
 
-/// What is looked at when somebody asks for the metrics.
+/// The sources that are sampled at each scrape.
 #[derive(Debug, Default)]
-struct Watched {
-    doors: Vec<(&'static str, Arc<ConnectionCounts>)>,
+struct Sources {
+    listeners: Vec<(&'static str, Arc<ConnectionCounts>)>,
     certificate: Option<Identity>,
     disk: PathBuf,
 }
 
-/// Everything that is measured.
+/// The coordinator's metrics and their registry.
 #[derive(Debug, Clone)]
 pub(crate) struct Metrics {
     registry: Arc<Registry>,
-    /// What the Raft driver measures.
+    /// The metrics of the Raft driver.
     pub(crate) driver: muster_driver::Metrics,
     /// Agents with a session.
     pub(crate) sessions: Gauge,
-    /// Watches.
+    /// Open watches.
     pub(crate) watchers: Gauge,
     /// Logs being read.
     pub(crate) log_readers: Gauge,
@@ -64,17 +64,17 @@ pub(crate) struct Metrics {
     jobs: Family<PhaseLabel, Gauge>,
     productive: Gauge,
     held: Gauge,
-    connections: Family<DoorLabel, Gauge>,
-    accepted: Family<DoorLabel, Counter>,
-    turned_away: Family<RefusalLabel, Counter>,
+    connections: Family<ListenerLabel, Gauge>,
+    accepted: Family<ListenerLabel, Counter>,
+    rejected: Family<RefusalLabel, Counter>,
     expiry: Gauge,
     disk_free: Gauge,
     full_nodes: Gauge,
-    watched: Arc<Mutex<Watched>>,
+    sources: Arc<Mutex<Sources>>,
 }
 
 impl Metrics {
-    /// Registers everything.
+    /// Creates and registers all metrics.
     pub(crate) fn new() -> Self {
         let mut registry = Registry::with_prefix("muster");
         let driver = muster_driver::Metrics::register(&mut registry);
@@ -89,68 +89,69 @@ impl Metrics {
             held: Gauge::default(),
             connections: Family::default(),
             accepted: Family::default(),
-            turned_away: Family::default(),
+            rejected: Family::default(),
             expiry: Gauge::default(),
             disk_free: Gauge::default(),
             full_nodes: Gauge::default(),
-            watched: Arc::default(),
+            sources: Arc::default(),
         };
         let m = &metrics;
         registry.register("agent_sessions", "Agents with a session", m.sessions.clone());
-        registry.register("watchers", "Watches", m.watchers.clone());
+        registry.register("watchers", "Open watches", m.watchers.clone());
         registry.register("log_readers", "Logs being read", m.log_readers.clone());
         registry.register("jobs", "Jobs by phase", m.jobs.clone());
         registry.register("nodes_with_full_disk", "Nodes whose disk is full", m.full_nodes.clone());
         registry.register("door_connections", "Open connections", m.connections.clone());
-        registry.register("door_accepted", "Connections let in", m.accepted.clone());
-        registry.register("door_refused", "Connections not let in", m.turned_away.clone());
+        registry.register("door_accepted", "Connections accepted", m.accepted.clone());
+        registry.register("door_refused", "Connections refused", m.rejected.clone());
         registry.register_with_unit(
             "certificate_expiry_timestamp",
-            "When this member's certificate ends, in Unix time",
+            "Expiry of this member's certificate, in Unix time",
             Unit::Seconds,
             m.expiry.clone(),
         );
         registry.register_with_unit(
             "disk_free",
-            "Free space where the log lies",
+            "Free space on the file system of the Raft log",
             Unit::Bytes,
             m.disk_free.clone(),
         );
         registry.register_with_unit(
             "training_productive",
-            "Time of steps that count, over the replicas of unfinished jobs",
+            "Time spent on steps that were not lost, summed over the replicas of unfinished jobs",
             Unit::Seconds,
             m.productive.clone(),
         );
         registry.register_with_unit(
             "training_held",
-            "Time on nodes, over the same replicas",
+            "Time spent on nodes, summed over the replicas of unfinished jobs",
             Unit::Seconds,
             m.held.clone(),
         );
         Self { registry: Arc::new(registry), ..metrics }
     }
 
-    /// Shows the connections of a listener from now on.
-    pub(crate) fn door(&self, name: &'static str, counts: Arc<ConnectionCounts>) {
-        self.watched().doors.push((name, counts));
+    /// Exports the connection counts of a listener.
+    pub(crate) fn track_listener(&self, name: &'static str, counts: Arc<ConnectionCounts>) {
+        self.sources().listeners.push((name, counts));
     }
 
-    /// Shows when a certificate ends from now on.
-    pub(crate) fn certificate(&self, identity: Identity) {
-        self.watched().certificate = Some(identity);
+    /// Exports the expiry time of a certificate.
+    pub(crate) fn track_certificate(&self, identity: Identity) {
+        self.sources().certificate = Some(identity);
     }
 
-    /// Shows the free space around a directory from now on.
-    pub(crate) fn disk(&self, dir: PathBuf) {
-        self.watched().disk = dir;
+    /// Exports the free space of the file system that contains `dir`.
+    pub(crate) fn track_disk(&self, dir: PathBuf) {
+        self.sources().disk = dir;
     }
 
-    /// Counts full nodes and jobs by phase, and sums the goodput up.
-    pub(crate) fn count(&self, state: &State) {
+    /// Updates the metrics derived from the state: nodes with a full disk, jobs by phase and
+    /// total goodput.
+    pub(crate) fn update_from_state(&self, state: &State) {
         let nodes = state.tables().nodes.iter();
-        let full =
-            nodes.filter(|(_, node)| node.taints.iter().any(|one| one.taint.key == DISK_PRESSURE));
+        let full = nodes
+            .filter(|(_, node)| node.taints.iter().any(|mark| mark.taint.key == DISK_PRESSURE));
         self.full_nodes.set(i64::try_from(full.count()).unwrap_or(i64::MAX));
         let mut counts: BTreeMap<&'static str, i64> = PHASES.map(|phase| (phase, 0)).into();
         for (_, status) in state.tables().statuses.iter() {
@@ -173,14 +174,14 @@ impl Metrics {
         self.held.set(i64::try_from(held / 1000).unwrap_or(i64::MAX));
     }
 
-    fn watched(&self) -> MutexGuard<'_, Watched> {
-        self.watched.lock()
+    fn sources(&self) -> MutexGuard<'_, Sources> {
+        self.sources.lock()
     }
 
-    fn look(&self) {
-        let watched = self.watched();
-        for (door, counts) in &watched.doors {
-            let label = DoorLabel { door };
+    fn sample_sources(&self) {
+        let sources = self.sources();
+        for (door, counts) in &sources.listeners {
+            let label = ListenerLabel { door };
             let open = i64::try_from(counts.open()).unwrap_or(i64::MAX);
             self.connections.get_or_create(&label).set(open);
             self.accepted.get_or_create(&label).inner().store(counts.accepted(), Relaxed);
@@ -191,21 +192,21 @@ impl Metrics {
             ];
             for (reason, count) in refused {
                 let label = RefusalLabel { door, reason };
-                self.turned_away.get_or_create(&label).inner().store(count, Relaxed);
+                self.rejected.get_or_create(&label).inner().store(count, Relaxed);
             }
         }
-        if let Some(identity) = &watched.certificate {
+        if let Some(identity) = &sources.certificate {
             let end = identity.expires().duration_since(UNIX_EPOCH).unwrap_or_default();
             self.expiry.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
         }
-        if let Ok(free) = muster_store::free_bytes(&watched.disk) {
+        if let Ok(free) = muster_store::free_bytes(&sources.disk) {
             self.disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
         }
     }
 
-    /// The text that Prometheus reads.
+    /// Encodes the metrics in the OpenMetrics text format.
     pub(crate) fn encode(&self) -> Result<String, std::fmt::Error> {
-        self.look();
+        self.sample_sources();
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
         Ok(text)

@@ -1,9 +1,9 @@
-//! The sessions' gRPC service.
+//! The `Agents` gRPC service, which runs agent sessions.
 //!
-//! A session is one long stream in each direction. The reader takes reports and submits them; it waits for
-//! each batch to be committed before it reads on, which is the backpressure. The writer sends
-//! orders for whatever has changed. When either ends, or nothing is heard for a lease, the session
-//! ends and the node's lease starts to run.
+//! A session is a long-lived bidirectional stream. The reader submits the agent's reports, and
+//! applies backpressure by waiting for each batch to commit. The writer sends orders for the
+//! replicas that have changed. When either side ends, or the agent is silent for a whole lease, the
+//! session ends and the node's lease starts to expire.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -37,27 +37,27 @@ use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};
 use crate::metrics::DISK_PRESSURE;
 
-/// How many messages to an agent may be on their way before the writer waits.
-const OUTBOUND: usize = 32;
-/// How long an agent may take to say who it is.
-const HELLO_WITHIN: Duration = Duration::from_secs(10);
+/// The number of messages buffered for an agent before the writer waits.
+const CHANNEL_CAPACITY: usize = 32;
+/// Timeout for an agent's `Hello`.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A command holds at most this many of an agent's reports, so that what it changes fits into an entry.
-const REPORTS: usize = 1000;
-/// Orders travel in messages of about this many bytes.
-const ORDERS_BYTES: usize = 1 << 20;
+/// Limits the reports in one command, so that the resulting changes fit in a log entry.
+const MAX_REPORTS_PER_COMMAND: usize = 1000;
+/// The approximate maximum size of a message of orders.
+const MAX_ORDERS_BYTES: usize = 1 << 20;
 
 const SESSION: TaskKind =
     TaskKind { name: "agent-session", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// What sessions work with.
+/// The state that all sessions share.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionContext {
     pub(crate) driver: Driver,
     pub(crate) authorities: Authorities,
     pub(crate) hub: Arc<Hub>,
     pub(crate) leader: Arc<Leader>,
-    pub(crate) details: Arc<PreparationProgress>,
+    pub(crate) preparation: Arc<PreparationProgress>,
     pub(crate) calls: Arc<AgentCalls>,
     pub(crate) tasks: Tasks,
     /// The cluster's uid: an agent of another cluster is refused.
@@ -100,17 +100,21 @@ impl AgentService {
         }
         let name = NodeName::new(hello.node_name.clone())
             .map_err(|error| Status::invalid_argument(format!("node name: {error}")))?;
-        self.refuse_namesake(hello, &name).await?;
+        self.reject_duplicate_name(hello, &name).await?;
         let body = Body::RegisterNode(convert::register(hello, name));
         match self.context.driver.submit(None, body).await {
             Ok(Accepted::Registered(node)) => Ok(node),
-            Ok(_) => Err(Status::internal("a registration was answered as something else")),
+            Ok(_) => Err(Status::internal("unexpected result of registering a node")),
             Err(error) => Err(status_of(&error)),
         }
     }
 
-    /// Another agent that runs under the same name keeps it as long as its session lives.
-    async fn refuse_namesake(&self, hello: &wire::Hello, name: &NodeName) -> Result<(), Status> {
+    /// Rejects an agent if a different agent process has a live session under the same node name.
+    async fn reject_duplicate_name(
+        &self,
+        hello: &wire::Hello,
+        name: &NodeName,
+    ) -> Result<(), Status> {
         let wanted = name.clone();
         let known = self
             .context
@@ -132,8 +136,9 @@ impl AgentService {
         }
     }
 
-    /// The lease may have ended between the registration and the begin of the session; from there on it does not.
-    async fn register_again(&self, node: NodeId, hello: &wire::Hello) -> Result<(), Status> {
+    /// Registers the node again if its lease expired between the registration and the start of the
+    /// session. It cannot expire after that.
+    async fn ensure_registered(&self, node: NodeId, hello: &wire::Hello) -> Result<(), Status> {
         let is_ready = self
             .context
             .driver
@@ -161,14 +166,15 @@ impl AgentService {
     async fn run(
         self,
         node: NodeId,
-        proved: Option<(String, i64)>,
+        certificate: Option<(String, i64)>,
         hello: wire::Hello,
         inbound: Streaming<wire::AgentMessage>,
         outbound: Outbound,
     ) -> Result<(), Status> {
         let context = &self.context;
         let (inbox, replaced) = {
-            // Sessions of one node begin and end one after the other, so that what is known of it belongs to the last one.
+            // The lock serializes the starts and ends of a node's sessions, so that the recorded
+            // state belongs to the latest one.
             let mut instances = self.instances();
             instances.insert(node, hello.instance.clone());
             let attached = context.hub.attach_session(node);
@@ -177,15 +183,16 @@ impl AgentService {
         };
         info!(node.name = %hello.node_name, "agent connected");
         let ended = tokio::select! {
-            Err(status) = self.register_again(node, &hello) => Err(status),
+            Err(status) = self.ensure_registered(node, &hello) => Err(status),
             ended = write(context, node, &hello, &inbox, &outbound) => ended.map(|never| match never {}),
             ended = read(context, node, inbound, &outbound) => ended,
             deposed = context.driver.deposed() => Err(status_of(&deposed)),
-            status = revoked(context, proved) => Err(status),
-            // This may be the one that the agent lives by, if the other was held up on its way: then the agent must know.
+            status = revoked(context, certificate) => Err(status),
+            // The agent may still be using this session if its replacement was a delayed older
+            // attempt, so it must be notified.
             Err(_) = replaced => Err(Status::aborted("the node has another session or needs one; connect again")),
         };
-        // Otherwise the agent has a newer session, which all of this belongs to.
+        // Detach only if no newer session has taken over the node.
         {
             let mut instances = self.instances();
             if context.hub.detach_session(node, &inbox) {
@@ -194,17 +201,17 @@ impl AgentService {
             }
         }
         context.calls.session_ended(&inbox);
-        // An agent that was killed, or a cable that was pulled, is nothing that is wrong here.
+        // A killed agent or a network failure is not an error of the coordinator.
         let ended = match ended {
             Err(status) if std::error::Error::source(&status).is_some() => {
-                info!(node.name = %hello.node_name, why = %status.message(), "the agent's connection broke");
+                info!(node.name = %hello.node_name, reason = %status.message(), "the agent's connection broke");
                 return Ok(());
             }
             ended => ended,
         };
         info!(node.name = %hello.node_name, "agent disconnected");
         if let Err(status) = &ended {
-            // The agent reconnects; it should read why in its log.
+            // Send the reason, so that the agent can log it before it reconnects.
             let _ = outbound.try_send(Err(status.clone()));
         }
         ended
@@ -226,21 +233,23 @@ impl wire::agents_server::Agents for AgentService {
         let caller = caller(&request)?;
         let since = request.extensions().get::<Peer>().map_or(0, |peer| peer.since);
         let mut inbound = request.into_inner();
-        let first = tokio::time::timeout(HELLO_WITHIN, inbound.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no Hello came"))??;
+        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await;
+        let first =
+            first.map_err(|_| Status::deadline_exceeded("timed out waiting for Hello"))??;
         let Some(FromAgent::Hello(hello)) = first.and_then(|message| message.body) else {
             return Err(Status::invalid_argument("a session starts with Hello"));
         };
-        let proved = prove(&caller, &hello)?.map(|subject| (subject, since));
-        let (outbound, stream) = mpsc::channel(OUTBOUND);
+        let certificate = verify_identity(&caller, &hello)?.map(|subject| (subject, since));
+        let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let (admitted, answer) = oneshot::channel();
         let service = self.clone();
-        // This call is dropped with its connection, and its registration may be committed nevertheless.
+        // Run in a separate task: this call is dropped with its connection, but the registration
+        // may still commit.
         let session = async move {
             let node = match service.admit(&hello).await {
                 Ok(node) => node,
                 Err(status) => {
-                    // Nobody may be there to hear it.
+                    // The caller may already be gone.
                     let _ = admitted.send(Err(status));
                     return Ok(());
                 }
@@ -250,7 +259,7 @@ impl wire::agents_server::Agents for AgentService {
                 return Ok(());
             }
             let span = info_span!("session", muster.node.id = %node);
-            service.run(node, proved, hello, inbound, outbound).instrument(span).await
+            service.run(node, certificate, hello, inbound, outbound).instrument(span).await
         };
         self.context.tasks.spawn(SESSION, session.in_current_span());
         answer.await.map_err(|_| status_of(&DriverError::Stopping))??;
@@ -295,8 +304,9 @@ impl wire::agents_server::Agents for AgentService {
     }
 }
 
-/// The certificate names the node and the agent that speak, and nobody else.
-fn prove(caller: &Caller, hello: &wire::Hello) -> Result<Option<String>, Status> {
+/// Checks that an agent's certificate names the node and agent in its `Hello`. Returns the
+/// certificate's subject, or `None` if the caller has no agent certificate.
+fn verify_identity(caller: &Caller, hello: &wire::Hello) -> Result<Option<String>, Status> {
     let Caller::Agent { node, agent } = caller else { return Ok(None) };
     if *node == hello.node_name && *agent == hello.agent {
         return Ok(Some(Subject::Agent { node: node.clone(), agent: agent.clone() }.to_string()));
@@ -306,20 +316,20 @@ fn prove(caller: &Caller, hello: &wire::Hello) -> Result<Option<String>, Status>
         ErrorCode::PERMISSION_DENIED,
         format!(
             "the certificate is for node {node}, and the agent says that it is {}; give it the name back with --node-name, \
-             or let it join anew with --join-token-file and an empty data directory",
+             or let it join again with --join-token-file and an empty data directory",
             hello.node_name
         ),
     ))
 }
 
-/// Ends once the certificate that a session began with was taken back.
-async fn revoked(context: &SessionContext, proved: Option<(String, i64)>) -> Status {
-    let Some((subject, since)) = proved else { return std::future::pending().await };
+/// Waits until the certificate that the session was opened with is revoked.
+async fn revoked(context: &SessionContext, certificate: Option<(String, i64)>) -> Status {
+    let Some((subject, since)) = certificate else { return std::future::pending().await };
     match context.authorities.revoked(&subject, since).await {
         true => with_code(
             Code::Unauthenticated,
             ErrorCode::UNAUTHENTICATED,
-            format!("the certificate of {subject} was taken back"),
+            format!("the certificate of {subject} was revoked"),
         ),
         false => status_of(&DriverError::Stopping),
     }
@@ -330,25 +340,25 @@ async fn send(outbound: &Outbound, body: ToAgent) -> Result<(), Status> {
     outbound.send(Ok(message)).await.map_err(|_| Status::cancelled("the agent is gone"))
 }
 
-/// Sends orders in as many pieces as they need.
+/// Sends orders, split into messages of about [`MAX_ORDERS_BYTES`].
 async fn send_orders(
     outbound: &Outbound,
     full: bool,
     orders: Vec<wire::Order>,
 ) -> Result<(), Status> {
-    let mut piece = wire::Orders { full, ..wire::Orders::default() };
+    let mut batch = wire::Orders { full, ..wire::Orders::default() };
     let mut bytes = 0;
     for order in orders {
         let length = order.encoded_len();
-        if bytes > 0 && bytes + length > ORDERS_BYTES {
-            let sent = std::mem::take(&mut piece);
+        if bytes > 0 && bytes + length > MAX_ORDERS_BYTES {
+            let sent = std::mem::take(&mut batch);
             send(outbound, ToAgent::Orders(wire::Orders { more: true, ..sent })).await?;
             bytes = 0;
         }
         bytes += length;
-        piece.orders.push(order);
+        batch.orders.push(order);
     }
-    send(outbound, ToAgent::Orders(piece)).await
+    send(outbound, ToAgent::Orders(batch)).await
 }
 
 async fn write(
@@ -365,11 +375,18 @@ async fn write(
             let gone = |uid: &String| state.job_by_uid(&Uid(uid.clone())).is_none();
             let forgotten: Vec<String> = logs.into_iter().filter(gone).collect();
             let orders = state.orders_for(node);
-            (orders.into_iter().map(|one| convert::told(state, one)).collect::<Vec<_>>(), forgotten)
+            (
+                orders
+                    .into_iter()
+                    .map(|order| convert::order_for_agent(state, order))
+                    .collect::<Vec<_>>(),
+                forgotten,
+            )
         })
         .await
         .map_err(|error| status_of(&error))?;
-    // By now a majority has confirmed that this member leads, on which the agent relies.
+    // The read above has confirmed this member's leadership with a majority, which the agent
+    // relies on.
     let welcome = wire::Welcome {
         lease_ms: Millis::from(context.leader.lease()).0,
         cluster: context.cluster.to_string(),
@@ -383,14 +400,14 @@ async fn write(
     if !forgotten.is_empty() {
         send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids: forgotten })).await?;
     }
-    let mut book = context.driver.members();
-    book.mark_changed();
+    let mut address_book = context.driver.members();
+    address_book.mark_changed();
     loop {
         tokio::select! {
-            changes = inbox.take() => pass_on(context, node, hello, changes, outbound).await?,
-            changed = book.changed() => {
+            changes = inbox.take() => send_changes(context, node, hello, changes, outbound).await?,
+            changed = address_book.changed() => {
                 changed.map_err(|_| status_of(&DriverError::Stopping))?;
-                let addresses = book.borrow_and_update().values().cloned().collect();
+                let addresses = address_book.borrow_and_update().values().cloned().collect();
                 let members = wire::CoordinatorMembers { addresses };
                 send(outbound, ToAgent::Members(members)).await?;
             }
@@ -398,7 +415,7 @@ async fn write(
     }
 }
 
-async fn pass_on(
+async fn send_changes(
     context: &SessionContext,
     node: NodeId,
     hello: &wire::Hello,
@@ -411,8 +428,10 @@ async fn pass_on(
             .driver
             .read_linearizable(move |state| {
                 let order = |id| match state.order(id) {
-                    Some((of, ordered)) if of == node => convert::told(state, ordered),
-                    // It is gone, or has been given to another node since.
+                    Some((assigned, ordered)) if assigned == node => {
+                        convert::order_for_agent(state, ordered)
+                    }
+                    // The replica has been deleted or moved to another node.
                     _ => convert::clear(id),
                 };
                 replicas.into_iter().map(order).collect()
@@ -442,20 +461,20 @@ async fn read(
     loop {
         let next = tokio::time::timeout(context.leader.lease(), inbound.message()).await;
         let Ok(next) = next else {
-            return Err(Status::deadline_exceeded("nothing was heard for a whole lease"));
+            return Err(Status::deadline_exceeded("the agent sent nothing for a whole lease"));
         };
         let Some(message) = next? else { return Ok(()) };
         match message.body {
-            Some(FromAgent::Reports(reports)) => take_reports(context, node, reports).await?,
+            Some(FromAgent::Reports(reports)) => submit_reports(context, node, reports).await?,
             Some(FromAgent::Progress(progress)) => {
                 if let Some((id, fence)) = convert::replica(progress.replica)
-                    && context.details.set(id, fence, &progress.text)
+                    && context.preparation.set(id, fence, &progress.text)
                 {
                     context.hub.job_detail_changed(id.job);
                 }
             }
             Some(FromAgent::Heartbeat(beat)) => {
-                context.leader.heard(node, convert::beat(&beat), outbound.clone());
+                context.leader.record_heartbeat(node, convert::heartbeat(&beat), outbound.clone());
                 if let Some(is_full) = beat.disk_full {
                     taint_full_disk(context, node, is_full).await;
                 }
@@ -465,17 +484,17 @@ async fn read(
                 let body = Body::NodeKnows(NodeKnows { node, members: knows.members });
                 context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
             }
-            Some(FromAgent::Topology(json)) => take_topology(context, node, &json).await,
+            Some(FromAgent::Topology(json)) => store_topology(context, node, &json).await,
             Some(FromAgent::Hello(_)) => {
-                return Err(Status::invalid_argument("Hello is said once"));
+                return Err(Status::invalid_argument("Hello may be sent only once"));
             }
             None => warn!("the agent sent something this version does not know"),
         }
     }
 }
 
-/// It is only shown, so that nothing about it ends a session.
-async fn take_topology(context: &SessionContext, node: NodeId, json: &[u8]) {
+/// Stores a node's topology. It is only informational, so errors do not end the session.
+async fn store_topology(context: &SessionContext, node: NodeId, json: &[u8]) {
     let Ok(topology) = serde_json::from_slice(json) else { return };
     let body = Body::NodeTopology(NodeTopology { node, topology });
     if let Err(error) = context.driver.submit(None, body).await {
@@ -497,22 +516,22 @@ async fn taint_full_disk(context: &SessionContext, node: NodeId, is_full: bool) 
     };
     let taint = TaintNode { name, changes: vec![change], overwrite: true };
     if let Err(error) = context.driver.submit(None, Body::TaintNode(taint)).await {
-        // The next heartbeat tells it again.
-        warn!(%error, "a node whose disk is full, or is not any more, could not be marked");
+        // The next heartbeat triggers a retry.
+        warn!(%error, "cannot update a node's disk-pressure taint");
     }
 }
 
-async fn take_reports(
+async fn submit_reports(
     context: &SessionContext,
     node: NodeId,
     reports: wire::Reports,
 ) -> Result<(), Status> {
     let reports: Vec<_> = reports.reports.into_iter().filter_map(convert::report).collect();
     for report in &reports {
-        context.details.forget(report.id);
+        context.preparation.forget(report.id);
     }
-    let pieces = reports.chunks(REPORTS);
-    let bodies: Vec<Body> = pieces
+    let batches = reports.chunks(MAX_REPORTS_PER_COMMAND);
+    let bodies: Vec<Body> = batches
         .map(|reports| Body::ReportReplicas(ReportReplicas { node, reports: reports.to_vec() }))
         .collect();
     for outcome in context.driver.submit_all(bodies).await {

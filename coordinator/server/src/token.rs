@@ -1,4 +1,5 @@
-//! The token that lets clients and agents in: a file in the data directory that only its owner can read.
+//! The token that authenticates clients and agents without TLS. It is a file in the data directory
+//! that only its owner can read.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -7,16 +8,16 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-/// Where the token of a data directory lies.
+/// Returns the path of the token file in a data directory.
 #[must_use]
 pub fn token_path(data: &Path) -> PathBuf {
     data.join("token")
 }
 
-/// Reads the token, or makes one at the first start.
+/// Reads the token, or creates it on the first start.
 ///
 /// # Errors
-/// When the file cannot be read or written.
+/// If the file cannot be read or written.
 pub(crate) fn load_or_create(data: &Path) -> io::Result<String> {
     let path = token_path(data);
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
@@ -31,10 +32,10 @@ pub(crate) fn load_or_create(data: &Path) -> io::Result<String> {
     }
 }
 
-/// Makes the cluster's token this member's own, unless it has one.
+/// Stores the cluster's token as this member's token, unless it already has one.
 ///
 /// # Errors
-/// When the file cannot be read or written, or holds another token.
+/// If the file cannot be read or written, or holds a different token.
 pub(crate) fn adopt(data: &Path, token: &str) -> io::Result<()> {
     let path = token_path(data);
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
@@ -49,7 +50,7 @@ pub(crate) fn adopt(data: &Path, token: &str) -> io::Result<()> {
             Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
                 format!(
-                    "{} holds another token than the cluster's; a new member needs an empty data directory",
+                    "{} holds a token that differs from the cluster's; a new member needs an empty data directory",
                     path.display()
                 ),
             ))
@@ -58,10 +59,11 @@ pub(crate) fn adopt(data: &Path, token: &str) -> io::Result<()> {
     }
 }
 
-/// A link could lead to a file that somebody else has made.
+/// Symbolic links are not followed, because one could point to a file that another user
+/// has created.
 const NO_FOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
 
-/// Reads a token file. One that others can read is closed to them.
+/// Reads a token file, and restricts its permissions if other users can access it.
 fn read(path: &Path) -> io::Result<String> {
     let mut file = OpenOptions::new().read(true).custom_flags(NO_FOLLOW).open(path)?;
     let metadata = file.metadata()?;
@@ -77,7 +79,7 @@ fn read(path: &Path) -> io::Result<String> {
     }
     let mode = metadata.permissions().mode();
     if mode & 0o077 != 0 {
-        tracing::warn!(path = %path.display(), "others could read the token; it is now closed to them");
+        tracing::warn!(path = %path.display(), "the token file was accessible to other users; its mode is now 0600");
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
     }
     let mut token = String::new();

@@ -1,8 +1,9 @@
-//! The cluster's authority at a member: who it is itself, and certificates for others.
+//! The cluster's certificate authority on a member: the member's own identity, and certificates
+//! for others.
 
 mod api;
-mod holder;
+mod local;
 
 pub(crate) use api::TrustApi;
-pub(crate) use holder::Trust;
-pub use holder::{Error, https_authority_path, operator_path};
+pub(crate) use local::Trust;
+pub use local::{Error, https_authority_path, operator_path};

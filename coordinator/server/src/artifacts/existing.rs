@@ -1,4 +1,4 @@
-//! Whether artifacts are still there.
+//! Checks whether artifacts still exist.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,39 +16,41 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// How long nodes, and the server of a bucket, may take to look for a file.
-const OF_NODES: Duration = Duration::from_secs(2);
-const OF_BUCKETS: Duration = Duration::from_secs(10);
+/// Timeouts for looking up a file on the nodes and in a bucket.
+const NODE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const BUCKET_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A wide loop asks for all of its results at once.
-static TURNS: Semaphore = Semaphore::const_new(16);
+/// Limits concurrent lookups, because a large parallel loop checks all of its results at once.
+static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(16);
 
-/// Whether each of these URIs is on some node or in its bucket.
-pub(crate) async fn are_there(
+/// Returns whether every URI exists, on some node or in its bucket.
+pub(crate) async fn all_exist(
     agents: &Arc<AgentCalls>,
     state: &State,
     namespace: &str,
     uris: &BTreeSet<String>,
 ) -> bool {
-    let _turn = TURNS.acquire().await;
+    let _permit = LOOKUP_PERMITS.acquire().await;
     for uri in uris {
-        let is_there = if in_bucket(uri) {
-            let Ok(location) = Location::new(uri, |name| setting(state, namespace, name)) else {
+        let exists = if in_bucket(uri) {
+            let Ok(location) = Location::new(uri, |name| storage_setting(state, namespace, name))
+            else {
                 return false;
             };
-            matches!(timeout(OF_BUCKETS, location.exists()).await, Ok(Ok(true)))
+            matches!(timeout(BUCKET_LOOKUP_TIMEOUT, location.exists()).await, Ok(Ok(true)))
         } else {
-            let answers = agents.ask_all(question::About::File(uri.clone()), OF_NODES).await;
+            let answers =
+                agents.ask_all(question::About::File(uri.clone()), NODE_LOOKUP_TIMEOUT).await;
             answers.values().any(|answer| *answer == answer::What::HasFile(true))
         };
-        if !is_there {
+        if !exists {
             return false;
         }
     }
     true
 }
 
-fn setting(state: &State, namespace: &str, name: &str) -> Option<String> {
+fn storage_setting(state: &State, namespace: &str, name: &str) -> Option<String> {
     let key = ObjectKey {
         resource: "secrets".into(),
         namespace: namespace.into(),

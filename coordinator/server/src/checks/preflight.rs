@@ -1,4 +1,4 @@
-//! Checks the nodes of gangs that wait for it. A new leader begins again.
+//! Runs preflight checks for the gangs that wait for one. A new leader restarts unfinished checks.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -13,30 +13,31 @@ use tokio::task::JoinSet;
 
 use super::{Check, Outcome};
 
-/// Agents that do not answer may be on their way to a new leader: they are asked again after this time.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// How many findings an event names.
-const SENTENCES: usize = 6;
+/// The delay before a retry. Agents that do not respond may be reconnecting to a new leader.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of findings in an event.
+const MAX_FINDINGS_PER_EVENT: usize = 6;
 
-/// Runs until it is dropped with the leadership.
-pub(crate) async fn preflights(
+/// Starts a check for each gang that needs one. The caller drops this future when leadership
+/// is lost.
+pub(crate) async fn run_preflights(
     driver: &Driver,
     agents: &Arc<AgentCalls>,
 ) -> Result<Infallible, DriverError> {
     let mut states = driver.states();
-    let (mut seen, mut state) = (Arc::new(State::new()), driver.snapshot().await?);
+    let (mut previous, mut state) = (Arc::new(State::new()), driver.snapshot().await?);
     let mut running = JoinSet::new();
     loop {
-        for job in state.tables().gangs.changed_since(&seen.tables().gangs) {
-            if let Some(fence) =
-                waiting(&state, *job).filter(|fence| waiting(&seen, *job) != Some(*fence))
+        for job in state.tables().gangs.changed_since(&previous.tables().gangs) {
+            if let Some(fence) = pending_fence(&state, *job)
+                .filter(|fence| pending_fence(&previous, *job) != Some(*fence))
             {
                 let (agents, state) = (Arc::clone(agents), Arc::clone(&state));
                 let check = Check {
                     agents,
                     state,
                     job: Some(*job),
-                    timeout: Check::TIMEOUT,
+                    timeout: Check::DEFAULT_TIMEOUT,
                     min_bandwidth: 0,
                 };
                 running.spawn(preflight(driver.clone(), check, *job, fence));
@@ -46,11 +47,11 @@ pub(crate) async fn preflights(
             changed = states.changed() => changed.map_err(|_| DriverError::Stopping)?,
             Some(_) = running.join_next() => {}
         }
-        seen = std::mem::replace(&mut state, Arc::clone(&states.borrow_and_update()));
+        previous = std::mem::replace(&mut state, Arc::clone(&states.borrow_and_update()));
     }
 }
 
-fn waiting(state: &State, job: JobId) -> Option<Fence> {
+fn pending_fence(state: &State, job: JobId) -> Option<Fence> {
     state
         .gang(job)
         .filter(|gang| gang.unchecked && gang.phase == GangPhase::Preparing)
@@ -58,17 +59,18 @@ fn waiting(state: &State, job: JobId) -> Option<Fence> {
 }
 
 async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
-    let nodes: BTreeSet<NodeId> = check.state.replicas_of(job).map(|(_, one)| one.node).collect();
+    let nodes: BTreeSet<NodeId> =
+        check.state.replicas_of(job).map(|(_, replica)| replica.node).collect();
     let nodes = Vec::from_iter(nodes);
     let mut findings = check.run(&driver, &nodes).await;
-    if matches!(findings.whole, Outcome::Unknown(_)) {
-        tokio::time::sleep(AGAIN_AFTER).await;
+    if matches!(findings.full_ring, Outcome::Unknown(_)) {
+        tokio::time::sleep(RETRY_INTERVAL).await;
         findings = check.run(&driver, &nodes).await;
     }
-    let mut sentences = check.sentences(&findings);
-    sentences.truncate(SENTENCES);
+    let mut sentences = check.describe(&findings);
+    sentences.truncate(MAX_FINDINGS_PER_EVENT);
     let message = sentences.join("; ");
-    let outcome = match findings.whole {
+    let outcome = match findings.full_ring {
         Outcome::Passed { .. } => Preflight::Passed,
         _ if findings.nodes.is_empty() => Preflight::Inconclusive,
         _ => {
@@ -77,8 +79,8 @@ async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
         }
     };
     let checked = Body::Checked(Checked { job, fence, outcome, message });
-    // The gang waits for nothing else.
+    // Retry until the result is committed, because nothing else unblocks the gang.
     while driver.submit(None, checked.clone()).await.is_err() {
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

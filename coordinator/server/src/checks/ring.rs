@@ -1,4 +1,5 @@
-//! One all-reduce: all agents listen, then each is told its neighbour and the `ncclUniqueId`.
+//! Runs one all-reduce in two rounds: all agents start listening, then each receives its
+//! neighbour's address and the `ncclUniqueId`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use serde_json::json;
 
 use super::Check;
 
-/// How much longer than its own limit an agent is waited for.
-const MARGIN: Duration = Duration::from_secs(10);
-/// How many errors a message quotes.
-const QUOTED: usize = 2;
+/// How much longer than the agent's own timeout the coordinator waits for its response.
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
+/// The maximum number of errors quoted in a message.
+const MAX_QUOTED_ERRORS: usize = 2;
 
-/// What came of an all-reduce.
+/// The result of an all-reduce.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Passed {
@@ -25,55 +26,59 @@ pub(crate) enum Outcome {
         notes: Vec<String>,
     },
     Failed(String),
-    /// An agent has not answered, which says nothing about any node's network or GPUs.
+    /// An agent did not respond, which says nothing about any node's network or GPUs.
     Unknown(String),
 }
 
 impl Check {
     pub(super) async fn all_reduce(&self, ring: &[NodeId]) -> Outcome {
-        self.both_rounds(ring).await.unwrap_or_else(|outcome| outcome)
+        self.run_rounds(ring).await.unwrap_or_else(|outcome| outcome)
     }
 
-    async fn both_rounds(&self, ring: &[NodeId]) -> Result<Outcome, Outcome> {
+    async fn run_rounds(&self, ring: &[NodeId]) -> Result<Outcome, Outcome> {
         let token = Uid(uuid::Uuid::new_v4().to_string());
         let listen = vec![Round::Listen { token: token.clone(), job: self.job }; ring.len()];
-        let all: Vec<Listening> = self.ask(ring, listen, NCCL_WITHIN).await?;
-        let count = |some: &[Listening]| some.iter().map(|one| one.gpus).sum::<u32>();
-        let gpus = if all.iter().all(|one| one.gpus > 0) { count(&all) } else { 0 };
+        let listeners: Vec<Listening> = self.send_round(ring, listen, NCCL_WITHIN).await?;
+        let count =
+            |listeners: &[Listening]| listeners.iter().map(|listener| listener.gpus).sum::<u32>();
+        let gpus =
+            if listeners.iter().all(|listener| listener.gpus > 0) { count(&listeners) } else { 0 };
         let plan = |position: usize| Plan {
             token: token.clone(),
             position: position as u32,
             size: ring.len() as u32,
-            next: all[(position + 1) % ring.len()].address,
+            next: listeners[(position + 1) % ring.len()].address,
             timeout: self.timeout,
             nccl: (gpus > 0).then(|| NcclPlan {
-                id: all[0].nccl_id.clone(),
-                first_rank: count(&all[..position]),
+                id: listeners[0].nccl_id.clone(),
+                first_rank: count(&listeners[..position]),
                 ranks: gpus,
             }),
         };
         let run = (0..ring.len()).map(plan).map(Round::Run).collect();
-        let measured: Vec<u64> = self.ask(ring, run, plan(0).limit()).await?;
+        let measured: Vec<u64> = self.send_round(ring, run, plan(0).limit()).await?;
         let bandwidth = measured.into_iter().min().unwrap_or_default();
-        let notes = ring.iter().zip(&all).filter_map(|(node, one)| {
-            Some(format!("{}: {}", self.name(*node), one.note.as_ref()?))
+        let notes = ring.iter().zip(&listeners).filter_map(|(node, listener)| {
+            Some(format!("{}: {}", self.name(*node), listener.note.as_ref()?))
         });
         Ok(Outcome::Passed { bandwidth, gpus, notes: notes.collect() })
     }
 
-    /// The answers of all nodes, in their order.
-    async fn ask<T: DeserializeOwned>(
+    /// Sends one round to each node, and returns the responses in ring order.
+    async fn send_round<T: DeserializeOwned>(
         &self,
         ring: &[NodeId],
         rounds: Vec<Round>,
-        within: Millis,
+        timeout: Millis,
     ) -> Result<Vec<T>, Outcome> {
         let rounds =
             rounds.iter().map(|round| question::About::AllReduce(json!(round).to_string().into()));
         let questions: BTreeMap<_, _> = ring.iter().copied().zip(rounds).collect();
-        let answers =
-            self.agents.ask_each(questions, Duration::from_millis(within.0) + MARGIN).await;
-        let (mut all, mut errors) = (Vec::new(), Vec::new());
+        let answers = self
+            .agents
+            .ask_each(questions, Duration::from_millis(timeout.0) + TIMEOUT_MARGIN)
+            .await;
+        let (mut responses, mut errors) = (Vec::new(), Vec::new());
         for node in ring {
             let name = self.name(*node);
             let answer = match answers.get(node) {
@@ -83,8 +88,8 @@ impl Check {
                 _ => None,
             };
             match answer {
-                Some(Ok(one)) => all.push(one),
-                Some(Err(why)) => errors.push(format!("{name}: {why}")),
+                Some(Ok(response)) => responses.push(response),
+                Some(Err(reason)) => errors.push(format!("{name}: {reason}")),
                 None => {
                     return Err(Outcome::Unknown(format!(
                         "the agent of {name} does not answer, or is older than 0.2"
@@ -92,11 +97,11 @@ impl Check {
                 }
             }
         }
-        errors.truncate(QUOTED);
-        if errors.is_empty() { Ok(all) } else { Err(Outcome::Failed(errors.join("; "))) }
+        errors.truncate(MAX_QUOTED_ERRORS);
+        if errors.is_empty() { Ok(responses) } else { Err(Outcome::Failed(errors.join("; "))) }
     }
 }
 
-pub(super) fn speed(bytes_a_second: u64) -> String {
-    format!("{:.1} MB/s of bus bandwidth", bytes_a_second as f64 / 1e6)
+pub(super) fn format_bandwidth(bytes_per_second: u64) -> String {
+    format!("{:.1} MB/s of bus bandwidth", bytes_per_second as f64 / 1e6)
 }

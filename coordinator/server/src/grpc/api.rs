@@ -1,4 +1,4 @@
-//! The native API's service.
+//! The `Muster` gRPC service: authorizes each call and passes it to its handler.
 
 use std::sync::Arc;
 
@@ -16,27 +16,27 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::changes::Changes;
-use super::objects::{Type, pieces};
+use super::objects::{ObjectType, split_list};
 use super::{
     apply, check_nodes, delete, files, logs, metrics, nodes, pipelines, programs, stacks, training,
     usage, watch,
 };
 
-/// What the API works with.
+/// The state that the API handlers share.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiContext {
     pub(crate) driver: Driver,
     pub(crate) writer: Writer,
     pub(crate) feed: Arc<Feed>,
     pub(crate) hub: Arc<Hub>,
-    pub(crate) waits: Arc<PendingReasons>,
-    pub(crate) details: Arc<PreparationProgress>,
+    pub(crate) pending_reasons: Arc<PendingReasons>,
+    pub(crate) preparation: Arc<PreparationProgress>,
     pub(crate) calls: Arc<AgentCalls>,
     pub(crate) tasks: Tasks,
     pub(crate) cluster: String,
 }
 
-/// The service.
+/// The implementation of the `Muster` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct Api {
     context: ApiContext,
@@ -49,7 +49,7 @@ impl ApiContext {
         self.driver.read_linearizable(read).await.map_err(|error| status_of(&error))
     }
 
-    /// As [`ApiContext::read`], for what may take long.
+    /// Like [`ApiContext::read`], for closures that may take a long time.
     pub(super) async fn render<T: Send + 'static>(
         &self,
         render: impl FnOnce(&State) -> T + Send + 'static,
@@ -74,7 +74,7 @@ impl wire::muster_server::Muster for Api {
     type ExecStream = ExecOutputs;
     type ChangeStream = Changes;
     type CheckNodesStream = check_nodes::Replies;
-    type GetFilesStream = files::Pieces;
+    type GetFilesStream = files::Chunks;
     type FollowPipelineRunStream = ReceiverStream<Result<wire::PipelineRunProgress, Status>>;
 
     async fn apply(
@@ -92,7 +92,12 @@ impl wire::muster_server::Muster for Api {
         let caller = caller(&request)?;
         let request = request.into_inner();
         let namespace = apply::namespace(&request.namespace)?;
-        Type::named(&request.kind)?.may(&caller, "get", &request.name, Some(&namespace))?;
+        ObjectType::named(&request.kind)?.authorize(
+            &caller,
+            "get",
+            &request.name,
+            Some(&namespace),
+        )?;
         self.context.get(request).await.map(Response::new)
     }
 
@@ -102,7 +107,7 @@ impl wire::muster_server::Muster for Api {
     ) -> Result<Response<wire::ListReply>, Status> {
         let caller = caller(&request)?;
         let request = request.into_inner();
-        may_list(&caller, "list", &request.kind, &request.namespace)?;
+        authorize_list(&caller, "list", &request.kind, &request.namespace)?;
         self.context.list(request).await.map(Response::new)
     }
 
@@ -110,9 +115,9 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::ListRequest>,
     ) -> Result<Response<Self::ListAllStream>, Status> {
-        let all = self.list(request).await?.into_inner();
-        let pieces: Vec<_> = pieces(all).into_iter().map(Ok).collect();
-        Ok(Response::new(tokio_stream::iter(pieces)))
+        let reply = self.list(request).await?.into_inner();
+        let chunks: Vec<_> = split_list(reply).into_iter().map(Ok).collect();
+        Ok(Response::new(tokio_stream::iter(chunks)))
     }
 
     async fn watch(
@@ -120,8 +125,8 @@ impl wire::muster_server::Muster for Api {
         request: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = caller(&request)?;
-        may_list(&caller, "watch", &request.get_ref().kind, &request.get_ref().namespace)?;
-        // Only the leader knows of every change; another member says who leads.
+        authorize_list(&caller, "watch", &request.get_ref().kind, &request.get_ref().namespace)?;
+        // Only the leader sees every change. On any other member this read fails with a redirect.
         self.context.read(|_| ()).await?;
         watch::watch(self.context.clone(), request.into_inner()).map(Response::new)
     }
@@ -155,9 +160,10 @@ impl wire::muster_server::Muster for Api {
         let reply = self
             .context
             .read(move |state| {
-                let leader = LeaderView { waits: &context.waits, details: &context.details };
+                let leader =
+                    LeaderView { waits: &context.pending_reasons, details: &context.preparation };
                 let job = state.job(id)?;
-                let wait = context.waits.get(id);
+                let wait = context.pending_reasons.get(id);
                 Some(wire::ExplainReply {
                     r#ref: Some(job_ref(&job.key, &job.uid)),
                     summary: job_summary(state, leader, id),
@@ -201,7 +207,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::RemoveNodeRequest>,
     ) -> Result<Response<wire::RemoveNodeReply>, Status> {
-        administers(&request, "remove nodes")?;
+        require_admin(&request, "remove nodes")?;
         let wire::RemoveNodeRequest { name, request_id } = request.into_inner();
         let id = apply::request_id(&request_id)?;
         let body = Body::RemoveNode(RemoveNode { name });
@@ -215,7 +221,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::CordonNodeRequest>,
     ) -> Result<Response<wire::NodeReply>, Status> {
-        administers(&request, "cordon nodes")?;
+        require_admin(&request, "cordon nodes")?;
         nodes::cordon(&self.context, request.into_inner()).await.map(Response::new)
     }
 
@@ -223,7 +229,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::LabelNodeRequest>,
     ) -> Result<Response<wire::NodeReply>, Status> {
-        administers(&request, "label nodes")?;
+        require_admin(&request, "label nodes")?;
         nodes::label(&self.context, request.into_inner()).await.map(Response::new)
     }
 
@@ -231,7 +237,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::TaintNodeRequest>,
     ) -> Result<Response<wire::NodeReply>, Status> {
-        administers(&request, "taint nodes")?;
+        require_admin(&request, "taint nodes")?;
         nodes::taint(&self.context, request.into_inner()).await.map(Response::new)
     }
 
@@ -239,7 +245,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::CheckNodesRequest>,
     ) -> Result<Response<Self::CheckNodesStream>, Status> {
-        administers(&request, "check nodes")?;
+        require_admin(&request, "check nodes")?;
         check_nodes::check(&self.context, request.into_inner()).await.map(Response::new)
     }
 
@@ -255,7 +261,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::EvictGangRequest>,
     ) -> Result<Response<wire::EvictGangReply>, Status> {
-        administers(&request, "drain nodes")?;
+        require_admin(&request, "drain nodes")?;
         nodes::evict(&self.context, request.into_inner()).await.map(Response::new)
     }
 
@@ -264,7 +270,7 @@ impl wire::muster_server::Muster for Api {
         _request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusReply>, Status> {
         let role = self.context.driver.role();
-        // Any member may be asked how it is.
+        // Any member answers this call, from its local state.
         let (applied, digest, nodes, jobs) = self.context.driver.read_applied(|state| {
             let tables = state.tables();
             (state.applied().0, state.digest(), tables.nodes.len(), tables.jobs.len())
@@ -341,16 +347,16 @@ impl wire::muster_server::Muster for Api {
     }
 }
 
-/// What belongs to no namespace is for those who administer the cluster.
-fn administers<T>(request: &Request<T>, what: &str) -> Result<(), Status> {
-    caller(request)?.require(AccessRole::Admin, None, what)
+/// Requires the cluster-wide admin role, which operations outside of namespaces need.
+fn require_admin<T>(request: &Request<T>, action: &str) -> Result<(), Status> {
+    caller(request)?.require(AccessRole::Admin, None, action)
 }
 
-/// Asks whether a caller may see what there is of a type; without a namespace, in all of them.
-fn may_list(caller: &Caller, verb: &str, kind: &str, namespace: &str) -> Result<(), Status> {
+/// Checks that the caller may list or watch a type. An empty namespace means all namespaces.
+fn authorize_list(caller: &Caller, verb: &str, kind: &str, namespace: &str) -> Result<(), Status> {
     let namespace = match namespace {
         "" => None,
         named => Some(apply::namespace(named)?),
     };
-    Type::named(kind)?.may(caller, verb, "", namespace.as_ref())
+    ObjectType::named(kind)?.authorize(caller, verb, "", namespace.as_ref())
 }

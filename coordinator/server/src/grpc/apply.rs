@@ -1,4 +1,4 @@
-//! Apply: manifests become objects, all of them or none.
+//! The `Apply` call: writes all objects of a manifest atomically.
 
 use std::collections::BTreeMap;
 
@@ -42,24 +42,26 @@ pub(super) async fn apply(
         virtual_environment: request.virtual_environment.clone(),
         folder: request.folder.clone(),
     };
-    // Each write with the document that it comes from.
-    let (mut writes, mut from, mut refused) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for (place, document) in documents.iter().enumerate() {
+    // `sources[i]` is the document that `writes[i]` comes from.
+    let (mut writes, mut sources, mut refused) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for (index, document) in documents.iter().enumerate() {
         match Resource::of_manifest(&document.value) {
             Ok(resource) => {
                 let write = write(resource, document, &namespace, &request);
-                // Before anything is looked up: a refusal shall not tell what there is.
-                may_write(caller, &write, document)?;
+                // Authorize before any lookup, so that a refusal does not reveal which
+                // objects exist.
+                authorize_write(caller, &write, document)?;
                 writes.push(write);
-                from.push(document);
+                sources.push(document);
             }
             Err(kind) => {
                 let refusal = Refusal::from(Rejection::from(kind));
-                refused.insert(place, refusal_of(document, None, &refusal, &from));
+                refused.insert(index, refusal_of(document, None, &refusal, &sources));
             }
         }
     }
-    // Then the others are only checked, so that everything that is wrong is said at once.
+    // After a refusal the remaining documents are only validated, so that all errors are reported
+    // at once.
     options.dry_run |= !refused.is_empty();
     match writer.write(id, &writes, &options).await {
         Ok(done) if refused.is_empty() => {
@@ -68,17 +70,17 @@ pub(super) async fn apply(
         }
         Ok(_) => {}
         Err(WriteError::Refused(refusals)) => {
-            for (place, refusal) in &refusals {
-                let (document, write) = (from[*place], &writes[*place]);
-                let order = documents.iter().position(|one| std::ptr::eq(one, document));
-                let refusal = refusal_of(document, Some(write), refusal, &from);
-                refused.insert(order.unwrap_or(*place), refusal);
+            for (index, refusal) in &refusals {
+                let (document, write) = (sources[*index], &writes[*index]);
+                let order =
+                    documents.iter().position(|candidate| std::ptr::eq(candidate, document));
+                let refusal = refusal_of(document, Some(write), refusal, &sources);
+                refused.insert(order.unwrap_or(*index), refusal);
             }
         }
         Err(WriteError::Driver(error)) => return Err(status_of(&error)),
         Err(WriteError::Contended) => {
-            let message =
-                "the objects were changed again and again by somebody else; try once more";
+            let message = "the objects keep being modified concurrently; try again";
             return Err(with_code(Code::Aborted, ErrorCode::CONFLICT, message));
         }
     }
@@ -95,28 +97,28 @@ fn write(
     let change = if request.create_only {
         Change::Create(object)
     } else {
-        // Whoever hands a manifest to `muster` means all of what it says.
+        // A manifest applied with `muster` takes ownership of every field that it sets.
         Change::Apply { config: object, force: true, creates: !request.update_only }
     };
     Write { resource, namespace: namespace.clone(), name: String::new(), change }
 }
 
-fn may_write(caller: &Caller, write: &Write, document: &Document) -> Result<(), Status> {
+fn authorize_write(caller: &Caller, write: &Write, document: &Document) -> Result<(), Status> {
     let metadata = &document.value["metadata"];
     let named = metadata["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
     let is_namespaced = write.resource.info().namespaced;
     let namespace = named.as_ref().unwrap_or(&write.namespace);
-    let wish = Wish {
+    let access = Wish {
         resource: write.resource,
         name: metadata["name"].as_str().unwrap_or_default(),
         part: "",
         verb: if matches!(write.change, Change::Create(_)) { "create" } else { "patch" },
         namespace: is_namespaced.then_some(namespace),
     };
-    wish.require(caller)
+    access.require(caller)
 }
 
-/// A client's request id: 16 bytes, or nothing from a client that does not retry.
+/// Parses a client's request id: 16 bytes, or empty if the client does not retry.
 pub(crate) fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
     match <[u8; 16]>::try_from(bytes) {
         Ok(bytes) => Ok(Some(RequestId::from_u128(u128::from_be_bytes(bytes)))),
@@ -125,7 +127,7 @@ pub(crate) fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
     }
 }
 
-/// A namespace that a request names; the default one when it names none.
+/// Parses the namespace of a request. An empty string means the default namespace.
 pub(super) fn namespace(text: &str) -> Result<Namespace, Status> {
     if text.is_empty() {
         return Ok(Namespace::default_namespace());
@@ -150,12 +152,13 @@ fn applied(written: Written) -> wire::Applied {
     }
 }
 
-/// Why a document is refused, with its object; that has the uid of what is in its way.
+/// Builds the wire form of a refusal. Its object reference carries the uid of the conflicting
+/// object, if there is one.
 fn refusal_of(
     document: &Document,
     write: Option<&Write>,
     refusal: &Refusal,
-    all: &[&Document],
+    sources: &[&Document],
 ) -> wire::Refused {
     let (document, mut fields) = (document.describe(), Vec::new());
     let (code, message) = match refusal {
@@ -163,7 +166,7 @@ fn refusal_of(
             if let Rejection::Invalid { errors, .. } | Rejection::Immutable { errors, .. } =
                 rejection
             {
-                fields = errors.iter().map(field).collect();
+                fields = errors.iter().map(field_problem).collect();
             }
             let code = match rejection {
                 Rejection::Kind(_) => ErrorCode::UNKNOWN_KIND,
@@ -173,7 +176,7 @@ fn refusal_of(
             (code, refusal.to_string())
         }
         Refusal::Twice { first } => {
-            let first = all[*first].describe();
+            let first = sources[*first].describe();
             let message = format!("{first} defines the same object; give one of them another name");
             (ErrorCode::INVALID_MANIFEST, message)
         }
@@ -203,7 +206,7 @@ fn refusal_of(
     wire::Refused { document, code: code.to_string(), message, fields, r#ref: object }
 }
 
-/// The stable reason of a refusal that has one.
+/// Maps a refusal to its stable reason, if it has one.
 fn reason(write: &Write, refusal: &Refusal) -> Option<Reason> {
     let (namespace, name) = write.place();
     let (info, name) = (write.resource.info(), name?);
@@ -235,7 +238,7 @@ fn reason(write: &Write, refusal: &Refusal) -> Option<Reason> {
     })
 }
 
-fn field(error: &FieldError) -> wire::FieldProblem {
+fn field_problem(error: &FieldError) -> wire::FieldProblem {
     let problem = match error.problem {
         Problem::Required => "Required",
         Problem::Invalid { .. } => "Invalid",

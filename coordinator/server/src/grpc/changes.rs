@@ -1,4 +1,5 @@
-//! Many changes on one stream: each as if it were a call of its own, without what a call costs.
+//! The `Change` stream: multiplexes many mutations, each with the semantics of a separate call but
+//! without the per-call overhead.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -18,18 +19,20 @@ use tracing::{Instrument as _, debug_span};
 
 use super::api::Api;
 
-/// So many changes of one stream may be under way or unread; more wait to be taken.
-const AT_ONCE: usize = 1024;
+/// The maximum number of changes per stream that are running or have an unread reply. Further
+/// requests are not read.
+const MAX_IN_FLIGHT: usize = 1024;
 
-/// The answers to what comes in on a stream.
+/// The stream of replies to a client's changes.
 pub(crate) struct Changes {
     api: Api,
-    standing: StreamCaller,
-    /// Nothing once the client has said all, or the member stops.
+    stream_caller: StreamCaller,
+    /// `None` once the client has closed its side, or this member is stopping.
     inbound: Option<Streaming<wire::ChangeRequest>>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Tasks of their own: a client that does not read its answers must not hold up what they share with others.
-    under_way: JoinSet<wire::ChangeReply>,
+    /// Each change runs in its own task, so that a client that does not read its replies cannot
+    /// block shared resources.
+    in_flight: JoinSet<wire::ChangeReply>,
 }
 
 impl Changes {
@@ -38,16 +41,16 @@ impl Changes {
         stop: &CancellationToken,
         request: Request<Streaming<wire::ChangeRequest>>,
     ) -> Result<Self, Status> {
-        let standing = request.extensions().get::<StreamCaller>().cloned();
-        let standing = standing
-            .ok_or_else(|| Status::internal("the listener did not say whose this stream is"))?;
+        let stream_caller = request.extensions().get::<StreamCaller>().cloned();
+        let stream_caller = stream_caller
+            .ok_or_else(|| Status::internal("the stream has no authenticated caller"))?;
         let (inbound, stop) = (Some(request.into_inner()), stop.clone().cancelled_owned());
-        Ok(Self { api, standing, inbound, stop: Box::pin(stop), under_way: JoinSet::new() })
+        Ok(Self { api, stream_caller, inbound, stop: Box::pin(stop), in_flight: JoinSet::new() })
     }
 
-    fn begin(&mut self, request: wire::ChangeRequest) {
+    fn spawn_change(&mut self, request: wire::ChangeRequest) {
         let wire::ChangeRequest { number, change } = request;
-        let (api, caller) = (self.api.clone(), self.standing.caller());
+        let (api, caller) = (self.api.clone(), self.stream_caller.caller());
         let span = debug_span!(
             "request",
             otel.name = change.as_ref().map_or("muster.v1.Muster/Change", method),
@@ -57,21 +60,21 @@ impl Changes {
         let answer = async move {
             let change = change.ok_or_else(|| {
                 let text =
-                    "this member does not know such a change; install the same version on both";
+                    "this member does not support this kind of change; install the same version on both";
                 Status::unimplemented(text)
             })?;
             let mut envelope = Request::new(());
             envelope.extensions_mut().insert(caller?);
-            done(&api, envelope, change).await
+            dispatch(&api, envelope, change).await
         };
         let answer = async move {
-            // One that fails so badly is refused alone, as a call of its own would be.
+            // A panic fails only this change, as it would in a separate call.
             let answer = AssertUnwindSafe(answer).catch_unwind().await;
             let outcome = answer.unwrap_or_else(|_| Err(Status::internal("the change has failed")));
             let outcome = outcome.unwrap_or_else(|status| Outcome::Refused(refusal(&status)));
             wire::ChangeReply { number, outcome: Some(outcome) }
         };
-        self.under_way.spawn(answer.instrument(span));
+        self.in_flight.spawn(answer.instrument(span));
     }
 }
 
@@ -80,19 +83,19 @@ impl Stream for Changes {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.inbound.is_some() && self.stop.as_mut().poll(context).is_ready() {
-            // What is under way is answered; clients take the rest to another member.
+            // Finish the changes in flight. Clients send the rest to another member.
             self.inbound = None;
         }
-        while self.under_way.len() < AT_ONCE {
+        while self.in_flight.len() < MAX_IN_FLIGHT {
             let Some(inbound) = &mut self.inbound else { break };
             match Pin::new(inbound).poll_next(context) {
-                Poll::Ready(Some(Ok(request))) => self.begin(request),
+                Poll::Ready(Some(Ok(request))) => self.spawn_change(request),
                 Poll::Ready(Some(Err(status))) => return Poll::Ready(Some(Err(status))),
                 Poll::Ready(None) => self.inbound = None,
                 Poll::Pending => break,
             }
         }
-        match self.under_way.poll_join_next(context) {
+        match self.in_flight.poll_join_next(context) {
             Poll::Ready(Some(Ok(reply))) => Poll::Ready(Some(Ok(reply))),
             Poll::Ready(Some(Err(_))) => {
                 Poll::Ready(Some(Err(Status::unavailable("the member is stopping"))))
@@ -103,7 +106,7 @@ impl Stream for Changes {
     }
 }
 
-/// The call that a change would be by itself.
+/// Returns the name of the equivalent unary gRPC method.
 fn method(change: &Change) -> &'static str {
     match change {
         Change::Apply(_) => "muster.v1.Muster/Apply",
@@ -114,7 +117,7 @@ fn method(change: &Change) -> &'static str {
     }
 }
 
-async fn done(api: &Api, envelope: Request<()>, change: Change) -> Result<Outcome, Status> {
+async fn dispatch(api: &Api, envelope: Request<()>, change: Change) -> Result<Outcome, Status> {
     macro_rules! call {
         ($method:ident, $message:expr, $outcome:ident) => {
             api.$method(envelope.map(|()| $message))

@@ -1,4 +1,4 @@
-//! An operator checks nodes.
+//! The `CheckNodes` call: runs a node check on an operator's request.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -21,13 +21,13 @@ pub(super) async fn check(
     request: wire::CheckNodesRequest,
 ) -> Result<Replies, Status> {
     let state = context.driver.snapshot().await.map_err(|error| status_of(&error))?;
-    let named = |node: String| {
+    let resolve = |node: String| {
         state
             .node_id(&node)
             .ok_or_else(|| status_of(&DriverError::Rejected(Reason::NodeNotFound { node })))
     };
     let mut nodes: BTreeSet<NodeId> =
-        request.names.into_iter().map(named).collect::<Result<_, _>>()?;
+        request.names.into_iter().map(resolve).collect::<Result<_, _>>()?;
     if nodes.is_empty() {
         nodes = context.hub.connected();
     }
@@ -42,7 +42,9 @@ pub(super) async fn check(
         agents: Arc::clone(&context.calls),
         state,
         job: None,
-        timeout: request.timeout_ms.map_or(Check::TIMEOUT, |ms| Millis(ms.clamp(100, 3_600_000))),
+        timeout: request
+            .timeout_ms
+            .map_or(Check::DEFAULT_TIMEOUT, |ms| Millis(ms.clamp(100, 3_600_000))),
         min_bandwidth: request.min_bandwidth,
     };
     let driver = context.driver.clone();
@@ -52,12 +54,12 @@ pub(super) async fn check(
         let name = |node: &NodeId| check.name(*node).to_owned();
         Ok(wire::CheckNodesReply {
             nodes: nodes.iter().map(name).collect(),
-            bandwidth: match findings.whole {
+            bandwidth: match findings.full_ring {
                 Outcome::Passed { bandwidth, .. } => Some(bandwidth),
                 Outcome::Failed(_) | Outcome::Unknown(_) => None,
             },
             bad: findings.nodes.keys().map(name).collect(),
-            findings: check.sentences(&findings),
+            findings: check.describe(&findings),
         })
     })))
 }

@@ -1,4 +1,4 @@
-//! Files that ranks wrote, on their way from a node to whoever wants them.
+//! The `GetFiles` call: streams files that ranks have written from their node to a client.
 
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{caller, with_code};
@@ -10,43 +10,43 @@ use tonic::{Code, Request, Status};
 use super::api::ApiContext;
 use super::apply::namespace;
 
-/// The pieces of an archive.
-pub(super) type Pieces =
+/// The chunks of a tar archive.
+pub(super) type Chunks =
     std::pin::Pin<Box<dyn Stream<Item = Result<wire::FilesPiece, Status>> + Send + 'static>>;
 
-/// Starts to send files of the folder in which a replica runs, or ran.
+/// Starts streaming files from the working directory of a running or finished replica.
 pub(super) async fn files(
     context: &ApiContext,
     request: Request<wire::GetFilesRequest>,
-) -> Result<Pieces, Status> {
+) -> Result<Chunks, Status> {
     let caller = caller(&request)?;
-    let wire::GetFilesRequest { kind, namespace: within, name, replica, files } =
+    let wire::GetFilesRequest { kind, namespace: job_namespace, name, replica, files } =
         request.into_inner();
-    caller.require(AccessRole::Editor, Some(&namespace(&within)?), "read files of jobs")?;
-    let (id, _) = context.find(&kind, &within, &name).await?;
+    caller.require(AccessRole::Editor, Some(&namespace(&job_namespace)?), "read files of jobs")?;
+    let (id, _) = context.find(&kind, &job_namespace, &name).await?;
     let wanted = replica.clone();
-    let place = context.read(move |state| {
+    let location = context.read(move |state| {
         let (job, gang) = (state.job(id)?, state.gang(id)?);
-        let named = |rank: &Rank| wanted.is_empty() || job.gang.rank_name(*rank) == wanted;
-        let rank = job.gang.ranks().map(|(rank, ..)| rank).find(named)?;
-        let known = state.replica(ReplicaId { job: id, rank });
+        let is_wanted = |rank: &Rank| wanted.is_empty() || job.gang.rank_name(*rank) == wanted;
+        let rank = job.gang.ranks().map(|(rank, ..)| rank).find(is_wanted)?;
+        let record = state.replica(ReplicaId { job: id, rank });
         let request = wire::FilesCall {
             job_uid: job.uid.to_string(),
             replica: job.gang.rank_name(rank),
-            generation: known.map_or(gang.generation, |one| one.fence.generation).0,
+            generation: record.map_or(gang.generation, |record| record.fence.generation).0,
             files: files.map(|files| wire::FilesWanted {
                 directory: job.submit_dir.clone().unwrap_or_default(),
                 ..files
             }),
         };
-        Some((known.map(|one| one.node), request))
+        Some((record.map(|record| record.node), request))
     });
-    let Some((node, request)) = place.await? else {
+    let Some((node, request)) = location.await? else {
         let message = format!("job {name} has no replica {replica:?}");
         return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
-    let pieces = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
+    let chunks = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
     Ok(Box::pin(
-        pieces.map_err(|error| with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())),
+        chunks.map_err(|error| with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())),
     ))
 }

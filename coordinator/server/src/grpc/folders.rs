@@ -1,4 +1,4 @@
-//! Folders that jobs run in, from those who submit them.
+//! The `Folders` gRPC service: receives the working directories that clients upload with jobs.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use super::apply::namespace;
 use crate::caches::folders_limit;
 use crate::folders::in_use;
 
-/// How long nodes may take to look for a file.
-const LOOK: Duration = Duration::from_secs(2);
+/// Timeout for looking up a file on the nodes.
+const FILE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The service.
+/// The implementation of the `Folders` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct FoldersApi {
     context: ApiContext,
@@ -38,8 +38,8 @@ impl Folders for FoldersApi {
         request: Request<wire::FindFileRequest>,
     ) -> Result<Response<wire::FindFileReply>, Status> {
         let caller = caller(&request)?;
-        let wire::FindFileRequest { path, namespace: within } = request.into_inner();
-        caller.require(AccessRole::Editor, Some(&namespace(&within)?), "submit jobs")?;
+        let wire::FindFileRequest { path, namespace: job_namespace } = request.into_inner();
+        caller.require(AccessRole::Editor, Some(&namespace(&job_namespace)?), "submit jobs")?;
         let nodes = self
             .context
             .read(|state| {
@@ -47,11 +47,12 @@ impl Folders for FoldersApi {
                 ready.map(|(id, _)| *id).collect::<Vec<_>>()
             })
             .await?;
-        let answers = self.context.calls.ask_all(question::About::File(path), LOOK).await;
-        let has = |node: &&NodeId| answers.get(node) == Some(&answer::What::HasFile(true));
-        let with = nodes.iter().filter(has).count();
+        let answers =
+            self.context.calls.ask_all(question::About::File(path), FILE_LOOKUP_TIMEOUT).await;
+        let has_file = |node: &&NodeId| answers.get(node) == Some(&answer::What::HasFile(true));
+        let with_file = nodes.iter().filter(has_file).count();
         let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        Ok(Response::new(wire::FindFileReply { nodes: count(nodes.len()), with: count(with) }))
+        Ok(Response::new(wire::FindFileReply { nodes: count(nodes.len()), with: count(with_file) }))
     }
 
     async fn send_folder(
@@ -61,15 +62,17 @@ impl Folders for FoldersApi {
         let caller = caller(&request)?;
         let mut parts = request.into_inner();
         let first = parts.message().await?.and_then(|part| part.folder);
-        let first = first.ok_or_else(|| Status::invalid_argument("the folder is not named"))?;
+        let first = first
+            .ok_or_else(|| Status::invalid_argument("the first message must name the folder"))?;
         caller.require(AccessRole::Editor, Some(&namespace(&first.namespace)?), "submit jobs")?;
         let folder = Digest::from_sha256(&first.digest);
         let folder = folder.ok_or_else(|| Status::invalid_argument("a folder needs a SHA-256"))?;
-        // Agents ask the leader first.
+        // This read redirects the upload to the leader, which is where agents fetch folders first.
         let mut in_use = self.context.read(in_use).await?;
-        // No job refers to it yet, and its upload takes several calls.
+        // Protect this folder from eviction: no job refers to it yet, and its upload takes
+        // several calls.
         in_use.insert(folder);
-        receive(&self.store, parts, |_| {}).await.map_err(refused)??;
+        receive(&self.store, parts, |_| {}).await.map_err(error_status)??;
         let cache = FolderCache { store: self.store.clone(), in_use };
         let missing = tokio::task::spawn_blocking(move || {
             let root = cache.store.root();
@@ -78,15 +81,17 @@ impl Folders for FoldersApi {
             cache.store.missing(folder)
         });
         let missing = missing.await.map_err(|error| Status::internal(error.to_string()))?;
-        let missing = missing.map_err(refused)?.into_iter().map(Digest::to_bytes).collect();
+        let missing = missing.map_err(error_status)?.into_iter().map(Digest::to_bytes).collect();
         Ok(Response::new(wire::SendFolderReply { missing }))
     }
 }
 
-fn refused(error: Error) -> Status {
+fn error_status(error: Error) -> Status {
     match error {
         Error::Changed(_) => Status::data_loss(error.to_string()),
         Error::List(_) | Error::Protocol(_) => Status::invalid_argument(error.to_string()),
-        _ => Status::resource_exhausted(format!("the coordinator cannot keep the folder: {error}")),
+        _ => {
+            Status::resource_exhausted(format!("the coordinator cannot store the folder: {error}"))
+        }
     }
 }

@@ -1,7 +1,8 @@
-//! A job's logs on their way to whoever reads them: one stream made of one for each replica.
+//! The `Logs` call: merges the logs of a job's replicas into one stream.
 //!
-//! A replica's log is opened when the replica is ordered, so that its init containers are heard while they run.
-//! When its agent goes away, it is opened again as soon as that is back, and goes on where it was.
+//! A log is opened as soon as its replica is ordered, so that the output of init containers is
+//! visible while they run. If the agent disconnects, the log is reopened when it returns and
+//! resumes at the same position.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,29 +22,28 @@ use tonic::Status;
 
 use super::api::ApiContext;
 
-/// How many pieces may be on their way to a reader before the agents have to wait.
-const OUTBOUND: usize = 64;
-/// How many lines travel together at most.
-const LINES: usize = 512;
-/// When a log that could not be read is tried again.
-const AGAIN: Duration = Duration::from_millis(500);
+/// The number of chunks buffered for a client before backpressure reaches the agents.
+const CHANNEL_CAPACITY: usize = 64;
+const MAX_LINES_PER_CHUNK: usize = 512;
+/// The delay before reopening a log that could not be read.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 const LOG: TaskKind = TaskKind { name: "log-stream", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-type Chunks = mpsc::Sender<Result<wire::LogChunk, Status>>;
+type ChunkSender = mpsc::Sender<Result<wire::LogChunk, Status>>;
 
-/// Starts to send a job's logs: of every replica, of one generation or, when following, of the current
-/// one and all that come.
+/// Starts streaming a job's logs for one generation or, when following, for the current and all
+/// later generations.
 pub(super) async fn logs(
     context: ApiContext,
     request: wire::LogsRequest,
 ) -> Result<ReceiverStream<Result<wire::LogChunk, Status>>, Status> {
     let (id, _) = context.find(&request.kind, &request.namespace, &request.name).await?;
     check_names(&context, id, &request.replicas).await?;
-    let (chunks, stream) = mpsc::channel(OUTBOUND);
+    let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
     let tasks = context.tasks.clone();
     tasks.spawn(LOG, async move {
-        let logs = Logs { context, request, id, chunks: chunks.clone(), all: BTreeMap::new() };
+        let logs = Logs { context, request, id, chunks: chunks.clone(), states: BTreeMap::new() };
         if let Err(status) = logs.run().await {
             let _ = chunks.send(Err(status)).await;
         }
@@ -75,43 +75,43 @@ struct Logs {
     context: ApiContext,
     request: wire::LogsRequest,
     id: JobId,
-    chunks: Chunks,
-    all: BTreeMap<Key, Reading>,
+    chunks: ChunkSender,
+    states: BTreeMap<LogKey, LogState>,
 }
 
-/// A replica's log in one generation.
-type Key = (String, u32);
+/// Identifies a log by replica name and generation.
+type LogKey = (String, u32);
 
-/// How far one log is.
+/// The state of one log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reading {
-    /// It is being sent.
+enum LogState {
+    /// The log is being sent.
     Open,
-    /// It could not be read, or not to its end, and is tried again then; this has been sent.
+    /// Reading failed. Holds the position reached and the time of the next attempt.
     Broken(LogCursor, Instant),
-    /// There is nothing more to send.
+    /// The log has been sent completely.
     Done,
 }
 
-/// How the sending of one log ended.
-struct End {
-    key: Key,
-    /// What had been sent when it broke off; `None` at the log's own end.
+/// The result of sending one log.
+struct LogEnd {
+    key: LogKey,
+    /// The position at which reading failed, or `None` if the end of the log was reached.
     broken: Option<LogCursor>,
 }
 
-/// A log that can be opened now.
-struct Openable {
-    key: Key,
+/// A log that is ready to be opened.
+struct AvailableLog {
+    key: LogKey,
     node: Option<NodeId>,
     job_uid: String,
 }
 
-/// Where a job is, as far as its logs are concerned.
-struct Sight {
-    logs: Vec<Openable>,
-    /// Whether no further generation will come.
-    over: bool,
+/// The logs of a job at one point in time.
+struct JobLogs {
+    logs: Vec<AvailableLog>,
+    /// Whether no further generation will start.
+    is_finished: bool,
 }
 
 // === impl Logs ===
@@ -119,20 +119,24 @@ struct Sight {
 impl Logs {
     async fn run(mut self) -> Result<(), Status> {
         let watcher = self.context.hub.watch();
-        let (ends, mut ended) = mpsc::channel(OUTBOUND);
-        let mut over = false;
+        let (ends, mut ended) = mpsc::channel(CHANNEL_CAPACITY);
+        let mut is_finished = false;
         loop {
-            let sight = self.look().await?;
-            // What is broken when the job ends is opened once more: its agent has just told the end, or never will.
-            let was_over = over;
-            over |= !self.request.follow || sight.as_ref().is_none_or(|sight| sight.over);
-            let mut next = None;
-            for log in sight.map(|sight| sight.logs).unwrap_or_default() {
-                let sent = match self.all.get(&log.key) {
+            let job_logs = self.available_logs().await?;
+            // A broken log is reopened once more when the job ends: its agent has either just
+            // reported the end or never will.
+            let was_finished = is_finished;
+            is_finished |= !self.request.follow
+                || job_logs.as_ref().is_none_or(|job_logs| job_logs.is_finished);
+            let mut next_retry = None;
+            for log in job_logs.map(|job_logs| job_logs.logs).unwrap_or_default() {
+                let sent = match self.states.get(&log.key) {
                     None => LogCursor::default(),
-                    Some(Reading::Broken(sent, again)) if !was_over => {
-                        if !over && Instant::now() < *again {
-                            next = Some(next.map_or(*again, |next: Instant| next.min(*again)));
+                    Some(LogState::Broken(sent, retry_at)) if !was_finished => {
+                        if !is_finished && Instant::now() < *retry_at {
+                            next_retry = Some(
+                                next_retry.map_or(*retry_at, |next: Instant| next.min(*retry_at)),
+                            );
                             continue;
                         }
                         *sent
@@ -141,30 +145,30 @@ impl Logs {
                 };
                 self.open(log, sent, &ends);
             }
-            if over && self.all.values().all(|one| *one != Reading::Open) {
+            if is_finished && self.states.values().all(|log_state| *log_state != LogState::Open) {
                 return Ok(());
             }
             tokio::select! {
-                _ = watcher.take(), if !over => {}
-                Some(End { key, broken }) = ended.recv() => {
-                    let broken = broken.map(|sent| Reading::Broken(sent, Instant::now() + AGAIN));
-                    self.all.insert(key, broken.unwrap_or(Reading::Done));
+                _ = watcher.take(), if !is_finished => {}
+                Some(LogEnd { key, broken }) = ended.recv() => {
+                    let broken = broken.map(|sent| LogState::Broken(sent, Instant::now() + RETRY_INTERVAL));
+                    self.states.insert(key, broken.unwrap_or(LogState::Done));
                 }
-                () = reached(next) => {}
+                () = sleep_until(next_retry) => {}
                 () = self.chunks.closed() => return Err(Status::cancelled("the reader is gone")),
             }
         }
     }
 
-    async fn look(&self) -> Result<Option<Sight>, Status> {
+    async fn available_logs(&self) -> Result<Option<JobLogs>, Status> {
         let (id, request) = (self.id, self.request.clone());
-        self.context.read(move |state| look(state, id, &request)).await
+        self.context.read(move |state| available_logs(state, id, &request)).await
     }
 
-    /// Sends one log to the reader on a task of its own, so that a silent rank does not hold back the
-    /// others.
-    fn open(&mut self, log: Openable, sent: LogCursor, ends: &mpsc::Sender<End>) {
-        self.all.insert(log.key.clone(), Reading::Open);
+    /// Sends one log to the client in its own task, so that a silent rank does not block
+    /// the others.
+    fn open(&mut self, log: AvailableLog, sent: LogCursor, ends: &mpsc::Sender<LogEnd>) {
+        self.states.insert(log.key.clone(), LogState::Open);
         let reader = self.context.calls.read_log(
             log.node,
             wire::LogCall {
@@ -172,39 +176,42 @@ impl Logs {
                 replica: log.key.0.clone(),
                 generation: log.key.1,
                 follow: self.request.follow,
-                // The last lines of now are not those of the first time.
+                // `tail` applies only to the first attempt, because the last lines have
+                // changed since.
                 tail: self.request.tail.filter(|_| sent.is_at_start()),
                 container: None,
             },
         );
-        let pump = Pump { key: log.key, follow: self.request.follow, chunks: self.chunks.clone() };
+        let forwarder =
+            LogForwarder { key: log.key, follow: self.request.follow, chunks: self.chunks.clone() };
         let ends = ends.clone();
         self.context.tasks.spawn(LOG, async move {
-            let key = pump.key.clone();
-            let broken = pump.run(reader, sent).await;
-            let _ = ends.send(End { key, broken }).await;
+            let key = forwarder.key.clone();
+            let broken = forwarder.run(reader, sent).await;
+            let _ = ends.send(LogEnd { key, broken }).await;
             Ok::<(), Infallible>(())
         });
     }
 }
 
-/// Waits for a moment, or for ever.
-async fn reached(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment).await,
+/// Sleeps until `deadline`, or forever if there is none.
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
 
-/// Sends one log.
-struct Pump {
-    key: Key,
+/// Forwards one log to the client.
+struct LogForwarder {
+    key: LogKey,
     follow: bool,
-    chunks: Chunks,
+    chunks: ChunkSender,
 }
 
-impl Pump {
-    /// Sends what comes after `sent`. Answers what has been sent if the log broke off.
+impl LogForwarder {
+    /// Sends the lines after `sent`. Returns the position reached if reading failed and should
+    /// be retried.
     async fn run(self, mut reader: LogReader, mut sent: LogCursor) -> Option<LogCursor> {
         sent.rewind();
         loop {
@@ -215,7 +222,7 @@ impl Pump {
             match next {
                 Ok(Some(mut lines)) => {
                     sent.advance(&mut lines);
-                    for lines in lines.chunks(LINES) {
+                    for lines in lines.chunks(MAX_LINES_PER_CHUNK) {
                         if self.chunks.send(Ok(self.chunk(lines.to_vec(), false))).await.is_err() {
                             return None;
                         }
@@ -225,7 +232,8 @@ impl Pump {
                     let _ = self.chunks.send(Ok(self.chunk(Vec::new(), true))).await;
                     return None;
                 }
-                // A rank that never started has no log; that is only worth a word to whoever asked for it.
+                // A rank that never started has no log. That is an error only if the client is
+                // not following.
                 Err(_) if self.follow => return Some(sent),
                 Err(error) => {
                     let message = format!("{}: {error}", self.key.0);
@@ -241,36 +249,40 @@ impl Pump {
     }
 }
 
-fn look(state: &State, id: JobId, request: &wire::LogsRequest) -> Option<Sight> {
+fn available_logs(state: &State, id: JobId, request: &wire::LogsRequest) -> Option<JobLogs> {
     let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
     let ended = status.phase.is_final() || job.deleting.is_some();
-    let over = ended && gang.phase == GangPhase::Released;
+    let is_finished = ended && gang.phase == GangPhase::Released;
     let generation = match request.generation {
         0 => gang.generation.0,
         wanted => wanted,
     };
     let current = generation == gang.generation.0;
-    // A suspended job keeps its output. Who follows it waits for the next generation.
+    // A suspended job keeps its output. A client that follows it waits for the next generation.
     let is_suspended = !request.follow && gang.phase == GangPhase::Released;
     let logs = job
         .gang
         .ranks()
         .filter_map(|(rank, ..)| {
             let replica = state.replica(ReplicaId { job: id, rank });
-            // From its order on a replica has a log, which its init containers write first. The agent gets the
-            // order before it is asked for the log.
-            let ordered = replica.is_some_and(|one| one.current_fence().generation.0 == generation);
-            // One that has succeeded may not run again in later generations, and a survivor goes on with its log.
-            let generation = match replica.filter(|one| one.phase.is_success() || ordered) {
+            // A replica has a log from the moment it is ordered; its init containers write to it
+            // first. The agent receives the order before the request for the log.
+            let ordered =
+                replica.is_some_and(|replica| replica.current_fence().generation.0 == generation);
+            // A replica that has succeeded may not run again in later generations, and one that
+            // survives a restart continues its old log.
+            let generation = match replica.filter(|replica| replica.phase.is_success() || ordered) {
                 Some(done) if current => done.fence.generation.0,
                 _ => generation,
             };
-            (generation > 0 && (ordered || !current || over || is_suspended)).then(|| Openable {
-                key: (job.gang.rank_name(rank), generation),
-                node: replica.map(|one| one.node),
-                job_uid: job.uid.to_string(),
+            (generation > 0 && (ordered || !current || is_finished || is_suspended)).then(|| {
+                AvailableLog {
+                    key: (job.gang.rank_name(rank), generation),
+                    node: replica.map(|replica| replica.node),
+                    job_uid: job.uid.to_string(),
+                }
             })
         })
         .filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0));
-    Some(Sight { logs: logs.collect(), over: over || request.generation != 0 })
+    Some(JobLogs { logs: logs.collect(), is_finished: is_finished || request.generation != 0 })
 }

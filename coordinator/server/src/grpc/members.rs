@@ -1,4 +1,4 @@
-//! The members of the coordinator.
+//! The `Members` gRPC service: lists and removes members, transfers leadership and takes backups.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,46 +15,47 @@ use tonic::{Code, Request, Response, Status};
 
 use super::apply::request_id;
 use crate::backup;
-use crate::peers::Room;
+use crate::peers::DiskStatus;
 
-/// The service.
+/// The implementation of the `Members` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct MembersApi {
     driver: Driver,
     cluster: String,
-    room: Room,
+    disk_status: DiskStatus,
 }
 
 impl MembersApi {
-    pub(crate) fn new(driver: Driver, cluster: String, room: Room) -> Self {
-        Self { driver, cluster, room }
+    pub(crate) fn new(driver: Driver, cluster: String, disk_status: DiskStatus) -> Self {
+        Self { driver, cluster, disk_status }
     }
 
-    /// Refuses to hand leadership to a member without room for changes: it would hand it back. `None`: whoever is furthest.
-    async fn successor(&self, wanted: Option<RaftId>) -> Result<Option<RaftId>, Status> {
-        let refused = |why: String| {
-            Err(with_code(Code::FailedPrecondition, ErrorCode::INVALID_MEMBER_CHANGE, why))
+    /// Chooses the target of a leadership transfer. A member with a full disk is refused, because
+    /// it would hand leadership back. `None` lets Raft choose the most up-to-date member.
+    async fn choose_successor(&self, wanted: Option<RaftId>) -> Result<Option<RaftId>, Status> {
+        let refused = |reason: String| {
+            Err(with_code(Code::FailedPrecondition, ErrorCode::INVALID_MEMBER_CHANGE, reason))
         };
         match wanted {
-            Some(to) if self.room.is_full(to.0) => {
+            Some(to) if self.disk_status.is_full(to.0) => {
                 refused(format!("the disk of member {} is full; free some space there", to.0))
             }
             Some(to) => Ok(Some(to)),
             None => {
-                let standing = self.driver.status().await.map_err(|error| status_of(&error))?;
-                let others = standing.peers.iter();
+                let raft_status = self.driver.status().await.map_err(|error| status_of(&error))?;
+                let others = raft_status.peers.iter();
                 let others =
-                    others.filter(|one| one.active && standing.membership.is_voter(one.id));
+                    others.filter(|peer| peer.active && raft_status.membership.is_voter(peer.id));
                 let others: Vec<_> = others.collect();
                 if others.is_empty() {
                     return refused("no other member that votes can be reached".into());
                 }
-                let is_full = |one: &RaftId| self.room.is_full(one.0);
-                if !others.iter().any(|one| is_full(&one.id)) {
+                let is_full = |id: &RaftId| self.disk_status.is_full(id.0);
+                if !others.iter().any(|peer| is_full(&peer.id)) {
                     return Ok(None);
                 }
-                let fit = others.iter().filter(|one| !is_full(&one.id));
-                match fit.max_by_key(|one| one.matched.0) {
+                let candidates = others.iter().filter(|peer| !is_full(&peer.id));
+                match candidates.max_by_key(|peer| peer.matched.0) {
                     Some(best) => Ok(Some(best.id)),
                     None => refused("the disks of the other members are full".into()),
                 }
@@ -62,11 +63,12 @@ impl MembersApi {
         }
     }
 
-    /// Refuses when most of those that stay without a member are silent, and not only for a moment.
-    async fn can_do_without(&self, id: MemberId) -> Result<(), Status> {
-        let begin = Instant::now();
+    /// Fails if removing the member would leave no responsive majority, and that is still so after
+    /// a grace period.
+    async fn check_removal(&self, id: MemberId) -> Result<(), Status> {
+        let started = Instant::now();
         loop {
-            let standing = self.driver.status().await.map_err(|error| status_of(&error))?;
+            let raft_status = self.driver.status().await.map_err(|error| status_of(&error))?;
             let leaving = |state: &State| {
                 let members = state.tables().members.iter();
                 let leaving = members.filter(|(_, member)| member.phase == MemberPhase::Leaving);
@@ -74,16 +76,16 @@ impl MembersApi {
             };
             let leaving =
                 self.driver.read_linearizable(leaving).await.map_err(|error| status_of(&error))?;
-            match loses_majority(&standing, RaftId(id.0), &leaving) {
+            match loses_majority(&raft_status, RaftId(id.0), &leaving) {
                 None => return Ok(()),
-                Some(why) if begin.elapsed() >= SILENT_FOR => {
+                Some(reason) if started.elapsed() >= UNRESPONSIVE_GRACE_PERIOD => {
                     return Err(with_code(
                         Code::FailedPrecondition,
                         ErrorCode::INVALID_MEMBER_CHANGE,
-                        why,
+                        reason,
                     ));
                 }
-                Some(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -95,22 +97,25 @@ impl wire::members_server::Members for MembersApi {
         &self,
         _request: Request<wire::ListMembersRequest>,
     ) -> Result<Response<wire::ListMembersReply>, Status> {
-        // Whoever does not lead may be out of date, or not even a member any more. Without a leader it says what it knows.
-        if let Some(elsewhere) = self.driver.led_by_another() {
-            return Err(status_of(&elsewhere));
+        // A follower may be out of date or even removed, so it redirects. If there is no leader, it
+        // answers from its own state.
+        if let Some(redirect) = self.driver.led_by_another() {
+            return Err(status_of(&redirect));
         }
-        let standing = self.driver.status().await.map_err(|error| status_of(&error))?;
+        let raft_status = self.driver.status().await.map_err(|error| status_of(&error))?;
         let records = self.driver.read_applied(|state| {
             let members = state.tables().members.iter();
             members.map(|(id, member)| (*id, member.clone())).collect::<Vec<_>>()
         });
-        let members = records.iter().map(|(id, member)| info(&standing, &self.room, *id, member));
+        let members = records
+            .iter()
+            .map(|(id, member)| member_info(&raft_status, &self.disk_status, *id, member));
         let members = members.collect();
         Ok(Response::new(wire::ListMembersReply {
             members,
-            term: standing.leadership.term.0,
-            commit: standing.commit.0,
-            answered_by: standing.id.0,
+            term: raft_status.leadership.term.0,
+            commit: raft_status.commit.0,
+            answered_by: raft_status.id.0,
         }))
     }
 
@@ -120,7 +125,7 @@ impl wire::members_server::Members for MembersApi {
     ) -> Result<Response<wire::RemoveMemberReply>, Status> {
         let wire::RemoveMemberRequest { member, request_id: request } = request.into_inner();
         let (id, request) = (MemberId(member), request_id(&request)?);
-        self.can_do_without(id).await?;
+        self.check_removal(id).await?;
         let body = Body::RemoveMember(RemoveMember { id });
         self.driver.submit(request, body).await.map_err(|error| status_of(&error))?;
         Ok(Response::new(wire::RemoveMemberReply {}))
@@ -134,11 +139,11 @@ impl wire::members_server::Members for MembersApi {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let term = self.driver.role().term;
         let state = self.driver.snapshot().await.map_err(|error| status_of(&error))?;
-        let (pieces, stream) = mpsc::channel(WAITING);
+        let (pieces, stream) = mpsc::channel(BACKUP_CHANNEL_CAPACITY);
         let cluster = self.cluster.clone();
         tokio::task::spawn_blocking(move || {
             let mut total = 0;
-            for data in backup::pieces(&state, &cluster, term) {
+            for data in backup::encode_chunks(&state, &cluster, term) {
                 total += data.len() as u64;
                 let piece = wire::BackupPiece { data, total: None };
                 if pieces.blocking_send(Ok(piece)).is_err() {
@@ -161,13 +166,13 @@ impl wire::members_server::Members for MembersApi {
         if role.leads && to == Some(RaftId(role.member)) {
             return Ok(Response::new(wire::TransferLeaderReply { led: true }));
         }
-        let to = self.successor(to).await?;
+        let to = self.choose_successor(to).await?;
         self.driver.transfer_leader(to).await.map_err(|error| status_of(&error))?.map_err(
-            |why| {
+            |reason| {
                 with_code(
                     Code::FailedPrecondition,
                     ErrorCode::INVALID_MEMBER_CHANGE,
-                    why.to_string(),
+                    reason.to_string(),
                 )
             },
         )?;
@@ -175,20 +180,26 @@ impl wire::members_server::Members for MembersApi {
     }
 }
 
-/// Why a member must not be removed now: most of the voters that are left are silent, so that nothing could be decided any
-/// more. Only the leader knows. One that leaves already was let go before; who asks again has perhaps only lost the answer.
-fn loses_majority(standing: &Standing, id: RaftId, leaving: &BTreeSet<RaftId>) -> Option<String> {
-    let voters = &standing.membership.voters;
-    if standing.leadership.role != Role::Leader || !voters.contains(&id) || leaving.contains(&id) {
+/// Returns an error message if removing `id` would leave no responsive majority of voters. Only the
+/// leader can tell. A member that is already leaving passes, because the request may be a retry.
+fn loses_majority(
+    raft_status: &Standing,
+    id: RaftId,
+    leaving: &BTreeSet<RaftId>,
+) -> Option<String> {
+    let voters = &raft_status.membership.voters;
+    if raft_status.leadership.role != Role::Leader || !voters.contains(&id) || leaving.contains(&id)
+    {
         return None;
     }
-    let is_silent = |id: &RaftId| standing.peers.iter().any(|peer| peer.id == *id && !peer.active);
-    let left = voters.iter().filter(|one| **one != id && !leaving.contains(one));
-    let (silent, heard): (Vec<RaftId>, Vec<RaftId>) = left.copied().partition(is_silent);
-    (!silent.is_empty() && heard.len() <= silent.len()).then(|| {
+    let is_silent =
+        |id: &RaftId| raft_status.peers.iter().any(|peer| peer.id == *id && !peer.active);
+    let remaining = voters.iter().filter(|voter| **voter != id && !leaving.contains(voter));
+    let (silent, responsive): (Vec<RaftId>, Vec<RaftId>) = remaining.copied().partition(is_silent);
+    (!silent.is_empty() && responsive.len() <= silent.len()).then(|| {
         let silent: Vec<String> = silent.iter().map(|id| id.0.to_string()).collect();
         format!(
-            "without member {} too few would be left to decide anything, because nothing is heard of member {}; remove that one \
+            "without member {} too few would be left to decide anything, because member {} is not responding; remove that member \
              first, or bring it back",
             id.0,
             silent.join(" and ")
@@ -196,23 +207,28 @@ fn loses_majority(standing: &Standing, id: RaftId, leaving: &BTreeSet<RaftId>) -
     })
 }
 
-/// A member may be silent for a moment without being lost: after an election, or when it has much to do.
-const SILENT_FOR: Duration = Duration::from_secs(1);
-/// How often it is looked at meanwhile.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// A healthy member can be unresponsive this long, after an election or under load.
+const UNRESPONSIVE_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// How often unresponsive members are checked during the grace period.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many pieces of a backup may wait for the network.
-const WAITING: usize = 4;
+/// The number of backup chunks buffered for the network.
+const BACKUP_CHANNEL_CAPACITY: usize = 4;
 
-fn info(standing: &Standing, room: &Room, id: MemberId, member: &Member) -> wire::MemberInfo {
+fn member_info(
+    raft_status: &Standing,
+    disk_status: &DiskStatus,
+    id: MemberId,
+    member: &Member,
+) -> wire::MemberInfo {
     let raft = RaftId(id.0);
-    let leads = standing.leadership.role == Role::Leader;
-    let is_own = standing.id == raft;
-    let peer = standing.peers.iter().find(|peer| peer.id == raft);
-    let membership = &standing.membership;
+    let leads = raft_status.leadership.role == Role::Leader;
+    let is_own = raft_status.id == raft;
+    let peer = raft_status.peers.iter().find(|peer| peer.id == raft);
+    let membership = &raft_status.membership;
     let role = if member.phase == MemberPhase::Leaving {
         "Leaving"
-    } else if standing.leadership.leader == Some(raft) {
+    } else if raft_status.leadership.leader == Some(raft) {
         "Leader"
     } else if membership.is_voter(raft) {
         "Voter"
@@ -227,11 +243,11 @@ fn info(standing: &Standing, room: &Room, id: MemberId, member: &Member) -> wire
         version: member.version.clone(),
         role: role.into(),
         matched: if leads && is_own {
-            Some(standing.durable.0)
+            Some(raft_status.durable.0)
         } else {
             peer.map(|peer| peer.matched.0)
         },
-        disk_full: leads.then(|| room.is_full(id.0)),
+        disk_full: leads.then(|| disk_status.is_full(id.0)),
         active: if leads && is_own { Some(true) } else { peer.map(|peer| peer.active) },
     }
 }

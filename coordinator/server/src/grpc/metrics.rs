@@ -1,4 +1,4 @@
-//! What trials have measured.
+//! The `GetMetrics` call: returns the metrics that a trial has reported.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::api::ApiContext;
 use super::apply;
-use super::objects::Type;
+use super::objects::ObjectType;
 
 pub(super) async fn metrics(
     context: &ApiContext,
@@ -19,18 +19,18 @@ pub(super) async fn metrics(
 ) -> Result<wire::GetMetricsReply, Status> {
     let wire::GetMetricsRequest { namespace, trial: name } = request;
     let namespace = apply::namespace(&namespace)?;
-    Type::named("trials")?.may(caller, "get", &name, Some(&namespace))?;
+    ObjectType::named("trials")?.authorize(caller, "get", &name, Some(&namespace))?;
     let key = ObjectKey { resource: TRIALS.into(), namespace: namespace.to_string(), name };
     let reply = context.read(|state| {
         let tables = state.tables();
         let trial = tables.objects.get(&key)?;
-        let measured = tables.metrics.get(&trial.uid).map_or(&[][..], |all| all);
-        Some(wire::GetMetricsReply { metrics: measured.iter().map(shown).collect() })
+        let measured = tables.metrics.get(&trial.uid).map_or(&[][..], |metrics| metrics);
+        Some(wire::GetMetricsReply { metrics: measured.iter().map(to_wire).collect() })
     });
     reply.await?.ok_or_else(|| Status::not_found(format!("there is no trial {}", key.name)))
 }
 
-fn shown(metric: &Metric) -> wire::MeasuredMetric {
+fn to_wire(metric: &Metric) -> wire::MeasuredMetric {
     let extremes = [&metric.least, &metric.greatest].into_iter().flatten();
     let samples = metric.points().chain(extremes).chain([&metric.latest]);
     let samples: BTreeMap<u64, _> = samples.map(|sample| (sample.number, sample)).collect();

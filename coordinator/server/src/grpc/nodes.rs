@@ -1,4 +1,4 @@
-//! What operators do to nodes: cordon, label, taint, and evict gangs from them.
+//! Node operations: cordon, label, taint and evict gangs.
 
 use std::collections::BTreeMap;
 
@@ -26,9 +26,9 @@ pub(super) async fn label(
     request: wire::LabelNodeRequest,
 ) -> Result<wire::NodeReply, Status> {
     let changes = request.changes.into_iter().map(|change| (change.key, change.value));
-    let mut wrong = Vec::new();
-    let labels = checked_labels(changes.collect(), &mut wrong);
-    valid(&request.name, wrong)?;
+    let mut errors = Vec::new();
+    let labels = checked_labels(changes.collect(), &mut errors);
+    reject_if_invalid(&request.name, errors)?;
     let name = request.name.clone();
     let body =
         Body::LabelNode(LabelNode { name: request.name, labels, overwrite: request.overwrite });
@@ -39,16 +39,16 @@ pub(super) async fn taint(
     context: &ApiContext,
     request: wire::TaintNodeRequest,
 ) -> Result<wire::NodeReply, Status> {
-    let mut wrong = Vec::new();
-    let changes = checked_taints(request.changes, &mut wrong);
-    valid(&request.name, wrong)?;
+    let mut errors = Vec::new();
+    let changes = checked_taints(request.changes, &mut errors);
+    reject_if_invalid(&request.name, errors)?;
     let name = request.name.clone();
     let body =
         Body::TaintNode(TaintNode { name: request.name, changes, overwrite: request.overwrite });
     change(context, &name, request.brief, &request.request_id, body).await
 }
 
-fn valid(node: &str, errors: Vec<FieldError>) -> Result<(), Status> {
+fn reject_if_invalid(node: &str, errors: Vec<FieldError>) -> Result<(), Status> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -56,7 +56,8 @@ fn valid(node: &str, errors: Vec<FieldError>) -> Result<(), Status> {
     Err(status_of(&DriverError::Rejected(Reason::Invalid { object, errors })))
 }
 
-/// Submits a change of a node and answers with the node as it is then, or with its reference.
+/// Submits a node change. Replies with the updated node, or only with its reference if `brief`
+/// is set.
 async fn change(
     context: &ApiContext,
     name: &str,
@@ -65,47 +66,47 @@ async fn change(
     body: Body,
 ) -> Result<wire::NodeReply, Status> {
     let request = request_id(request)?;
-    let (inside, named) = (context.clone(), name.to_owned());
-    let look = move |state: &State| {
-        let id = state.node_id(&named)?;
+    let (owned_context, owned_name) = (context.clone(), name.to_owned());
+    let read_node = move |state: &State| {
+        let id = state.node_id(&owned_name)?;
         if !brief {
-            return inside.node(state, id);
+            return owned_context.node(state, id);
         }
         let reference = Some(node_ref(id, state.node(id)?));
         Some(wire::Object { r#ref: reference, ..wire::Object::default() })
     };
-    let done = context.driver.submit(request, body).await;
-    let accepted = done.map_err(|error| status_of(&error))?;
-    let Some(node) = context.driver.read_applied(look) else {
+    let result = context.driver.submit(request, body).await;
+    let accepted = result.map_err(|error| status_of(&error))?;
+    let Some(node) = context.driver.read_applied(read_node) else {
         let node = name.to_owned();
         return Err(status_of(&DriverError::Rejected(Reason::NodeNotFound { node })));
     };
-    // Of a request that comes again it is only known that it was done.
+    // A retried request is only known to have been applied, so it counts as a change.
     let changed = !matches!(accepted, Accepted::NodeChanged { changed: false });
     Ok(wire::NodeReply { node: Some(node), changed })
 }
 
-/// The gangs with live ranks on a node.
+/// Lists the gangs with live ranks on a node.
 pub(super) async fn gangs(
     context: &ApiContext,
     request: wire::ListGangsRequest,
 ) -> Result<wire::ListGangsReply, Status> {
     let name = request.node.clone();
-    let found = context.read(move |state| on_node(state, &name)).await?;
+    let found = context.read(move |state| gangs_on_node(state, &name)).await?;
     found.ok_or_else(|| {
         status_of(&DriverError::Rejected(Reason::NodeNotFound { node: request.node }))
     })
 }
 
-fn on_node(state: &State, name: &str) -> Option<wire::ListGangsReply> {
+fn gangs_on_node(state: &State, name: &str) -> Option<wire::ListGangsReply> {
     let id = state.node_id(name)?;
-    let mut here: BTreeMap<JobId, u32> = BTreeMap::new();
+    let mut live_ranks: BTreeMap<JobId, u32> = BTreeMap::new();
     for replica in state.replicas_on(id) {
         if state.replica(replica).is_some_and(|replica| !replica.phase.is_exited()) {
-            *here.entry(replica.job).or_default() += 1;
+            *live_ranks.entry(replica.job).or_default() += 1;
         }
     }
-    let gangs = here.into_iter().filter_map(|(id, here)| {
+    let gangs = live_ranks.into_iter().filter_map(|(id, here)| {
         let (job, gang) = (state.job(id)?, state.gang(id)?);
         let roles = &job.gang.roles;
         Some(wire::GangOnNode {
@@ -126,7 +127,7 @@ pub(super) async fn evict(
 ) -> Result<wire::EvictGangReply, Status> {
     let uid = Uid(request.job_uid);
     let found = context.read(move |state| state.job_by_uid(&uid)).await?;
-    // A job that is gone has left the node.
+    // A deleted job has already left the node.
     let Some(job) = found else { return Ok(wire::EvictGangReply {}) };
     let body = Body::EvictGang(EvictGang {
         job,

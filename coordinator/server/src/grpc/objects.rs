@@ -1,4 +1,4 @@
-//! Objects by type and name: what `muster get` asks for.
+//! Gets and lists objects by type and name, as `muster get` does.
 
 use muster_apimachinery::LabelSelector;
 use muster_apiserver::{
@@ -19,17 +19,18 @@ use tonic::{Code, Status};
 use super::api::ApiContext;
 use super::apply;
 
-/// What a request is about.
+/// The type of object that a request refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Type {
+pub(super) enum ObjectType {
     /// Jobs of every kind.
     AnyJob,
     /// One resource, in its newest version: an object is found in whichever version it was sent.
     One(Resource),
 }
 
-impl Type {
-    /// What somebody means who names a type as with kubectl. Without a word, and with "jobs", jobs of every kind.
+impl ObjectType {
+    /// Resolves a type name as kubectl does. An empty name, `job` and `jobs` mean jobs of
+    /// every kind.
     pub(super) fn named(text: &str) -> Result<Self, Status> {
         if ["", "job", "jobs"].contains(&&*text.to_ascii_lowercase()) {
             return Ok(Self::AnyJob);
@@ -37,18 +38,19 @@ impl Type {
         if let Some(found) = Resource::named(text).first() {
             return Ok(Self::One(*found));
         }
-        let meant = Resource::similar(text)
-            .map(|one| format!("; did you mean {}?", one.info().plural))
+        let suggestion = Resource::similar(text)
+            .map(|resource| format!("; did you mean {}?", resource.info().plural))
             .unwrap_or_default();
         let message = format!(
-            "there is no resource {text:?}{meant} `kubectl api-resources` lists all, with the configuration that \
+            "there is no resource {text:?}{suggestion} `kubectl api-resources` lists all, with the configuration that \
              `muster kubeconfig` prints"
         );
         Err(with_code(Code::InvalidArgument, ErrorCode::UNKNOWN_KIND, message))
     }
 
-    /// Asks whether somebody may do something with such objects; without a namespace, in all of them.
-    pub(super) fn may(
+    /// Checks that the caller may apply `verb` to objects of this type. No namespace means
+    /// all namespaces.
+    pub(super) fn authorize(
         self,
         caller: &Caller,
         verb: &str,
@@ -57,7 +59,9 @@ impl Type {
     ) -> Result<(), Status> {
         let resources = match self {
             Self::One(resource) => vec![resource],
-            Self::AnyJob => Resource::all().filter(|one| one.source() == Source::Jobs).collect(),
+            Self::AnyJob => {
+                Resource::all().filter(|resource| resource.source() == Source::Jobs).collect()
+            }
         };
         resources.into_iter().try_for_each(|resource| {
             let namespace = namespace.filter(|_| resource.info().namespaced);
@@ -65,15 +69,15 @@ impl Type {
         })
     }
 
-    /// The kinds of jobs that it may mean; none for what is no job.
+    /// Returns the job kinds that this type covers, which is none for other resources.
     fn job_kinds(self) -> Vec<JobKind> {
-        let kind = |one: Resource| JobKind(one.info().kind.to_owned());
+        let kind = |resource: Resource| JobKind(resource.info().kind.to_owned());
         match self {
             Self::One(resource) if resource.is_job() => vec![kind(resource)],
             Self::One(_) => Vec::new(),
             Self::AnyJob => {
                 let mut kinds: Vec<JobKind> =
-                    Resource::all().filter(|one| one.is_job()).map(kind).collect();
+                    Resource::all().filter(|resource| resource.is_job()).map(kind).collect();
                 kinds.dedup();
                 kinds
             }
@@ -81,8 +85,8 @@ impl Type {
     }
 }
 
-/// An object that is not a job.
-pub(super) fn plain(object: &Value) -> wire::Object {
+/// Converts an object other than a job to its wire form.
+pub(super) fn to_wire(object: &Value) -> wire::Object {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let metadata = &object["metadata"];
     let reference = wire::Ref {
@@ -100,10 +104,10 @@ fn is_owned(object: &Value, job: &str) -> bool {
 }
 
 impl ApiContext {
-    /// A job with its object and summary; `None` when it is not there.
+    /// Returns a job with its summary, or `None` if it does not exist.
     pub(super) fn job(&self, state: &State, id: JobId) -> Option<wire::Object> {
         let job = state.job(id)?;
-        let leader = LeaderView { waits: &self.waits, details: &self.details };
+        let leader = LeaderView { waits: &self.pending_reasons, details: &self.preparation };
         Some(wire::Object {
             r#ref: Some(job_ref(&job.key, &job.uid)),
             json: job_object(state, id)?.to_string().into(),
@@ -119,16 +123,16 @@ impl ApiContext {
         })
     }
 
-    /// The pods of a job by rank; a job that is a pod is its own.
+    /// Returns the pods of a job in rank order. A standalone pod is its own only pod.
     fn pods(&self, state: &State, id: JobId, job: &Job) -> Vec<wire::Object> {
         if job.gang.is_own_replica() {
             return self.job(state, id).into_iter().collect();
         }
-        let pod = |rank| shown_pod(state, &self.waits, ReplicaId { job: id, rank });
-        job.gang.ranks().filter_map(|(rank, ..)| Some(plain(&pod(rank)?))).collect()
+        let pod = |rank| shown_pod(state, &self.pending_reasons, ReplicaId { job: id, rank });
+        job.gang.ranks().filter_map(|(rank, ..)| Some(to_wire(&pod(rank)?))).collect()
     }
 
-    /// The pod of a name: one that was submitted as such, or a replica's.
+    /// Finds a pod by name: either a standalone pod or the pod of a replica.
     fn pod(&self, state: &State, namespace: &Namespace, name: &str) -> Option<wire::Object> {
         let kind = JobKind("Pod".to_owned());
         let submitted = JobName::new(name)
@@ -142,27 +146,28 @@ impl ApiContext {
         jobs.find_map(|(id, job)| {
             let mut ranks = job.gang.ranks().map(|(rank, ..)| rank);
             let rank = ranks.find(|rank| pod_name(job, *rank) == name)?;
-            Some(plain(&shown_pod(state, &self.waits, ReplicaId { job: *id, rank })?))
+            Some(to_wire(&shown_pod(state, &self.pending_reasons, ReplicaId { job: *id, rank })?))
         })
     }
 
-    /// The events of some jobs, and why they wait if they do.
+    /// Returns the events of the matching jobs, including a synthetic event for each job that
+    /// is waiting.
     fn events(&self, state: &State, is_wanted: impl Fn(&Job) -> bool) -> Vec<wire::Object> {
         let events = state.tables().events.iter();
-        let wanted = events.filter(|(id, _)| state.job(id.0).is_some_and(&is_wanted));
-        let recorded = wanted.filter_map(|(id, _)| event_object(state, *id));
+        let matching = events.filter(|(id, _)| state.job(id.0).is_some_and(&is_wanted));
+        let recorded = matching.filter_map(|(id, _)| event_object(state, *id));
         let jobs = state.tables().jobs.iter().filter(|(_, job)| is_wanted(job));
-        let waiting = jobs.filter_map(|(id, _)| waiting_event(state, &self.waits, *id));
-        recorded.chain(waiting).map(|event| plain(&event)).collect()
+        let waiting = jobs.filter_map(|(id, _)| waiting_event(state, &self.pending_reasons, *id));
+        recorded.chain(waiting).map(|event| to_wire(&event)).collect()
     }
 
-    /// The object that a request names.
+    /// Returns the object that a request names.
     pub(super) async fn get(&self, request: wire::GetRequest) -> Result<wire::Object, Status> {
         let wire::GetRequest { kind, namespace, name } = request;
-        let wanted = Type::named(&kind)?;
-        let source = match wanted {
-            Type::One(resource) => resource.source(),
-            Type::AnyJob => Source::Jobs,
+        let object_type = ObjectType::named(&kind)?;
+        let source = match object_type {
+            ObjectType::One(resource) => resource.source(),
+            ObjectType::AnyJob => Source::Jobs,
         };
         if source == Source::Jobs {
             let (id, _) = self.find(&kind, &namespace, &name).await?;
@@ -173,7 +178,7 @@ impl ApiContext {
         let not_found =
             with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{kind} {name:?} not found"));
         let context = self.clone();
-        let find = move |state: &State| match (wanted, source) {
+        let find = move |state: &State| match (object_type, source) {
             (_, Source::Pods) => context.pod(state, &namespace, &name),
             (_, Source::Nodes) => context.node(state, state.node_id(&name)?),
             (_, Source::Events) => {
@@ -182,25 +187,25 @@ impl ApiContext {
                     .into_iter()
                     .find(|event| event.r#ref.as_ref().is_some_and(|r| r.name == name))
             }
-            (Type::One(resource), _) => {
+            (ObjectType::One(resource), _) => {
                 let cluster = &context.cluster;
                 object_at(state, cluster, resource, namespace.as_str(), &name)
-                    .map(|one| plain(&one))
+                    .map(|object| to_wire(&object))
             }
-            (Type::AnyJob, _) => None,
+            (ObjectType::AnyJob, _) => None,
         };
         self.render(find).await?.ok_or(not_found)
     }
 
-    /// The objects that a request asks for.
+    /// Returns the objects that match a request.
     pub(super) async fn list(&self, request: wire::ListRequest) -> Result<wire::ListReply, Status> {
         let selector = LabelSelector::parse(&request.selector).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, error.to_string())
         })?;
-        let wanted = Type::named(&request.kind)?;
+        let object_type = ObjectType::named(&request.kind)?;
         let context = self.clone();
         let list = move |state: &State| {
-            let mut items = context.items(state, wanted, &request);
+            let mut items = context.items(state, object_type, &request);
             if !request.selector.is_empty() {
                 items.retain(|item| {
                     serde_json::from_slice(&item.json).is_ok_and(|object| selector.matches(&object))
@@ -211,11 +216,11 @@ impl ApiContext {
         self.render(list).await
     }
 
-    /// All objects of a type in the namespace of a request.
+    /// Returns all objects of a type in the request's namespace.
     pub(super) fn items(
         &self,
         state: &State,
-        wanted: Type,
+        object_type: ObjectType,
         request: &wire::ListRequest,
     ) -> Vec<wire::Object> {
         let is_wanted = |job: &Job| {
@@ -223,9 +228,9 @@ impl ApiContext {
                 && (request.job.is_empty() || job.key.name.as_str() == request.job)
         };
         let jobs = state.tables().jobs.iter().filter(|(_, job)| is_wanted(job));
-        let resource = match wanted {
-            Type::AnyJob => return jobs.filter_map(|(id, _)| self.job(state, *id)).collect(),
-            Type::One(resource) => resource,
+        let resource = match object_type {
+            ObjectType::AnyJob => return jobs.filter_map(|(id, _)| self.job(state, *id)).collect(),
+            ObjectType::One(resource) => resource,
         };
         match resource.source() {
             Source::Jobs => {
@@ -238,23 +243,23 @@ impl ApiContext {
                 nodes.filter_map(|(id, _)| self.node(state, *id)).collect()
             }
             Source::Events => {
-                let mut shown = self.events(state, is_wanted);
-                // Of resources there are events only where nobody asks for those of a job.
+                let mut events = self.events(state, is_wanted);
+                // Events of other resources are included only if the request does not select a job.
                 if request.job.is_empty() {
-                    shown.extend(object_events(state, &request.namespace));
+                    events.extend(object_events(state, &request.namespace));
                 }
-                shown
+                events
             }
             Source::Stored | Source::Namespaces | Source::Reviews => {
-                let namespace = Some(&*request.namespace).filter(|one| !one.is_empty());
+                let namespace = Some(&*request.namespace).filter(|namespace| !namespace.is_empty());
                 let mut objects = objects_of(state, &self.cluster, resource, namespace);
                 objects.retain(|object| request.job.is_empty() || is_owned(object, &request.job));
-                objects.iter().map(plain).collect()
+                objects.iter().map(to_wire).collect()
             }
         }
     }
 
-    /// The one job that a name and, perhaps, a kind mean.
+    /// Resolves a name and an optional kind to exactly one job.
     pub(super) async fn find(
         &self,
         kind: &str,
@@ -262,10 +267,10 @@ impl ApiContext {
         name: &str,
     ) -> Result<(JobId, JobKey), Status> {
         let namespace = apply::namespace(namespace)?;
-        let wanted = Type::named(kind)?;
-        let kinds = wanted.job_kinds();
+        let object_type = ObjectType::named(kind)?;
+        let kinds = object_type.job_kinds();
         if kinds.is_empty() {
-            return Err(Status::invalid_argument("this needs a job"));
+            return Err(Status::invalid_argument("this operation applies only to jobs"));
         }
         let name = JobName::new(name).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, format!("name: {error}"))
@@ -284,7 +289,7 @@ impl ApiContext {
             .await?;
         match (found.len(), found.into_iter().next(), first) {
             (1, Some(found), _) => Ok(found),
-            (0, _, Some(job)) if wanted != Type::AnyJob => {
+            (0, _, Some(job)) if object_type != ObjectType::AnyJob => {
                 Err(status_of(&DriverError::Rejected(Reason::JobNotFound { job })))
             }
             (0, ..) => Err(with_code(
@@ -305,30 +310,30 @@ impl ApiContext {
     }
 }
 
-/// A message of a list has about this many bytes.
-const PIECE_BYTES: usize = 1 << 20;
+/// The approximate size of one message of a list.
+const LIST_CHUNK_BYTES: usize = 1 << 20;
 
-/// A list in as many messages as it needs.
-pub(super) fn pieces(all: wire::ListReply) -> Vec<wire::ListReply> {
-    let wire::ListReply { items, resource_version } = all;
+/// Splits a list into messages of about [`LIST_CHUNK_BYTES`].
+pub(super) fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {
+    let wire::ListReply { items, resource_version } = reply;
     let empty = || wire::ListReply { items: Vec::new(), resource_version };
-    let (mut pieces, mut bytes) = (vec![empty()], 0);
+    let (mut chunks, mut bytes) = (vec![empty()], 0);
     for item in items {
-        if bytes >= PIECE_BYTES {
-            pieces.push(empty());
+        if bytes >= LIST_CHUNK_BYTES {
+            chunks.push(empty());
             bytes = 0;
         }
         bytes += item.json.len();
-        pieces.last_mut().expect("there is one").items.push(item);
+        chunks.last_mut().expect("the list starts with one chunk").items.push(item);
     }
-    pieces
+    chunks
 }
 
-/// The events of resources in a namespace, or in all.
+/// Returns the events of resources other than jobs. An empty namespace means all namespaces.
 fn object_events(state: &State, namespace: &str) -> Vec<wire::Object> {
     let events = state.tables().object_events.iter();
-    let shown = events.filter_map(|(id, _)| object_event(state, id));
+    let events = events.filter_map(|(id, _)| object_event(state, id));
     let is_wanted =
         |event: &Value| namespace.is_empty() || event["metadata"]["namespace"] == namespace;
-    shown.filter(is_wanted).map(|event| plain(&event)).collect()
+    events.filter(is_wanted).map(|event| to_wire(&event)).collect()
 }

@@ -1,4 +1,4 @@
-//! How far runs of pipelines are.
+//! The `FollowPipelineRun` call: streams the progress of a pipeline run.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -18,33 +18,35 @@ use tonic::Status;
 
 use super::api::ApiContext;
 use super::apply;
-use super::objects::Type;
+use super::objects::ObjectType;
 
 const FOLLOW: TaskKind =
     TaskKind { name: "pipeline run", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-/// The whole run is looked at each time. The pause after that is so many times as long, and at least [`PAUSE`].
-const IDLE: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(20);
-/// Why steps wait changes without a commit.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Each update renders the whole run. To bound the CPU cost, it is followed by a pause of this many
+/// times its duration, and at least [`MIN_PAUSE`].
+const PAUSE_FACTOR: u32 = 10;
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+/// The reasons why steps wait change without a commit, so progress is also refreshed at
+/// this interval.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-type Told = Result<wire::PipelineRunProgress, Status>;
+type ProgressResult = Result<wire::PipelineRunProgress, Status>;
 
 pub(super) async fn follow(
     context: &ApiContext,
     caller: &Caller,
     request: wire::FollowPipelineRunRequest,
-) -> Result<ReceiverStream<Told>, Status> {
+) -> Result<ReceiverStream<ProgressResult>, Status> {
     let wire::FollowPipelineRunRequest { namespace, run: name, once } = request;
     let namespace = apply::namespace(&namespace)?;
-    Type::named("pipelineruns")?.may(caller, "get", &name, Some(&namespace))?;
+    ObjectType::named("pipelineruns")?.authorize(caller, "get", &name, Some(&namespace))?;
     let key = ObjectKey { resource: RUNS.into(), namespace: namespace.to_string(), name };
-    // It is there, if another member has just taken it.
+    // A linearizable read, so that a run just created through another member is found.
     context.driver.snapshot().await.map_err(|error| status_of(&error))?;
     let (sender, stream) = mpsc::channel(1);
     let context = context.clone();
     context.tasks.clone().spawn(FOLLOW, async move {
-        if let Err(status) = tell(&context, key, once, &sender).await {
+        if let Err(status) = send_progress(&context, key, once, &sender).await {
             let _ = sender.send(Err(status)).await;
         }
         Ok::<(), Infallible>(())
@@ -52,43 +54,46 @@ pub(super) async fn follow(
     Ok(ReceiverStream::new(stream))
 }
 
-async fn tell(
+async fn send_progress(
     context: &ApiContext,
     key: ObjectKey,
     once: bool,
-    sender: &mpsc::Sender<Told>,
+    sender: &mpsc::Sender<ProgressResult>,
 ) -> Result<(), Status> {
     let mut states = context.driver.states();
-    let mut told = None;
+    let mut last_sent = None;
     loop {
         states.borrow_and_update();
-        let (looked, inside, began) = (key.clone(), context.clone(), Instant::now());
+        let (run_key, owned_context, started_at) = (key.clone(), context.clone(), Instant::now());
         let progress = context
             .render(move |state| {
                 progress(
                     state,
-                    LeaderView { waits: &inside.waits, details: &inside.details },
-                    &looked,
+                    LeaderView {
+                        waits: &owned_context.pending_reasons,
+                        details: &owned_context.preparation,
+                    },
+                    &run_key,
                 )
             })
             .await?;
-        let pause = (began.elapsed() * IDLE).clamp(PAUSE, AGAIN);
+        let pause = (started_at.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, REFRESH_INTERVAL);
         let progress = progress
             .ok_or_else(|| Status::not_found(format!("there is no pipeline run {}", key.name)))?;
-        let is_over = once || state::is_final(&progress.state);
-        if told.as_ref() != Some(&progress) {
+        let is_last = once || state::is_final(&progress.state);
+        if last_sent.as_ref() != Some(&progress) {
             if sender.send(Ok(progress.clone())).await.is_err() {
                 return Ok(());
             }
-            told = Some(progress);
+            last_sent = Some(progress);
         }
-        if is_over {
+        if is_last {
             return Ok(());
         }
         tokio::time::sleep(pause).await;
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return Ok(()) },
-            () = tokio::time::sleep(AGAIN) => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             () = sender.closed() => return Ok(()),
         }
     }
@@ -105,19 +110,19 @@ fn progress(
     Some(wire::PipelineRunProgress {
         state: status.state_after(spec.retries).into(),
         error: status.error,
-        tasks: progress.tasks.iter().map(|task| shown(state, leader, task)).collect(),
+        tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, task)).collect(),
         outputs: json!(progress.outputs).to_string().into_bytes(),
     })
 }
 
-fn shown(state: &State, leader: LeaderView<'_>, task: &TaskProgress) -> wire::PipelineTask {
+fn task_to_wire(state: &State, leader: LeaderView<'_>, task: &TaskProgress) -> wire::PipelineTask {
     let job = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
     let status = job.and_then(|job| state.status(job)).filter(|_| task.state != TaskState::Cached);
     let at = |time: Option<Timestamp>| time.map_or(0, |time| time.0);
-    let word = serde_json::to_value(task.state).unwrap_or_default();
-    let waits = match job {
+    let state_name = serde_json::to_value(task.state).unwrap_or_default();
+    let wait_reason = match job {
         _ if task.state != TaskState::Running || task.step.is_none() => None,
-        None => Some("it has failed, and is tried again".into()),
+        None => Some("it failed and will be retried".into()),
         Some(job) => {
             let is_new = matches!(state.gang(job), Some(gang) if gang.phase == GangPhase::Waiting)
                 && leader.waits.get(job).is_none();
@@ -127,8 +132,8 @@ fn shown(state: &State, leader: LeaderView<'_>, task: &TaskProgress) -> wire::Pi
     wire::PipelineTask {
         path: task.path.clone(),
         name: task.name.clone(),
-        state: word.as_str().unwrap_or_default().into(),
-        error: task.error.clone().or(waits).unwrap_or_default(),
+        state: state_name.as_str().unwrap_or_default().into(),
+        error: task.error.clone().or(wait_reason).unwrap_or_default(),
         job: job
             .and_then(|job| state.job(job))
             .map_or_else(String::new, |job| job.key.name.to_string()),

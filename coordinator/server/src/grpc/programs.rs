@@ -1,4 +1,4 @@
-//! Who may run a program where.
+//! The `Exec` calls: authorizes the caller and locates the replica to run a program in.
 
 use std::sync::Arc;
 
@@ -8,14 +8,16 @@ use muster_model::{
     AccessRole, Attempt, ErrorCode, Fence, Generation, JobId, Rank, ReplicaId, Uid,
 };
 use muster_proto::v1 as wire;
-use muster_sessions::{AgentCalls, ExecOutputs, NotRunning, ReplicaLocation, first_input, running};
+use muster_sessions::{
+    AgentCalls, ExecOutputs, NotRunning, ReplicaLocation, first_input, locate_running,
+};
 use muster_state::State;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::api::ApiContext;
 use super::apply;
 
-/// Why there is no replica to run a program in.
+/// The reasons why the target replica cannot be located.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("the job is gone")]
@@ -28,7 +30,7 @@ enum Error {
     StaleGeneration,
     #[error("that rank is not on this node")]
     WrongNode,
-    #[error("{0} is no host of this job; /etc/mpi/hostfile lists them")]
+    #[error("{0} is not a host of this job; /etc/mpi/hostfile lists them")]
     UnknownHost(String),
     #[error("{0} has ended")]
     HostEnded(String),
@@ -45,10 +47,10 @@ pub(super) async fn exec(
     let namespace = apply::namespace(&target.namespace)?;
     caller.require(AccessRole::Editor, Some(&namespace), "run programs in replicas")?;
     let (id, key) = context.find(&target.kind, &target.namespace, &target.name).await?;
-    let place = context.read(move |state| of_job(state, id, &target.replica)).await??;
-    // Who did what in somebody's job.
-    tracing::info!(target: "audit", user = %caller, job = %key, rank = %place.id.rank, command = open.command.first(), "a program is run in a replica");
-    context.calls.exec(place, inputs).await
+    let location = context.read(move |state| locate_in_job(state, id, &target.replica)).await??;
+    // Record who ran what in which job.
+    tracing::info!(target: "audit", user = %caller, job = %key, rank = %location.id.rank, command = open.command.first(), "a program is run in a replica");
+    context.calls.exec(location, inputs).await
 }
 
 /// Runs a program for a rank in another replica of its gang.
@@ -60,9 +62,10 @@ pub(crate) async fn exec_in_peer(
     let caller = caller(&request)?;
     let (open, inputs) = first_input(request.into_inner()).await?;
     let target = open.target.unwrap_or_default();
-    let place = driver.read_linearizable(move |state| of_peer(state, &target, &caller)).await;
-    let place = place.map_err(|error| status_of(&error))??;
-    calls.exec(place, inputs).await
+    let location =
+        driver.read_linearizable(move |state| locate_peer(state, &target, &caller)).await;
+    let location = location.map_err(|error| status_of(&error))??;
+    calls.exec(location, inputs).await
 }
 
 impl From<Error> for Status {
@@ -71,8 +74,8 @@ impl From<Error> for Status {
     }
 }
 
-/// A replica of a job by its short name, or the first one.
-fn of_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Error> {
+/// Locates a replica of a job by name, or the first replica if the name is empty.
+fn locate_in_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Error> {
     let job = state.job(id).ok_or(Error::JobGone)?;
     let mut ranks = job.gang.ranks();
     let found = ranks.find(|(rank, ..)| {
@@ -85,11 +88,11 @@ fn of_job(state: &State, id: JobId, name: &str) -> Result<ReplicaLocation, Error
             job.gang.ranks().take(8).map(|(rank, ..)| job.gang.rank_name(rank)).collect();
         return Err(Error::UnknownReplica { name: name.to_owned(), known });
     };
-    Ok(running(state, ReplicaId { job: id, rank })?)
+    Ok(locate_running(state, ReplicaId { job: id, rank })?)
 }
 
-/// The replica that a rank means by a host name.
-fn of_peer(
+/// Locates the replica that a rank refers to by host name.
+fn locate_peer(
     state: &State,
     target: &wire::ExecTarget,
     caller: &Caller,
@@ -97,29 +100,30 @@ fn of_peer(
     let from = target.from.clone().unwrap_or_default();
     let job = state.job_by_uid(&Uid(from.job_uid)).ok_or(Error::StaleGeneration)?;
     let fence = Fence { attempt: Attempt(from.attempt), generation: Generation(from.generation) };
-    let asks =
+    let source =
         state.replica(ReplicaId { job, rank: Rank(from.rank) }).ok_or(Error::StaleGeneration)?;
-    if asks.fence != fence {
+    if source.fence != fence {
         return Err(Error::StaleGeneration);
     }
-    // An agent speaks for the ranks on its own node.
+    // An agent may act only for the ranks on its own node.
     if let Caller::Agent { node, .. } = caller
-        && state.node(asks.node).is_none_or(|of| of.name.as_str() != node)
+        && state.node(source.node).is_none_or(|source_node| source_node.name.as_str() != node)
     {
         return Err(Error::WrongNode);
     }
     let record = state.job(job).ok_or(Error::StaleGeneration)?;
     let host = target.host.split('.').next().unwrap_or_default();
-    let named = |rank: Rank| {
+    let has_host_name = |rank: Rank| {
         record.gang.replica_name(&record.key.name, rank).is_some_and(|name| name == host)
     };
     let (rank, ..) = record
         .gang
         .ranks()
-        .find(|(rank, ..)| named(*rank))
+        .find(|(rank, ..)| has_host_name(*rank))
         .ok_or_else(|| Error::UnknownHost(target.host.clone()))?;
     let id = ReplicaId { job, rank };
-    // All ranks of a generation start together, so that one which is not known to run is about to.
+    // All ranks of a generation start together, so a rank that is not yet known to be running is
+    // about to start.
     match state.replica(id) {
         Some(replica) if replica.fence == fence && !replica.phase.is_exited() => {
             Ok(ReplicaLocation { node: replica.node, id, fence })

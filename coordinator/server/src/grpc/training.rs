@@ -19,7 +19,7 @@ pub(super) async fn get(
 ) -> Result<wire::TrainingReply, Status> {
     caller.require(AccessRole::Viewer, Some(&namespace(&job.namespace)?), "see checkpoints")?;
     let (job, _) = context.find(&job.kind, &job.namespace, &job.name).await?;
-    context.read(|state| shown(state, job)).await
+    context.read(|state| training_reply(state, job)).await
 }
 
 pub(super) async fn request(
@@ -34,7 +34,7 @@ pub(super) async fn request(
         .submit(None, Body::RequestCheckpoint(job))
         .await
         .map_err(|error| status_of(&error))?;
-    context.read(|state| shown(state, job)).await
+    context.read(|state| training_reply(state, job)).await
 }
 
 pub(super) async fn remove(
@@ -45,33 +45,35 @@ pub(super) async fn remove(
     let job = request.job.unwrap_or_default();
     caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), "remove checkpoints")?;
     let (job, _) = context.find(&job.kind, &job.namespace, &job.name).await?;
-    let named = context.read(|state| {
+    let selected = context.read(|state| {
         let kept =
             state.tables().trainings.get(&job).into_iter().flat_map(|training| &training.kept);
-        kept.map(|one| one.id).filter(|id| request.names.contains(&id.to_string())).collect()
+        kept.map(|checkpoint| checkpoint.id)
+            .filter(|id| request.names.contains(&id.to_string()))
+            .collect()
     });
-    let body = Body::RemoveCheckpoints(RemoveCheckpoints { job, checkpoints: named.await? });
+    let body = Body::RemoveCheckpoints(RemoveCheckpoints { job, checkpoints: selected.await? });
     context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
-    context.read(|state| shown(state, job)).await
+    context.read(|state| training_reply(state, job)).await
 }
 
-fn shown(state: &State, job: JobId) -> wire::TrainingReply {
+fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
     let training = state.tables().trainings.get(&job).cloned().unwrap_or_default();
     let timeline = state.tables().timelines.get(&job).cloned().unwrap_or_default();
     let now = Clock.now();
     let Goodput { productive, held } = timeline.goodput(now);
-    let answered = |one: &Answered| match &one.outcome {
-        Ok(checkpoint) => json!({"request": one.request, "checkpoint": checkpoint.to_string()}),
-        Err(why) => json!({"request": one.request, "error": why}),
+    let answered = |answer: &Answered| match &answer.outcome {
+        Ok(checkpoint) => json!({"request": answer.request, "checkpoint": checkpoint.to_string()}),
+        Err(reason) => json!({"request": answer.request, "error": reason}),
     };
     let aborted = training.order().closed.and_then(|closed| {
         Some(json!({"step": closed.checkpoint.step, "reason": closed.aborted?}))
     });
-    let all = json!({
+    let report = json!({
         "folder": training.settings.folder,
         "upload": training.settings.upload,
-        "checkpoints": training.kept.iter().map(|one| checkpoint(one, &training)).collect::<Value>(),
-        "latest": training.latest().map(|one| one.id.to_string()),
+        "checkpoints": training.kept.iter().map(|kept| checkpoint_json(kept, &training)).collect::<Value>(),
+        "latest": training.latest().map(|latest| latest.id.to_string()),
         "lastAborted": aborted,
         "requested": training.requested,
         "answered": training.answered.as_ref().map(answered),
@@ -79,31 +81,31 @@ fn shown(state: &State, job: JobId) -> wire::TrainingReply {
         "goodput": seconds(productive) / seconds(held.max(Millis(1))),
         "productiveSeconds": seconds(productive),
         "heldSeconds": seconds(held),
-        "generations": timeline.spans.iter().map(|span| generation(span, now)).collect::<Value>(),
+        "generations": timeline.spans.iter().map(|span| generation_json(span, now)).collect::<Value>(),
     });
-    wire::TrainingReply { json: all.to_string().into_bytes() }
+    wire::TrainingReply { json: report.to_string().into_bytes() }
 }
 
-fn checkpoint(one: &Checkpoint, training: &Training) -> Value {
+fn checkpoint_json(checkpoint: &Checkpoint, training: &Training) -> Value {
     json!({
-        "name": one.id.to_string(),
-        "step": one.id.step,
-        "generation": one.id.generation,
-        "shards": one.shards.count,
-        "bytes": one.shards.bytes,
-        "digest": format!("{:016x}", one.shards.digest),
-        "committed": rfc3339(one.committed),
-        "damage": one.damage,
-        "durability": one.durability,
-        "uploadError": training.upload_error(one.id),
+        "name": checkpoint.id.to_string(),
+        "step": checkpoint.id.step,
+        "generation": checkpoint.id.generation,
+        "shards": checkpoint.shards.count,
+        "bytes": checkpoint.shards.bytes,
+        "digest": format!("{:016x}", checkpoint.shards.digest),
+        "committed": rfc3339(checkpoint.committed),
+        "damage": checkpoint.damage,
+        "durability": checkpoint.durability,
+        "uploadError": training.upload_error(checkpoint.id),
     })
 }
 
-fn generation(span: &Span, now: Timestamp) -> Value {
+fn generation_json(span: &Span, now: Timestamp) -> Value {
     let cause = span.end.as_ref().map(|end| match &end.how {
         Ending::Succeeded => "succeeded",
         Ending::Stopped => "stopped",
-        Ending::Failed(why) => why,
+        Ending::Failed(reason) => reason,
     });
     json!({
         "generation": span.fence.generation,

@@ -1,4 +1,4 @@
-//! What nodes and replicas use at this moment.
+//! The `GetUsage` call: reports the current resource usage of nodes and replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tonic::Status;
 
 use super::api::ApiContext;
 use super::apply;
-use super::objects::Type;
+use super::objects::ObjectType;
 
-/// How long the agents may take.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// More jobs are not shown.
-const JOBS: usize = 1000;
+/// Timeout for the agents' responses.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of jobs in a reply.
+const MAX_JOBS: usize = 1000;
 
 pub(super) async fn usage(
     context: &ApiContext,
@@ -29,32 +29,36 @@ pub(super) async fn usage(
         named => Some(apply::namespace(named)?),
     };
     caller.require(AccessRole::Viewer, namespace.as_ref(), "see what jobs use")?;
-    let sees_nodes = Type::named("nodes")?.may(caller, "list", "", None).is_ok();
-    // Agents only talk to the leader; another member says who that is.
+    let sees_nodes = ObjectType::named("nodes")?.authorize(caller, "list", "", None).is_ok();
+    // Agents are connected only to the leader. On any other member this read fails with a redirect.
     context.read(|_| ()).await?;
     let about = question::About::Usage(wire::UsageWanted {});
-    let answers = context.calls.ask_all(about, ANSWERS_WITHIN).await.into_iter();
+    let answers = context.calls.ask_all(about, AGENT_TIMEOUT).await.into_iter();
     let usage = |(node, answer)| match answer {
         answer::What::Usage(measured) => Some((node, measured)),
         _ => None,
     };
     let mut measured: BTreeMap<_, _> = answers.filter_map(usage).collect();
-    let inside = context.clone();
+    let owned_context = context.clone();
     let reply = context.read(move |state| {
         let tables = state.tables();
         let is_wanted =
             |job: &Job| namespace.as_ref().is_none_or(|namespace| job.key.namespace == *namespace);
         let nodes = tables.nodes.iter();
-        let nodes = nodes.map(|(id, node)| of_node(state, node, measured.remove(id), is_wanted));
+        let nodes = nodes.map(|(id, node)| node_usage(state, node, measured.remove(id), is_wanted));
         let mut nodes: Vec<wire::NodeUsage> = nodes.collect();
         if !sees_nodes {
             nodes.retain(|node| !node.replicas.is_empty());
             nodes.iter_mut().for_each(|node| node.usage = None);
         }
-        let leader = LeaderView { waits: &inside.waits, details: &inside.details };
-        let is_active = |id: &JobId| state.status(*id).is_some_and(|one| !one.phase.is_final());
+        let leader = LeaderView {
+            waits: &owned_context.pending_reasons,
+            details: &owned_context.preparation,
+        };
+        let is_active =
+            |id: &JobId| state.status(*id).is_some_and(|status| !status.phase.is_final());
         let jobs = tables.jobs.iter().filter(|(id, job)| is_wanted(job) && is_active(id));
-        let jobs = jobs.take(JOBS).map(|(id, job)| wire::ActiveJob {
+        let jobs = jobs.take(MAX_JOBS).map(|(id, job)| wire::ActiveJob {
             job: Some(job_ref(&job.key, &job.uid)),
             summary: job_summary(state, leader, *id),
         });
@@ -63,26 +67,27 @@ pub(super) async fn usage(
     reply.await
 }
 
-fn of_node(
+fn node_usage(
     state: &State,
     node: &Node,
     measured: Option<wire::Measured>,
     is_wanted: impl Fn(&Job) -> bool,
 ) -> wire::NodeUsage {
     let wire::Measured { node: usage, replicas } = measured.unwrap_or_default();
-    let named = |one: wire::MeasuredReplica| {
-        let id = one.replica.map(|one| ReplicaId { job: JobId(one.job), rank: Rank(one.rank) })?;
+    let replica_usage = |measured: wire::MeasuredReplica| {
+        let id =
+            measured.replica.map(|id| ReplicaId { job: JobId(id.job), rank: Rank(id.rank) })?;
         let job = state.job(id.job)?;
         is_wanted(job).then(|| wire::ReplicaUsage {
             job: Some(job_ref(&job.key, &job.uid)),
             replica: job.gang.rank_name(id.rank),
-            usage: one.usage,
+            usage: measured.usage,
         })
     };
     wire::NodeUsage {
         name: node.name.to_string(),
         capacity: node.capacity.iter().map(|(name, amount)| (name.to_string(), amount)).collect(),
         usage,
-        replicas: replicas.into_iter().filter_map(named).collect(),
+        replicas: replicas.into_iter().filter_map(replica_usage).collect(),
     }
 }

@@ -1,4 +1,5 @@
-//! Watches.
+//! The `Watch` call. Jobs and nodes are served from the hub here, and other resources
+//! by [`watch_objects`].
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -17,14 +18,14 @@ use tonic::Status;
 use super::api::ApiContext;
 use super::{objects, watch_objects};
 
-/// How many events may be on their way to a watcher before it has to keep up.
-const OUTBOUND: usize = 64;
+/// The number of events buffered for a watcher before backpressure applies.
+const CHANNEL_CAPACITY: usize = 64;
 
 const WATCH: TaskKind = TaskKind { name: "watch", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 pub(super) type Events = mpsc::Sender<Result<wire::WatchEvent, Status>>;
 
-/// What a watch that the hub serves is about.
+/// The objects that a hub-based watch covers.
 #[derive(Debug, Clone)]
 enum Subject {
     /// Jobs of one kind, or of any.
@@ -37,13 +38,13 @@ pub(super) fn watch(
     context: ApiContext,
     request: wire::WatchRequest,
 ) -> Result<ReceiverStream<Result<wire::WatchEvent, Status>>, Status> {
-    let wanted = objects::Type::named(&request.kind)?;
-    let (events, stream) = mpsc::channel(OUTBOUND);
+    let wanted = objects::ObjectType::named(&request.kind)?;
+    let (events, stream) = mpsc::channel(CHANNEL_CAPACITY);
     context.tasks.clone().spawn(WATCH, async move {
-        let told = events.clone();
+        let errors = events.clone();
         let Err(status) = run(context, wanted, request, events).await;
         tracing::debug!(%status, "watch ended");
-        let _ = told.send(Err(status)).await;
+        let _ = errors.send(Err(status)).await;
         Ok::<(), Infallible>(())
     });
     Ok(ReceiverStream::new(stream))
@@ -51,17 +52,17 @@ pub(super) fn watch(
 
 async fn run(
     context: ApiContext,
-    wanted: objects::Type,
+    wanted: objects::ObjectType,
     request: wire::WatchRequest,
     events: Events,
 ) -> Result<Infallible, Status> {
     let kind = |resource: Resource| Some(JobKind(resource.info().kind.to_owned()));
     let subject = match wanted {
-        objects::Type::AnyJob => Subject::Jobs(None),
-        objects::Type::One(resource) => match resource.source() {
+        objects::ObjectType::AnyJob => Subject::Jobs(None),
+        objects::ObjectType::One(resource) => match resource.source() {
             Source::Jobs => Subject::Jobs(kind(resource)),
             Source::Nodes => Subject::Nodes,
-            // One that was submitted as such is a job, and has a summary.
+            // A standalone pod is a job, so it has a summary.
             Source::Pods
                 if context.find("pod", &request.namespace, &request.name).await.is_ok() =>
             {
@@ -70,15 +71,15 @@ async fn run(
             _ => return watch_objects::run(context, resource, request, events).await,
         },
     };
-    Watch { context, subject, request, shown: BTreeSet::new(), events }.run().await
+    Watch { context, subject, request, sent_jobs: BTreeSet::new(), events }.run().await
 }
 
 struct Watch {
     context: ApiContext,
     subject: Subject,
     request: wire::WatchRequest,
-    /// The jobs that the watcher knows of.
-    shown: BTreeSet<JobId>,
+    /// The jobs that have been sent to the watcher.
+    sent_jobs: BTreeSet<JobId>,
     events: Events,
 }
 
@@ -94,18 +95,18 @@ impl Watch {
                 (jobs, nodes)
             })
             .await?;
-        self.show(jobs, nodes).await?;
+        self.send_changes(jobs, nodes).await?;
         self.send(Type::Synced, None).await?;
         loop {
-            // A watcher that goes away is noticed also while nothing changes.
+            // Detect a disconnected watcher even while nothing changes.
             let changes = tokio::select! {
                 changes = watcher.take() => changes,
                 () = self.events.closed() => return Err(Status::cancelled("the watcher is gone")),
                 deposed = deposed(&self.context) => return Err(deposed),
             };
-            self.show(changes.jobs, changes.nodes).await?;
+            self.send_changes(changes.jobs, changes.nodes).await?;
             for (id, (key, uid)) in changes.gone {
-                if self.shown.remove(&id) {
+                if self.sent_jobs.remove(&id) {
                     let object = wire::Object {
                         r#ref: Some(job_ref(&key, &uid)),
                         ..wire::Object::default()
@@ -121,7 +122,11 @@ impl Watch {
         self.events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
     }
 
-    async fn show(&mut self, jobs: BTreeSet<JobId>, nodes: BTreeSet<NodeId>) -> Result<(), Status> {
+    async fn send_changes(
+        &mut self,
+        jobs: BTreeSet<JobId>,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<(), Status> {
         if let Subject::Nodes = self.subject {
             let context = self.context.clone();
             let objects = self
@@ -140,24 +145,26 @@ impl Watch {
         let objects = self
             .context
             .render(move |state| {
-                let wanted = jobs.into_iter().filter(|id| wants(state, &subject, &request, *id));
+                let wanted =
+                    jobs.into_iter().filter(|id| is_watched(state, &subject, &request, *id));
                 wanted.filter_map(|id| Some((id, context.job(state, id)?))).collect::<Vec<_>>()
             })
             .await?;
         for (id, object) in objects {
-            let kind = if self.shown.insert(id) { Type::Added } else { Type::Modified };
+            let kind = if self.sent_jobs.insert(id) { Type::Added } else { Type::Modified };
             self.send(kind, Some(object)).await?;
         }
         Ok(())
     }
 }
 
-/// Only the leader knows of every change.
+/// Waits until this member loses leadership. The watch must then end, because only the leader sees
+/// every change.
 async fn deposed(context: &ApiContext) -> Status {
     status_of(&context.driver.deposed().await)
 }
 
-fn wants(state: &State, subject: &Subject, request: &wire::WatchRequest, id: JobId) -> bool {
+fn is_watched(state: &State, subject: &Subject, request: &wire::WatchRequest, id: JobId) -> bool {
     let Some(job) = state.job(id) else { return false };
     let Subject::Jobs(kind) = subject else { return false };
     kind.as_ref().is_none_or(|kind| job.key.kind == *kind)

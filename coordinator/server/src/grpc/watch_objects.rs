@@ -1,4 +1,4 @@
-//! Watches of everything but jobs and nodes.
+//! Watches of all resources other than jobs and nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -11,13 +11,13 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::api::ApiContext;
-use super::objects::{self, plain};
+use super::objects::{self, to_wire};
 use super::watch::Events;
 
-/// The objects that a watcher knows of, by namespace and name.
-type Known = BTreeMap<(String, String), wire::Object>;
+/// The objects that have been sent to a watcher, by namespace and name.
+type SentObjects = BTreeMap<(String, String), wire::Object>;
 
-/// Tells a watcher of the objects as they are, and then of each change.
+/// Sends the current objects to a watcher, and then every change.
 pub(super) async fn run(
     context: ApiContext,
     resource: Resource,
@@ -34,84 +34,91 @@ pub(super) async fn run(
     };
     let is_wanted = |object: &wire::Object| {
         let reference = object.r#ref.as_ref();
-        reference.is_some_and(|one| {
-            (list.namespace.is_empty() || one.namespace == list.namespace)
-                && (request.name.is_empty() || one.name == request.name)
+        reference.is_some_and(|reference| {
+            (list.namespace.is_empty() || reference.namespace == list.namespace)
+                && (request.name.is_empty() || reference.name == request.name)
         }) && (request.job_uid.is_empty() || is_about(object, &request.job_uid))
     };
     let send = async |kind: Type, object: Option<wire::Object>| {
         let event = wire::WatchEvent { r#type: kind.into(), object };
         events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
     };
-    let mut known = Known::new();
-    // From the state: who only wants to know whether an object is gone needs no feed.
-    let (first, wanted) = (context.clone(), list.clone());
+    let mut sent = SentObjects::new();
+    // List from the state, so that a client that only checks whether an object is gone does not
+    // start the feed.
+    let (owned_context, wanted) = (context.clone(), list.clone());
     let items = context
-        .render(move |state| first.items(state, objects::Type::One(resource), &wanted))
+        .render(move |state| {
+            owned_context.items(state, objects::ObjectType::One(resource), &wanted)
+        })
         .await?;
     for object in items.into_iter().filter(is_wanted) {
-        known.insert(place(&object), object.clone());
+        sent.insert(object_key(&object), object.clone());
         send(Type::Added, Some(object)).await?;
     }
     send(Type::Synced, None).await?;
     let mut watch = ObjectWatch::new(context.feed, resource);
     loop {
-        // A watcher that goes away is noticed also while nothing changes.
-        let news = tokio::select! {
-            news = watch.next() => news.map_err(|error| status_of(&error))?,
+        // Detect a disconnected watcher even while nothing changes.
+        let update = tokio::select! {
+            update = watch.next() => update.map_err(|error| status_of(&error))?,
             () = events.closed() => return Err(Status::cancelled("the watcher is gone")),
         };
         let mut changes: Vec<(wire::Object, bool)> = Vec::new();
-        match news {
+        match update {
             ObjectNews::Changes(found) => {
-                changes.extend(found.iter().map(|one| (plain(&one.object), one.is_gone)));
+                changes
+                    .extend(found.iter().map(|change| (to_wire(&change.object), change.is_gone)));
             }
-            ObjectNews::All(all) => {
-                let all: Vec<wire::Object> = all.iter().map(|object| plain(object)).collect();
-                let places: BTreeSet<_> = all.iter().map(place).collect();
-                let gone = known.iter().filter(|(place, _)| !places.contains(place));
+            ObjectNews::All(objects) => {
+                let objects: Vec<wire::Object> =
+                    objects.iter().map(|object| to_wire(object)).collect();
+                let keys: BTreeSet<_> = objects.iter().map(object_key).collect();
+                let gone = sent.iter().filter(|(key, _)| !keys.contains(key));
                 changes.extend(gone.map(|(_, object)| (object.clone(), true)));
-                let is_news = |one: &wire::Object| {
-                    known.get(&place(one)).is_none_or(|old| !is_same(&old.json, &one.json))
+                let has_changed = |object: &wire::Object| {
+                    sent.get(&object_key(object))
+                        .is_none_or(|old| !is_same(&old.json, &object.json))
                 };
-                changes.extend(all.into_iter().filter(is_news).map(|object| (object, false)));
+                changes
+                    .extend(objects.into_iter().filter(has_changed).map(|object| (object, false)));
             }
         }
         for (object, is_gone) in changes.into_iter().filter(|(object, _)| is_wanted(object)) {
-            let place = place(&object);
-            let kind = match (is_gone, known.contains_key(&place)) {
+            let key = object_key(&object);
+            let kind = match (is_gone, sent.contains_key(&key)) {
                 (true, true) => Type::Deleted,
                 (true, false) => continue,
                 (false, true) => Type::Modified,
                 (false, false) => Type::Added,
             };
             if is_gone {
-                known.remove(&place);
+                sent.remove(&key);
             } else {
-                known.insert(place, object.clone());
+                sent.insert(key, object.clone());
             }
             send(kind, Some(object)).await?;
         }
     }
 }
 
-/// Whether an event is about something with this uid.
+/// Returns whether an event refers to the object with this uid.
 fn is_about(event: &wire::Object, uid: &str) -> bool {
     let event: Value = serde_json::from_slice(&event.json).unwrap_or_default();
     event["involvedObject"]["uid"] == uid
 }
 
-/// Whether two texts show the same, apart from its version.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
-    let shown = |text| {
+/// Returns whether two JSON objects are equal apart from their resource version.
+fn is_same(left: &[u8], right: &[u8]) -> bool {
+    let without_version = |text| {
         let mut object: Value = serde_json::from_slice(text).unwrap_or_default();
         object["metadata"]["resourceVersion"].take();
         object
     };
-    one == other || shown(one) == shown(other)
+    left == right || without_version(left) == without_version(right)
 }
 
-fn place(object: &wire::Object) -> (String, String) {
+fn object_key(object: &wire::Object) -> (String, String) {
     let reference = object.r#ref.clone().unwrap_or_default();
     (reference.namespace, reference.name)
 }

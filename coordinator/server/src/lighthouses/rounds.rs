@@ -13,18 +13,18 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
-/// How often timeouts and the state are looked at.
-const TICK: Duration = Duration::from_millis(50);
-/// Why calls wait is logged after this time.
-const EXPLAIN_AFTER: Millis = Millis(10_000);
+/// How often timeouts and the state are checked.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// When calls have waited this long for a quorum, the reason is logged.
+const WAIT_WARNING_DELAY: Millis = Millis(10_000);
 
-/// What a shim has sent.
+/// A report from a shim.
 #[derive(Debug)]
 pub(super) struct Input {
     pub(super) host: GroupHost,
     pub(super) report: Report,
-    /// The latest round that it knows, after it has connected.
-    pub(super) recalled: Option<Round>,
+    /// The latest round that the shim has seen. It is sent after connecting.
+    pub(super) last_round: Option<Round>,
 }
 
 pub(super) struct Rounds {
@@ -32,28 +32,28 @@ pub(super) struct Rounds {
     driver: Driver,
     publish: watch::Sender<Round>,
     lighthouse: Lighthouse,
-    is_explained: bool,
+    has_warned: bool,
 }
 
 impl Rounds {
     pub(super) fn new(key: String, driver: Driver, publish: watch::Sender<Round>) -> Self {
-        Self { key, driver, publish, lighthouse: Lighthouse::default(), is_explained: false }
+        Self { key, driver, publish, lighthouse: Lighthouse::default(), has_warned: false }
     }
 
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Input>) -> Result<(), Infallible> {
         let (started, mut inputs) = (Instant::now(), Vec::new());
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.driver.role().leads {
             tokio::select! {
-                // Nobody counts as silent whose report waits here.
+                // Drain reports first, so that a shim with a queued report does not time out.
                 biased;
-                count = inbox.recv_many(&mut inputs, super::QUEUE) => if count == 0 { break },
+                count = inbox.recv_many(&mut inputs, super::CHANNEL_CAPACITY) => if count == 0 { break },
                 _ = tick.tick() => {}
             }
             let now = started.elapsed().into();
-            for Input { host, report, recalled } in inputs.drain(..) {
-                recalled.into_iter().for_each(|round| self.answer(round));
+            for Input { host, report, last_round } in inputs.drain(..) {
+                last_round.into_iter().for_each(|round| self.publish_round(round));
                 self.lighthouse.report(now, host, report);
             }
             self.advance(now).await;
@@ -66,7 +66,7 @@ impl Rounds {
         let committed = state.tables().quorums.get(&self.key);
         let ready = match self.lighthouse.next(now, committed, |host| state.can_step(host)) {
             Ok(ready) => ready,
-            Err(wait) => return self.explain(now, wait),
+            Err(wait) => return self.warn_if_late(now, wait),
         };
         let id = match ready.membership {
             Membership::Same(id) => id,
@@ -75,28 +75,28 @@ impl Rounds {
                 let change =
                     ChangeQuorum { lighthouse: self.key.clone(), quorum: Quorum { id, groups } };
                 if let Err(error) = self.driver.submit(None, Body::ChangeQuorum(change)).await {
-                    return self.explain(now, error);
+                    return self.warn_if_late(now, error);
                 }
                 info!(lighthouse = self.key, %id, groups = ready.calls.len(), "a new quorum");
                 id
             }
         };
-        self.answer(round(id, ready.calls));
+        self.publish_round(round(id, ready.calls));
     }
 
-    fn answer(&mut self, round: Round) {
+    fn publish_round(&mut self, round: Round) {
         let state = self.driver.applied();
         if self.lighthouse.answered(&round, state.tables().quorums.get(&self.key)) {
             self.publish.send_replace(round);
         }
     }
 
-    fn explain(&mut self, now: Millis, why: impl std::fmt::Display) {
-        let is_late = self.lighthouse.waited(now) >= EXPLAIN_AFTER;
-        if is_late && !self.is_explained {
-            warn!(lighthouse = self.key, %why, "no quorum for {EXPLAIN_AFTER}");
+    fn warn_if_late(&mut self, now: Millis, reason: impl std::fmt::Display) {
+        let is_late = self.lighthouse.waited(now) >= WAIT_WARNING_DELAY;
+        if is_late && !self.has_warned {
+            warn!(lighthouse = self.key, %reason, "no quorum for {WAIT_WARNING_DELAY}");
         }
-        self.is_explained = is_late;
+        self.has_warned = is_late;
     }
 }
 

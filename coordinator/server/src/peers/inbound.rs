@@ -1,15 +1,16 @@
-//! Streams that other members hold to this one.
+//! Tracks the streams that other members have open to this one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Counts the streams of each member. One that has any is alive, also while its listener refuses connections.
+/// Counts the open streams per member. A member with an open stream is alive, even if its listener
+/// refuses connections.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct InboundStreams(Arc<Mutex<BTreeMap<u64, usize>>>);
 
-/// A stream that stands until this is dropped.
+/// A guard that counts one stream as open until it is dropped.
 pub(super) struct InboundStream {
     streams: InboundStreams,
     from: u64,

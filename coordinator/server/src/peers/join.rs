@@ -1,4 +1,4 @@
-//! Becoming a member, and telling the others where one is.
+//! Joins a cluster, and announces this member's address to it.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use muster_apiserver::leader_of;
 use muster_driver::{AddressBook, Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
-use muster_sessions::Dial;
+use muster_sessions::PeerDialer;
 use muster_state::{AnnounceMember, Body};
 use muster_trust::{
     AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_broken, is_distrust,
@@ -17,58 +17,65 @@ use tonic::{Code, Response, Status};
 use tracing::{info, warn};
 use uuid::Uuid;
 
-/// How long a member that wants to join looks for the leader.
-const JOIN_WITHIN: Duration = Duration::from_secs(30);
-/// The pause between attempts.
-const PAUSE: Duration = Duration::from_millis(300);
+/// How long a joining member searches for the leader.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// What a cluster says to a new member.
+/// A cluster's response to a new member.
 #[derive(Debug, Clone)]
 pub(crate) struct Joined {
     /// The cluster's uid.
     pub(crate) cluster: String,
     /// The id of the new member.
     pub(crate) member: u64,
-    /// Where the others are.
+    /// The addresses of the existing members.
     pub(crate) known: AddressBook,
 }
 
-/// Asks a member of a cluster, and by its hint the leader, to take this one in.
+/// Joins the cluster of the member at `through`, following redirects to the leader.
 ///
 /// # Errors
-/// Why the cluster does not, or that no leader was found in time.
-pub(crate) async fn join(dial: &Dial, through: &str, address: &str) -> Result<Joined, Status> {
+/// If the cluster refuses, or no leader is found in time.
+pub(crate) async fn join(
+    dialer: &PeerDialer,
+    through: &str,
+    address: &str,
+) -> Result<Joined, Status> {
     let request = join_request(address);
-    let reply =
-        seek(through, async |at| dial.client(at).map_err(no_member)?.join(request.clone()).await)
-            .await?;
+    let reply = call_leader(through, async |target| {
+        dialer.client(target).map_err(invalid_address)?.join(request.clone()).await
+    })
+    .await?;
     let wire::JoinReply { cluster, member, members } = reply.into_inner();
-    let known = members.into_iter().map(|one| (one.member, one.address)).collect();
-    info!(%cluster, member, "the cluster takes this member in");
+    let known = members.into_iter().map(|peer| (peer.member, peer.address)).collect();
+    info!(%cluster, member, "joined the cluster");
     Ok(Joined { cluster, member, known })
 }
 
-/// As [`join`], over TLS with a token. Comes back with the cluster's authority.
+/// Like [`join`], but over TLS with a join token. Also returns the cluster's certificate authority.
 ///
 /// # Errors
-/// Why the cluster does not, or that no leader was found in time.
+/// If the cluster refuses, or no leader is found in time.
 pub(crate) async fn enrol(
     token: &JoinToken,
     through: &str,
     address: &str,
 ) -> Result<(Joined, Authority), Status> {
     let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
-    let pass = Credentials::pinned(&token.shown(), token.ca);
-    let dial =
-        Dial::new(pass.ok_or_else(|| Status::invalid_argument("the token has odd characters"))?);
-    let asked = KeyAndRequest::new().map_err(|error| internal(&error))?;
+    let credentials = Credentials::pinned(&token.shown(), token.ca);
+    let dialer = PeerDialer::new(
+        credentials
+            .ok_or_else(|| Status::invalid_argument("the token contains invalid characters"))?,
+    );
+    let key_request = KeyAndRequest::new().map_err(|error| internal(&error))?;
     let request = wire::EnrolRequest {
-        csr: asked.request().to_vec(),
+        csr: key_request.request().to_vec(),
         r#as: Some(wire::enrol_request::As::Member(join_request(address))),
     };
-    let reply =
-        seek(through, async |at| dial.trust(at).map_err(no_member)?.enrol(request.clone()).await)
-            .await?;
+    let reply = call_leader(through, async |target| {
+        dialer.trust(target).map_err(invalid_address)?.enrol(request.clone()).await
+    })
+    .await?;
     let wire::EnrolReply { cluster, ca, ca_key, member, members, .. } = reply.into_inner();
     let authority =
         Authority::from_pem(&cluster, &ca, &ca_key).map_err(|error| internal(&error))?;
@@ -77,8 +84,8 @@ pub(crate) async fn enrol(
             "the cluster's authority is not the one that the token names",
         ));
     }
-    let known = members.into_iter().map(|one| (one.member, one.address)).collect();
-    info!(%cluster, member, "the cluster takes this member in");
+    let known = members.into_iter().map(|peer| (peer.member, peer.address)).collect();
+    info!(%cluster, member, "joined the cluster");
     Ok((Joined { cluster, member, known }, authority))
 }
 
@@ -90,34 +97,34 @@ fn join_request(address: &str) -> wire::JoinRequest {
     }
 }
 
-fn no_member(error: AddressError) -> Status {
+fn invalid_address(error: AddressError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Asks `through`, and by its hint the leader.
-async fn seek<T>(
+/// Calls the member at `through`, following redirects to the leader and retrying transient errors.
+async fn call_leader<T>(
     through: &str,
-    ask: impl AsyncFn(&str) -> Result<Response<T>, Status>,
+    call: impl AsyncFn(&str) -> Result<Response<T>, Status>,
 ) -> Result<Response<T>, Status> {
-    let by = Instant::now() + JOIN_WITHIN;
-    let mut at = through.to_owned();
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let mut target = through.to_owned();
     loop {
-        let status = match ask(&at).await {
+        let status = match call(&target).await {
             Ok(reply) => return Ok(reply),
             Err(status) => status,
         };
-        let is_passing =
+        let is_transient =
             is_broken(&status) || status.code() == Code::Unavailable && !is_distrust(&status);
-        if !is_passing || Instant::now() > by {
-            return Err(explained(status));
+        if !is_transient || Instant::now() > deadline {
+            return Err(with_root_cause(status));
         }
-        at = leader_of(&status).unwrap_or_else(|| through.to_owned());
-        tokio::time::sleep(PAUSE).await;
+        target = leader_of(&status).unwrap_or_else(|| through.to_owned());
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Why a connection failed, which the transport hides.
-pub(super) fn cause(status: &Status) -> Option<String> {
+/// Returns the root cause of a connection failure, which the transport's own message hides.
+pub(super) fn root_cause(status: &Status) -> Option<String> {
     let mut source = std::error::Error::source(status);
     let mut deepest = None;
     while let Some(error) = source {
@@ -127,38 +134,38 @@ pub(super) fn cause(status: &Status) -> Option<String> {
     deepest
 }
 
-/// A failed connection with its cause.
-fn explained(status: Status) -> Status {
+/// Replaces the message of a connection failure with its root cause.
+fn with_root_cause(status: Status) -> Status {
     let code = match status.code() {
-        // Whoever is not believed was there.
+        // A certificate error means that the peer was reachable.
         _ if is_distrust(&status) => Code::PermissionDenied,
         _ if is_broken(&status) => Code::Unavailable,
         code => code,
     };
-    match cause(&status) {
+    match root_cause(&status) {
         Some(cause) => Status::new(code, cause),
         None => status,
     }
 }
 
-/// Sees to it that the state says where this member is, whoever leads.
+/// Records this member's address and version in the state, through whichever member is the leader.
 pub(crate) async fn announce(
     driver: Driver,
-    dial: Dial,
+    dialer: PeerDialer,
     member: u64,
     address: String,
 ) -> Result<Infallible, DriverError> {
     let version = env!("CARGO_PKG_VERSION");
     loop {
         let role = driver.leader_known().await?;
-        let is_told = driver.read_applied(|state| {
+        let is_announced = driver.read_applied(|state| {
             let known = state.member(MemberId(member));
-            known.is_some_and(|one| one.address == address && one.version == version)
+            known.is_some_and(|record| record.address == address && record.version == version)
         });
-        if is_told {
+        if is_announced {
             return std::future::pending().await;
         }
-        let refused = if role.leads {
+        let failure = if role.leads {
             let announce = AnnounceMember {
                 id: MemberId(member),
                 address: address.clone(),
@@ -168,7 +175,7 @@ pub(crate) async fn announce(
         } else {
             let leader =
                 role.leader.and_then(|leader| driver.members().borrow().get(&leader).cloned());
-            match leader.and_then(|leader| dial.client(&leader).ok()) {
+            match leader.and_then(|leader| dialer.client(&leader).ok()) {
                 Some(mut client) => {
                     let request = wire::AnnounceRequest {
                         member,
@@ -180,9 +187,9 @@ pub(crate) async fn announce(
                 None => Some("the leader's address is not known yet".into()),
             }
         };
-        if let Some(why) = refused {
-            warn!(%why, "this member could not tell its address; trying on");
+        if let Some(reason) = failure {
+            warn!(%reason, "cannot announce this member's address; retrying");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -5,22 +5,22 @@
 //!               \--> a snapshot: a stream of its own, from the file
 //! ```
 //!
-//! Consensus survives lost messages, so nobody waits: a queue that is full drops what comes, and consensus is told that
-//! the peer cannot be reached.
+//! Raft tolerates lost messages, so senders never block: a full queue drops new messages, and Raft is notified that
+//! the peer is unreachable.
 //!
-//! A peer whose process dies closes its connections, and its machine refuses new ones. Only then, and when no stream from it
-//! is left either, consensus is told that it is dead: a network that breaks, a listener that starts again and one with too
-//! many connections look different.
+//! When a peer's process dies, its connections close and its machine refuses new ones. Raft is notified of the death only
+//! if a connection is refused and no stream from that peer is open. This distinguishes a death from a network failure, a
+//! listener that restarts, and a listener at its connection limit.
 
+mod disk_status;
 mod inbound;
 mod join;
-mod room;
 mod sender;
 mod service;
 mod snapshot;
 
+pub(crate) use disk_status::DiskStatus;
 pub(crate) use inbound::InboundStreams;
 pub(crate) use join::{Joined, announce, enrol, join};
-pub(crate) use room::Room;
 pub(crate) use sender::{Context as PeerContext, run};
 pub(crate) use service::PeerService;

@@ -1,4 +1,4 @@
-//! A task for each peer, which holds one stream to it and makes it anew when it breaks.
+//! One task per peer, which keeps a stream to it open and reconnects when the stream breaks.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,7 +10,7 @@ use muster_driver::{AddressBook, Driver, DriverError, Letter, Outbox, PeerInbox}
 use muster_proto::v1 as wire;
 use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
-use muster_sessions::{Dial, PeerClient};
+use muster_sessions::{PeerClient, PeerDialer};
 use muster_store::Snapshots;
 use muster_trust::is_refused;
 use tokio::sync::mpsc;
@@ -20,73 +20,74 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{info, warn};
 
+use super::disk_status::DiskStatus;
 use super::inbound::InboundStreams;
-use super::join::cause;
-use super::room::Room;
+use super::join::root_cause;
 use super::snapshot;
 
 /// A stream that has lasted this long was healthy, so the first reconnect after it is immediate.
 const HEALTHY_STREAM_DURATION: Duration = Duration::from_millis(100);
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), HEALTHY_STREAM_DURATION);
-/// How many messages go out together,
-const TOGETHER: usize = 64;
-/// as long as they have about so many bytes.
-const TOGETHER_BYTES: usize = 1 << 20;
-/// How many of those may wait for the network.
-const ON_THE_WAY: usize = 4;
+/// The maximum number of Raft messages in a batch.
+const MAX_BATCH_MESSAGES: usize = 64;
+/// The approximate maximum size of a batch.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The number of batches buffered for the network.
+const CHANNEL_CAPACITY: usize = 4;
 
-/// Speaks until the driver has ended: a leader that stops has to hand over.
+/// Runs until the driver has ended, because a leader that is stopping must still
+/// transfer leadership.
 const PEER: TaskKind = TaskKind { name: "peer", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 const SNAPSHOT: TaskKind =
     TaskKind { name: "snapshot-upload", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// What the peers' tasks and their service work with.
+/// The state that the sender tasks and the peer service share.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     pub(crate) cluster: String,
     pub(crate) member: u64,
-    pub(crate) dial: Dial,
+    pub(crate) dialer: PeerDialer,
     pub(crate) inbox: PeerInbox,
     pub(crate) outbox: Outbox,
     pub(crate) inbound: InboundStreams,
-    pub(crate) room: Room,
+    pub(crate) disk_status: DiskStatus,
     pub(crate) snapshots: Snapshots,
     pub(crate) tasks: Tasks,
     /// Cancelled when the driver has ended.
-    pub(crate) over: CancellationToken,
+    pub(crate) driver_stopped: CancellationToken,
 }
 
 /// Keeps one task for each peer of the address book, until the driver stops.
 pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, DriverError> {
-    let mut book = driver.members();
+    let mut address_book = driver.members();
     let mut running: BTreeMap<u64, (String, CancellationToken)> = BTreeMap::new();
     loop {
-        let wanted: AddressBook = book.borrow_and_update().clone();
+        let wanted: AddressBook = address_book.borrow_and_update().clone();
         running.retain(|peer, (address, stop)| {
-            let stays = wanted.get(peer) == Some(address);
-            if !stays {
+            let is_current = wanted.get(peer) == Some(address);
+            if !is_current {
                 context.outbox.close(*peer);
                 stop.cancel();
             }
-            stays
+            is_current
         });
         for (peer, address) in wanted {
             if peer == context.member || running.contains_key(&peer) {
                 continue;
             }
-            let stop = context.over.child_token();
-            let letters = context.outbox.open(peer);
+            let stop = context.driver_stopped.child_token();
+            let queue = context.outbox.open(peer);
             running.insert(peer, (address.clone(), stop.clone()));
             let sender = Sender { context: context.clone(), peer, address };
             context.tasks.spawn(PEER, async move {
                 tokio::select! {
-                    () = sender.run(letters) => {}
+                    () = sender.run(queue) => {}
                     () = stop.cancelled() => {}
                 }
                 Ok::<(), Infallible>(())
             });
         }
-        book.changed().await.map_err(|_| DriverError::Stopping)?;
+        address_book.changed().await.map_err(|_| DriverError::Stopping)?;
     }
 }
 
@@ -97,40 +98,41 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run(self, mut letters: mpsc::Receiver<Letter>) {
-        let Ok(client) = self.context.dial.client(&self.address) else {
+    async fn run(self, mut queue: mpsc::Receiver<Letter>) {
+        let Ok(client) = self.context.dialer.client(&self.address) else {
             warn!(member = self.peer, address = %self.address, "a member's address cannot be used");
             return;
         };
-        // What was logged last: a member that stays away is not told of ten times a second.
-        let mut told = "";
+        // The last message logged, so that a member that stays down does not flood the log.
+        let mut last_logged = "";
         let mut backoff = RECONNECT_BACKOFF;
         let mut delay = Duration::ZERO;
         loop {
-            let began = Instant::now();
-            let status = match self.stream(&client, &mut letters).await {
-                Ended::Closed => return,
-                Ended::Broken(status) => status,
+            let connected_at = Instant::now();
+            let status = match self.stream(&client, &mut queue).await {
+                StreamEnd::Closed => return,
+                StreamEnd::Broken(status) => status,
             };
-            if began.elapsed() > HEALTHY_STREAM_DURATION {
-                (told, delay) = ("", Duration::ZERO);
+            if connected_at.elapsed() > HEALTHY_STREAM_DURATION {
+                (last_logged, delay) = ("", Duration::ZERO);
                 backoff.reset();
             }
             self.context.inbox.unreachable(self.peer);
-            let mut what = "a member cannot be reached; trying on";
+            let mut message = "a member cannot be reached; retrying";
             if is_refused(&status) && !self.context.inbound.any_from(self.peer) {
                 self.context.inbox.died(self.peer);
-                what = "the process of a member has died; trying on";
+                message = "the process of a member has died; retrying";
             }
-            if std::mem::replace(&mut told, what) != what {
-                let why = cause(&status).unwrap_or_else(|| status.message().to_owned());
-                info!(member = self.peer, address = %self.address, why, "{what}");
+            if std::mem::replace(&mut last_logged, message) != message {
+                let reason = root_cause(&status).unwrap_or_else(|| status.message().to_owned());
+                info!(member = self.peer, address = %self.address, reason, "{message}");
             }
             tokio::time::sleep(delay).await;
             delay = backoff.next_delay();
-            // What waited for the broken stream is old by now; consensus sends what is missing.
-            while let Ok(letter) = letters.try_recv() {
-                if matches!(letter, Letter::WithSnapshot(..)) {
+            // Discard the messages queued for the broken stream. They are stale, and Raft resends
+            // what is missing.
+            while let Ok(outgoing) = queue.try_recv() {
+                if matches!(outgoing, Letter::WithSnapshot(..)) {
                     self.context.inbox.snapshot_sent(self.peer, SnapshotOutcome::Failed).await;
                 }
             }
@@ -138,37 +140,37 @@ impl Sender {
     }
 
     /// Sends over one stream until it breaks.
-    async fn stream(&self, client: &PeerClient, letters: &mut mpsc::Receiver<Letter>) -> Ended {
-        let (outbound, stream) = mpsc::channel(ON_THE_WAY);
+    async fn stream(&self, client: &PeerClient, queue: &mut mpsc::Receiver<Letter>) -> StreamEnd {
+        let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let hello = wire::PeerMessages {
             cluster: self.context.cluster.clone(),
             from: self.context.member,
             messages: Vec::new(),
-            disk_full: self.context.room.is_own_full(),
+            disk_full: self.context.disk_status.is_own_full(),
         };
         if outbound.try_send(hello).is_err() {
-            return Ended::Closed;
+            return StreamEnd::Closed;
         }
-        let mut client_of_stream = client.clone();
-        let mut call = std::pin::pin!(client_of_stream.deliver(ReceiverStream::new(stream)));
-        let mut batch = Vec::with_capacity(TOGETHER);
+        let mut stream_client = client.clone();
+        let mut call = std::pin::pin!(stream_client.deliver(ReceiverStream::new(stream)));
+        let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES);
         loop {
-            let taken = tokio::select! {
-                ended = &mut call => return Ended::Broken(ended.err().unwrap_or_else(closed)),
-                taken = letters.recv_many(&mut batch, TOGETHER) => taken,
+            let received = tokio::select! {
+                ended = &mut call => return StreamEnd::Broken(ended.err().unwrap_or_else(closed)),
+                received = queue.recv_many(&mut batch, MAX_BATCH_MESSAGES) => received,
             };
-            if taken == 0 {
-                return Ended::Closed;
+            if received == 0 {
+                return StreamEnd::Closed;
             }
-            let disk_full = self.context.room.is_own_full();
+            let disk_full = self.context.disk_status.is_own_full();
             for messages in self.pack(client, &mut batch) {
                 let message =
                     wire::PeerMessages { messages, disk_full, ..wire::PeerMessages::default() };
                 tokio::select! {
-                    ended = &mut call => return Ended::Broken(ended.err().unwrap_or_else(closed)),
+                    ended = &mut call => return StreamEnd::Broken(ended.err().unwrap_or_else(closed)),
                     sent = outbound.send(message) => {
                         if sent.is_err() {
-                            return Ended::Broken(closed());
+                            return StreamEnd::Broken(closed());
                         }
                     }
                 }
@@ -176,14 +178,14 @@ impl Sender {
         }
     }
 
-    /// Packs messages together; those with snapshots go their own way.
+    /// Groups messages into batches. Messages with a snapshot are sent on a separate stream.
     fn pack(&self, client: &PeerClient, batch: &mut Vec<Letter>) -> Vec<Vec<Bytes>> {
         let mut packed = vec![Vec::new()];
         let mut bytes = 0;
-        for letter in batch.drain(..) {
-            match letter {
+        for outgoing in batch.drain(..) {
+            match outgoing {
                 Letter::Plain(message) => {
-                    if bytes > 0 && bytes + message.len() > TOGETHER_BYTES {
+                    if bytes > 0 && bytes + message.len() > MAX_BATCH_BYTES {
                         packed.push(Vec::new());
                         bytes = 0;
                     }
@@ -215,8 +217,8 @@ impl Sender {
                     info!(member = peer, index, "sent a snapshot to a member that was far behind");
                     SnapshotOutcome::Delivered
                 }
-                Err(why) => {
-                    warn!(member = peer, index, %why, "a snapshot could not be sent");
+                Err(reason) => {
+                    warn!(member = peer, index, %reason, "a snapshot could not be sent");
                     SnapshotOutcome::Failed
                 }
             };
@@ -227,10 +229,10 @@ impl Sender {
 }
 
 /// How a stream to a peer ended.
-enum Ended {
-    /// Nobody sends to this peer any more.
+enum StreamEnd {
+    /// The peer's queue was closed.
     Closed,
-    /// It broke.
+    /// The connection failed.
     Broken(Status),
 }
 

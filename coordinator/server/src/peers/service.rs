@@ -1,4 +1,4 @@
-//! What other members may ask of this one.
+//! The `Peers` gRPC service.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::room::Room;
+use super::disk_status::DiskStatus;
 use super::{PeerContext, snapshot};
 use crate::grpc::request_id;
 use crate::routes::HttpApis;
@@ -23,9 +23,10 @@ use crate::routes::HttpApis;
 pub(crate) struct PeerService {
     context: PeerContext,
     driver: Driver,
-    /// What answers HTTP requests that came to other members.
+    /// Serves the HTTP requests that other members forward.
     rest: HttpApis,
-    /// One snapshot at a time: a leader that has given up may still be sending the same one.
+    /// Allows one snapshot at a time: a leader that has timed out may still be sending the
+    /// same one.
     receiving: Arc<Mutex<()>>,
 }
 
@@ -34,12 +35,12 @@ impl PeerService {
         Self { context, driver, rest, receiving: Arc::default() }
     }
 
-    /// Which members have room.
-    pub(crate) fn room(&self) -> Room {
-        self.context.room.clone()
+    /// Returns the disk status of all members.
+    pub(crate) fn disk_status(&self) -> DiskStatus {
+        self.context.disk_status.clone()
     }
 
-    fn check(&self, cluster: &str) -> Result<(), Status> {
+    fn check_cluster(&self, cluster: &str) -> Result<(), Status> {
         if cluster == self.context.cluster {
             return Ok(());
         }
@@ -78,17 +79,17 @@ impl wire::peers_server::Peers for PeerService {
         let Some(hello) = inbound.message().await? else {
             return Ok(Response::new(wire::DeliverReply {}));
         };
-        self.check(&hello.cluster)?;
-        let _stands = self.context.inbound.open(hello.from);
-        self.context.room.told(hello.from, hello.disk_full);
+        self.check_cluster(&hello.cluster)?;
+        let _stream_guard = self.context.inbound.open(hello.from);
+        self.context.disk_status.record(hello.from, hello.disk_full);
         loop {
-            let more = tokio::select! {
-                more = inbound.message() => more?,
-                () = self.context.over.cancelled() => return Err(status_of(&DriverError::Stopping)),
+            let batch = tokio::select! {
+                batch = inbound.message() => batch?,
+                () = self.context.driver_stopped.cancelled() => return Err(status_of(&DriverError::Stopping)),
             };
-            let Some(more) = more else { return Ok(Response::new(wire::DeliverReply {})) };
-            self.context.room.told(hello.from, more.disk_full);
-            self.context.inbox.messages(more.messages).await.map_err(|error| status_of(&error))?;
+            let Some(batch) = batch else { return Ok(Response::new(wire::DeliverReply {})) };
+            self.context.disk_status.record(hello.from, batch.disk_full);
+            self.context.inbox.messages(batch.messages).await.map_err(|error| status_of(&error))?;
         }
     }
 
@@ -100,13 +101,13 @@ impl wire::peers_server::Peers for PeerService {
         let head = pieces.message().await?.and_then(|piece| piece.head);
         let head =
             head.ok_or_else(|| Status::invalid_argument("a snapshot begins with its head"))?;
-        self.check(&head.cluster)?;
-        let Ok(_alone) = self.receiving.try_lock() else {
-            return Err(Status::resource_exhausted("another snapshot is on its way"));
+        self.check_cluster(&head.cluster)?;
+        let Ok(_receiving) = self.receiving.try_lock() else {
+            return Err(Status::resource_exhausted("another snapshot is being received"));
         };
         let message = tokio::select! {
             message = snapshot::receive(head, pieces, self.context.snapshots.clone()) => message?,
-            () = self.context.over.cancelled() => return Err(status_of(&DriverError::Stopping)),
+            () = self.context.driver_stopped.cancelled() => return Err(status_of(&DriverError::Stopping)),
         };
         self.context
             .inbox
@@ -126,7 +127,7 @@ impl wire::peers_server::Peers for PeerService {
             Body::AddMember(AddMember { address: request.address, version: request.version });
         let accepted = self.driver.submit(id, body).await.map_err(|error| status_of(&error))?;
         let Accepted::Member(MemberId(member)) = accepted else {
-            return Err(Status::internal("a new member was answered as something else"));
+            return Err(Status::internal("unexpected result of adding a member"));
         };
         let members = self.driver.members().borrow().clone();
         let members = members

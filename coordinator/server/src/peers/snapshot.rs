@@ -1,4 +1,5 @@
-//! Snapshots between members: streamed from file to file in pieces, so that no member holds one in memory.
+//! Transfers snapshots between members. They are streamed from file to file in chunks, so that no
+//! member holds one in memory.
 
 use muster_proto::v1 as wire;
 use muster_sessions::PeerClient;
@@ -7,8 +8,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// How many pieces may wait for the network, or for the disk.
-const WAITING: usize = 4;
+/// The number of chunks buffered for the network or the disk.
+const CHANNEL_CAPACITY: usize = 4;
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +18,7 @@ pub(super) enum Error {
     Replaced,
     #[error(transparent)]
     Read(#[from] muster_store::Error),
-    #[error("the member does not take it")]
+    #[error("the member closed the stream")]
     Closed,
     #[error("{}", .0.message())]
     Refused(#[from] Status),
@@ -25,7 +26,7 @@ pub(super) enum Error {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Sends the snapshot at the head's index.
+/// Sends the snapshot at the index that `head` names.
 pub(super) async fn send(
     mut client: PeerClient,
     head: wire::SnapshotHead,
@@ -36,18 +37,18 @@ pub(super) async fn send(
     let mut reader = snapshots.read(at)?;
     let head =
         wire::SnapshotHead { term: at.term.0, membership: reader.meta().meta.to_vec(), ..head };
-    let (pieces, stream) = mpsc::channel(WAITING);
+    let (pieces, stream) = mpsc::channel(CHANNEL_CAPACITY);
     let reading = tokio::task::spawn_blocking(move || -> Result<(), Error> {
-        let gone = |_| Error::Closed;
+        let closed = |_| Error::Closed;
         let first = wire::SnapshotPiece { head: Some(head), ..wire::SnapshotPiece::default() };
-        pieces.blocking_send(first).map_err(gone)?;
+        pieces.blocking_send(first).map_err(closed)?;
         while let Some(data) = reader.next_chunk()? {
             let piece =
                 wire::SnapshotPiece { data: data.to_vec(), ..wire::SnapshotPiece::default() };
-            pieces.blocking_send(piece).map_err(gone)?;
+            pieces.blocking_send(piece).map_err(closed)?;
         }
         let last = wire::SnapshotPiece { last: true, ..wire::SnapshotPiece::default() };
-        pieces.blocking_send(last).map_err(gone)
+        pieces.blocking_send(last).map_err(closed)
     });
     let sent = client.send_snapshot(ReceiverStream::new(stream)).await;
     let read = reading.await?;
@@ -55,7 +56,8 @@ pub(super) async fn send(
     read
 }
 
-/// Receives a snapshot into the directory. Answers the message that carries it.
+/// Receives a snapshot into the snapshot directory, and returns the Raft message that
+/// accompanies it.
 pub(super) async fn receive(
     head: wire::SnapshotHead,
     mut pieces: Streaming<wire::SnapshotPiece>,
@@ -63,11 +65,12 @@ pub(super) async fn receive(
 ) -> Result<Vec<u8>, Status> {
     let at = Position::new(muster_store::Index(head.index), muster_store::Term(head.term));
     let meta = SnapshotMeta { at, meta: head.membership.into() };
-    let (data, mut waiting) = mpsc::channel::<Vec<u8>>(WAITING);
+    let (data, mut received) = mpsc::channel::<Vec<u8>>(CHANNEL_CAPACITY);
     let writing = tokio::task::spawn_blocking(move || {
         let mut writer = snapshots.begin(&meta)?;
-        while let Some(piece) = waiting.blocking_recv() {
-            // An empty piece is the end; without it the stream broke, and the file goes with the writer.
+        while let Some(piece) = received.blocking_recv() {
+            // An empty chunk marks the end. Without it the stream has broken, and dropping the
+            // writer deletes the file.
             if piece.is_empty() {
                 return writer.finish().map(|_| true);
             }
@@ -76,8 +79,8 @@ pub(super) async fn receive(
         Ok::<bool, muster_store::Error>(false)
     });
     while let Some(piece) = pieces.message().await? {
-        let is_taken = piece.data.is_empty() || data.send(piece.data).await.is_ok();
-        if !is_taken || piece.last && data.send(Vec::new()).await.is_ok() {
+        let is_accepted = piece.data.is_empty() || data.send(piece.data).await.is_ok();
+        if !is_accepted || piece.last && data.send(Vec::new()).await.is_ok() {
             break;
         }
     }

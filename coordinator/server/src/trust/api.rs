@@ -1,4 +1,4 @@
-//! The service of the cluster's trust.
+//! The `Trust` gRPC service: enrolment, certificates, tokens and revocation.
 
 use std::sync::Arc;
 
@@ -20,12 +20,14 @@ use tracing::info;
 use super::holder::Trust;
 use crate::grpc::request_id;
 
-/// The longest life of a token for joining: one that lies about for longer is better made anew.
-const LONGEST_JOIN_S: u64 = 30 * 86_400;
-/// The most machines that may join with one token.
-const MOST_USES: u32 = 100_000;
+/// The maximum lifetime of a join token. Creating a new token is safer than keeping an old
+/// one around.
+const MAX_JOIN_TTL_SECS: u64 = 30 * 86_400;
+/// The maximum number of machines that may join with one token.
+const MAX_TOKEN_USES: u32 = 100_000;
 
-/// The service. Without trust, where it listens in the clear, there is nothing to join with a certificate.
+/// The implementation of the `Trust` gRPC service. Without TLS, `trust` is `None` and no
+/// certificates are issued.
 #[derive(Debug, Clone)]
 pub(crate) struct TrustApi {
     driver: Driver,
@@ -46,7 +48,7 @@ impl TrustApi {
             with_code(
                 Code::FailedPrecondition,
                 ErrorCode::TLS_UNAVAILABLE,
-                "this coordinator listens on loopback in the clear, where nobody joins from other machines; start it with \
+                "this coordinator listens on loopback without TLS, so other machines cannot join; start it with \
                  --tls, or with a --listen address that others can reach",
             )
         })
@@ -60,23 +62,23 @@ impl TrustApi {
         self.trust()?.issue(request, subject).map_err(|error| invalid(format!("csr: {error}")))
     }
 
-    /// The id of the agent that a node has.
+    /// Returns the id of a node's agent.
     async fn agent_of(&self, node: String) -> Result<String, Status> {
-        let named = node.clone();
+        let name = node.clone();
         let find =
-            move |state: &State| state.node(state.node_id(&named)?).map(|node| node.agent.clone());
+            move |state: &State| state.node(state.node_id(&name)?).map(|node| node.agent.clone());
         let found = self.driver.read_linearizable(find).await.map_err(|error| status_of(&error))?;
         found.ok_or_else(|| status_of(&DriverError::Rejected(Reason::NodeNotFound { node })))
     }
 
-    /// The member that joins: its record, and where the others are.
+    /// Adds a joining member to the cluster, and returns its id.
     async fn add_member(&self, join: wire::JoinRequest) -> Result<u64, Status> {
         let id = request_id(&join.request_id)?;
         let add = AddMember { address: join.address, version: join.version };
         let added = self.driver.submit(id, Body::AddMember(add)).await;
         match added.map_err(|error| status_of(&error))? {
             Accepted::Member(MemberId(member)) => Ok(member),
-            _ => Err(Status::internal("a new member was answered as something else")),
+            _ => Err(Status::internal("unexpected result of adding a member")),
         }
     }
 }
@@ -91,7 +93,7 @@ impl wire::trust_server::Trust for TrustApi {
         let (token, hash) = caller(&request)?.require_joiner()?;
         let trust = self.trust()?;
         let wire::EnrolRequest { csr, r#as } = request.into_inner();
-        let key = key_of(&csr);
+        let key = csr_fingerprint(&csr);
         let role = match &r#as {
             Some(As::Agent(agent)) => {
                 NodeName::new(agent.node.clone())
@@ -99,9 +101,9 @@ impl wire::trust_server::Trust for TrustApi {
                 JoinRole::Agent
             }
             Some(As::Member(_)) => JoinRole::Member,
-            None => return Err(invalid("as: whoever joins is an agent or a member")),
+            None => return Err(invalid("as: must be an agent or a member")),
         };
-        // First what can fail for its own reasons, so that a token is not used up by a damaged request.
+        // Validate the CSR first, so that an invalid request does not use up the token.
         self.issue(&csr, &Subject::Member { id: 1 })?;
         self.submit(Body::UseToken(UseToken { id: token.clone(), hash, role, key })).await?;
         let mut reply = wire::EnrolReply {
@@ -119,7 +121,7 @@ impl wire::trust_server::Trust for TrustApi {
                 reply.members = known.into_iter().map(address).collect();
                 Subject::Member { id: reply.member }
             }
-            None => return Err(invalid("as: whoever joins is an agent or a member")),
+            None => return Err(invalid("as: must be an agent or a member")),
         };
         reply.certificate = self.issue(&csr, &subject)?;
         info!(%subject, %token, "a machine joined with a token");
@@ -130,12 +132,13 @@ impl wire::trust_server::Trust for TrustApi {
         &self,
         request: Request<wire::RenewRequest>,
     ) -> Result<Response<wire::RenewReply>, Status> {
-        let shows_certificate =
+        let has_certificate =
             request.extensions().get::<Peer>().is_some_and(|peer| peer.subject.is_some());
         let subject = match caller(&request)? {
             Caller::Agent { node, agent } => Subject::Agent { node, agent },
-            // Else one that was stolen would live for ever.
-            Caller::User { name, .. } if !shows_certificate => Subject::User { name },
+            // Users must present their token. Otherwise a stolen certificate could be
+            // renewed forever.
+            Caller::User { name, .. } if !has_certificate => Subject::User { name },
             _ => {
                 return Err(invalid(
                     "agents renew their certificates here, and users get one for their token: `muster login --certificate`",
@@ -144,7 +147,7 @@ impl wire::trust_server::Trust for TrustApi {
         };
         let authority = self.trust()?.authority();
         let certificate = self.issue(&request.into_inner().csr, &subject)?;
-        info!(%subject, "made a certificate");
+        info!(%subject, "issued a certificate");
         Ok(Response::new(wire::RenewReply {
             certificate,
             cluster: authority.cluster().to_owned(),
@@ -160,8 +163,8 @@ impl wire::trust_server::Trust for TrustApi {
         let wire::CreateTokenRequest { ttl_s, purpose, seed } = request.into_inner();
         let seed = match &*seed {
             [] => Seed::random(),
-            drawn => {
-                Seed::from_bytes(drawn).ok_or_else(|| invalid("seed: it must have 32 bytes"))?
+            bytes => {
+                Seed::from_bytes(bytes).ok_or_else(|| invalid("seed: it must have 32 bytes"))?
             }
         };
         // Without TLS there is nothing to pin.
@@ -182,15 +185,15 @@ impl wire::trust_server::Trust for TrustApi {
                         )));
                     }
                 };
-                if !(1..=LONGEST_JOIN_S).contains(&ttl_s) {
+                if !(1..=MAX_JOIN_TTL_SECS).contains(&ttl_s) {
                     return Err(invalid(format!(
                         "ttl: a join token lives for one second to {} days",
-                        LONGEST_JOIN_S / 86_400
+                        MAX_JOIN_TTL_SECS / 86_400
                     )));
                 }
-                if !(1..=MOST_USES).contains(&join.uses) {
+                if !(1..=MAX_TOKEN_USES).contains(&join.uses) {
                     return Err(invalid(format!(
-                        "uses: 1 to {MOST_USES} machines may join with a token"
+                        "uses: 1 to {MAX_TOKEN_USES} machines may join with a token"
                     )));
                 }
                 let token = JoinToken::new(&seed, ca);
@@ -208,7 +211,7 @@ impl wire::trust_server::Trust for TrustApi {
         let create = CreateToken { id: TokenId(id.clone()), hash: hash.0, purpose, life };
         self.submit(Body::CreateToken(create)).await?;
         self.driver.spread_commit().await.map_err(|error| status_of(&error))?;
-        info!(token = %id, "made a token");
+        info!(token = %id, "created a token");
         Ok(Response::new(wire::CreateTokenReply { id, token }))
     }
 
@@ -220,7 +223,7 @@ impl wire::trust_server::Trust for TrustApi {
             .driver
             .read_linearizable(|state| {
                 let tokens = state.tables().tokens.iter();
-                tokens.map(|(id, token)| info_of(id, token)).collect()
+                tokens.map(|(id, token)| token_info(id, token)).collect()
             })
             .await
             .map_err(|error| status_of(&error))?;
@@ -233,8 +236,8 @@ impl wire::trust_server::Trust for TrustApi {
     ) -> Result<Response<wire::RemoveTokenReply>, Status> {
         let wire::RemoveTokenRequest { id, request_id: request } = request.into_inner();
         let body = Body::RemoveToken(RemoveToken { id: TokenId(id) });
-        let done = self.driver.submit(request_id(&request)?, body).await;
-        done.map_err(|error| status_of(&error))?;
+        let result = self.driver.submit(request_id(&request)?, body).await;
+        result.map_err(|error| status_of(&error))?;
         self.driver.spread_commit().await.map_err(|error| status_of(&error))?;
         Ok(Response::new(wire::RemoveTokenReply {}))
     }
@@ -249,13 +252,13 @@ impl wire::trust_server::Trust for TrustApi {
             subject = format!("agent/{node}/{}", self.agent_of(node.clone()).await?);
         }
         let cluster = "any";
-        let named = Subject::parse(&format!("muster://{cluster}/{subject}"), cluster).map_err(|_| {
+        let parsed = Subject::parse(&format!("muster://{cluster}/{subject}"), cluster).map_err(|_| {
             invalid(format!(
-                "subject: {subject:?} is none; they are written agent/NODE, agent/NODE/AGENT, member/ID or user/NAME"
+                "subject: {subject:?} is invalid; write it as agent/NODE, agent/NODE/AGENT, member/ID or user/NAME"
             ))
         })?;
         self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
-        let known = self.driver.read_linearizable(move |state| is_known(state, &named)).await;
+        let known = self.driver.read_linearizable(move |state| is_known(state, &parsed)).await;
         let known = known.map_err(|error| status_of(&error))?;
         Ok(Response::new(wire::RevokeReply { known, subject }))
     }
@@ -274,11 +277,14 @@ impl wire::trust_server::Trust for TrustApi {
             Caller::User { name, .. } => name.clone(),
             other => other.to_string(),
         };
-        Ok(Response::new(wire::WhoAmIReply { who, grants: grants.iter().map(grant_of).collect() }))
+        Ok(Response::new(wire::WhoAmIReply {
+            who,
+            grants: grants.iter().map(grant_to_wire).collect(),
+        }))
     }
 }
 
-/// Whether the state tells of somebody whom a certificate could name.
+/// Returns whether the subject exists in the state.
 fn is_known(state: &State, subject: &Subject) -> bool {
     match subject {
         Subject::Member { id } => state.member(MemberId(*id)).is_some(),
@@ -293,16 +299,16 @@ fn is_known(state: &State, subject: &Subject) -> bool {
     }
 }
 
-/// What tells one machine's request from another's.
-fn key_of(csr: &[u8]) -> [u8; 32] {
+/// Returns the fingerprint that distinguishes one machine's request from another's.
+fn csr_fingerprint(csr: &[u8]) -> [u8; 32] {
     Fingerprint::of(csr).bytes()
 }
 
-/// What a request grants, checked.
+/// Validates and converts the grants of a request.
 fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
     if !muster_model::is_dns1035_label(&user.name) || user.name == OPERATOR {
         return Err(invalid(format!(
-            "name: {:?} cannot be a user's; use at most 63 of a-z, 0-9 and -, beginning with a letter, and not {OPERATOR}",
+            "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with a letter, and not {OPERATOR}",
             user.name
         )));
     }
@@ -313,7 +319,7 @@ fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
     for (index, grant) in user.grants.iter().enumerate() {
         let role = AccessRole::named(&grant.role).ok_or_else(|| {
             invalid(format!(
-                "grants[{index}].role: {:?} is none of viewer, editor, admin",
+                "grants[{index}].role: {:?} is not one of viewer, editor, admin",
                 grant.role
             ))
         })?;
@@ -326,12 +332,12 @@ fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
     Ok(grants)
 }
 
-fn grant_of(grant: &Grant) -> wire::Grant {
+fn grant_to_wire(grant: &Grant) -> wire::Grant {
     let namespace = grant.namespace.as_ref().map(ToString::to_string).unwrap_or_default();
     wire::Grant { role: grant.role.to_string(), namespace }
 }
 
-fn info_of(id: &TokenId, token: &Token) -> wire::TokenInfo {
+fn token_info(id: &TokenId, token: &Token) -> wire::TokenInfo {
     let mut info = wire::TokenInfo {
         id: id.to_string(),
         created: token.created.0,
@@ -347,7 +353,7 @@ fn info_of(id: &TokenId, token: &Token) -> wire::TokenInfo {
         }
         TokenPurpose::User { grants } => {
             info.purpose = "user".into();
-            info.grants = grants.iter().map(grant_of).collect();
+            info.grants = grants.iter().map(grant_to_wire).collect();
         }
     }
     info

@@ -1,8 +1,9 @@
-//! What a member holds of the cluster's trust, in `trust/` of its data directory.
+//! A member's keys and certificates, in `trust/` of its data directory.
 //!
-//! `ca.crt` and `ca.key` are the authority, which each member has. The member's own certificate is made at each start and
-//! renewed; it is nowhere on disk. `operator.pem` is a certificate for whoever owns the data directory, so that
-//! `muster` on this machine needs no token.
+//! `ca.crt` and `ca.key` are the certificate authority, which every member has. The member's own
+//! certificate is issued at each start, renewed periodically and never written to disk.
+//! `operator.pem` is a certificate for the owner of the data directory, so that `muster` needs no
+//! token on this machine.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -16,36 +17,35 @@ use muster_trust::{
 use thiserror::Error;
 use tracing::{info, warn};
 
-/// How long a certificate lives. Short, so that one that is lost is soon worth nothing; long enough for a night
-/// without a coordinator.
-const LIFE: Duration = Duration::from_secs(24 * 3600);
-/// The pause after a renewal has failed.
-const AGAIN: Duration = Duration::from_secs(60);
+/// The lifetime of certificates. It is short enough that a leaked one soon expires, and long enough
+/// to outlast a night without a coordinator.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// The delay after a failed renewal.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a member has no trust.
+/// An error in loading or creating a member's certificates.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The authority.
+    /// The certificate authority cannot be loaded, created or used.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// The member's own certificate.
+    /// The member's own certificate is invalid.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// A key.
+    /// A key or a signing request cannot be created.
     #[error(transparent)]
     Key(#[from] CsrError),
-    /// A file.
+    /// A file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// There are others, and this one has no key.
+    /// The cluster has other members, but this one lacks the authority's key.
     #[error(
-        "this member has no {0}, and the cluster has others: remove this one with `muster members remove`, and join anew \
+        "this member has no {0}, and the cluster has others: remove this one with `muster members remove`, and join again \
          with --join-token-file"
     )]
     NoKey(String),
 }
 
-/// See the module's documentation. Cheap to clone.
 const OPERATOR_FILE: &str = "operator.pem";
 
 #[derive(Debug, Clone)]
@@ -59,18 +59,20 @@ fn trust_directory(data: &Path) -> PathBuf {
     data.join("trust")
 }
 
-/// Where the trust of the HTTP API lies in the data directory of a member without TLS.
+/// Returns the directory of the HTTP API's certificate authority, for a member whose gRPC API has
+/// no TLS.
 fn https_directory(data: &Path) -> PathBuf {
     data.join("https")
 }
 
-/// The certificate of whoever owns the data directory of a member with TLS.
+/// Returns the path of the certificate for the owner of the data directory. It exists only
+/// with TLS.
 #[must_use]
 pub fn operator_path(data: &Path) -> PathBuf {
     trust_directory(data).join(OPERATOR_FILE)
 }
 
-/// The certificate of the authority that the HTTP API's comes from, in a member's data directory.
+/// Returns the path of the CA certificate that signs the HTTP API's certificate.
 #[must_use]
 pub fn https_authority_path(data: &Path, is_tls: bool) -> PathBuf {
     let directory = if is_tls { trust_directory(data) } else { https_directory(data) };
@@ -78,18 +80,18 @@ pub fn https_authority_path(data: &Path, is_tls: bool) -> PathBuf {
 }
 
 impl Trust {
-    /// Where it lies in a data directory.
+    /// Returns the directory of the certificate authority in a data directory.
     pub(crate) fn directory(data: &Path) -> PathBuf {
         trust_directory(data)
     }
 
-    /// As [`Trust::open`], for the HTTP API of a member that otherwise has no TLS: clients of Kubernetes show no token in
-    /// the clear.
+    /// Like [`Trust::open`], for the HTTP API of a member that otherwise has no TLS. Kubernetes
+    /// clients do not send tokens in plaintext.
     pub(crate) fn open_https(data: &Path, cluster: &str, member: u64) -> Result<Self, Error> {
         Self::open_in(https_directory(data), cluster, member, true)
     }
 
-    /// Reads the authority, or makes it where there is none and no other member could have it.
+    /// Loads the certificate authority, or creates it if there is none and this is the only member.
     pub(crate) fn open(
         data: &Path,
         cluster: &str,
@@ -111,7 +113,7 @@ impl Trust {
             None if is_alone => {
                 let authority = Authority::create(cluster, now)?;
                 authority.store(&directory)?;
-                info!(directory = %directory.display(), fingerprint = %authority.certificate().fingerprint(), "made a certificate authority");
+                info!(directory = %directory.display(), fingerprint = %authority.certificate().fingerprint(), "created a certificate authority");
                 authority
             }
             None => return Err(Error::NoKey(directory.join("ca.key").display().to_string())),
@@ -122,28 +124,27 @@ impl Trust {
         Ok(trust)
     }
 
-    /// Who this member is.
+    /// Returns this member's identity.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The authority.
     pub(crate) fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// An identity for somebody in this very process.
+    /// Issues an identity for a component in this process.
     pub(crate) fn certify(&self, subject: &Subject) -> Result<Identity, Error> {
         certify(&self.authority, subject)
     }
 
-    /// A certificate in DER.
+    /// Signs a certificate request, and returns the certificate in DER.
     pub(crate) fn issue(
         &self,
         request: &[u8],
         subject: &Subject,
     ) -> Result<Vec<u8>, AuthorityError> {
-        self.authority.issue(request, subject, SystemTime::now(), LIFE)
+        self.authority.issue(request, subject, SystemTime::now(), CERTIFICATE_LIFETIME)
     }
 
     fn write_operator(&self) -> Result<(), Error> {
@@ -151,7 +152,7 @@ impl Trust {
         Ok(operator.store(&self.directory.join(OPERATOR_FILE))?)
     }
 
-    /// Renews what this member holds, for ever.
+    /// Renews the member's and the operator's certificates before they expire. Never returns.
     pub(crate) async fn renew(self) -> Infallible {
         loop {
             tokio::time::sleep(self.identity.renews_in(SystemTime::now())).await;
@@ -162,8 +163,8 @@ impl Trust {
             match renewed {
                 Ok(()) => info!("renewed this member's certificate"),
                 Err(error) => {
-                    warn!(%error, "this member's certificate could not be renewed; trying on");
-                    tokio::time::sleep(AGAIN).await;
+                    warn!(%error, "this member's certificate could not be renewed; retrying");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }
@@ -171,7 +172,8 @@ impl Trust {
 }
 
 fn certify(authority: &Authority, subject: &Subject) -> Result<Identity, Error> {
-    let asked = KeyAndRequest::new()?;
-    let signed = authority.issue(asked.request(), subject, SystemTime::now(), LIFE)?;
-    Ok(asked.certified(&signed, authority.certificate(), authority.cluster())?)
+    let key_request = KeyAndRequest::new()?;
+    let signed =
+        authority.issue(key_request.request(), subject, SystemTime::now(), CERTIFICATE_LIFETIME)?;
+    Ok(key_request.certified(&signed, authority.certificate(), authority.cluster())?)
 }

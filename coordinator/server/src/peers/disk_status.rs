@@ -1,4 +1,5 @@
-//! Which members have room for changes on their disks: each tells it with its messages.
+//! Tracks which members have a full disk. Each member reports its own status with its
+//! Raft messages.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -6,27 +7,27 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// See the module.
+/// The last known disk status of every member.
 #[derive(Debug, Clone)]
-pub(crate) struct Room {
-    /// This member and the directory of its log.
+pub(crate) struct DiskStatus {
+    /// The id of this member. `dir` is the directory of its log.
     member: u64,
     dir: PathBuf,
     full: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-impl Room {
+impl DiskStatus {
     pub(crate) fn new(member: u64, dir: PathBuf) -> Self {
         Self { member, dir, full: Arc::default() }
     }
 
-    /// Whether this member's own disk is full.
+    /// Returns whether this member's own disk is full.
     pub(super) fn is_own_full(&self) -> bool {
         !muster_driver::has_room(&self.dir)
     }
 
-    /// A member has told.
-    pub(super) fn told(&self, member: u64, is_full: bool) {
+    /// Records the status that a member has reported.
+    pub(super) fn record(&self, member: u64, is_full: bool) {
         let mut full = self.full.lock();
         if is_full {
             full.insert(member)
@@ -35,7 +36,7 @@ impl Room {
         };
     }
 
-    /// Whether a member's disk is full, as far as is known here.
+    /// Returns whether a member's disk was full at its last report.
     pub(crate) fn is_full(&self, member: u64) -> bool {
         if member == self.member {
             return self.is_own_full();
