@@ -19,10 +19,10 @@ use crate::v1::{
     LogLine, LogLines, LogOpen, LogUpload, PortCall, coordinator_message, exec_input, exec_output,
 };
 
-/// What an old stream carries. Its messages do not say it.
+/// The kind of data on a legacy stream, which its messages do not indicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Payload {
-    /// What the stream was made for: log lines, or the messages of a program.
+    /// The stream's original payload: log lines, or the messages of a program.
     Native,
     /// An archive, or the traffic of a port.
     Bytes,

@@ -1,7 +1,7 @@
 //! L0: wire types of the native API and the agent sessions, generated without protoc.
 //!
-//! Fields are only ever added; numbers are never reused. The state machine does not know this crate:
-//! the coordinator and the agent translate.
+//! Fields are only ever added; numbers are never reused. The state machine does not depend on this crate:
+//! the coordinator and the agent convert between wire types and the model.
 
 pub mod legacy;
 mod log_cursor;
@@ -26,8 +26,8 @@ pub mod torchft {
     tonic::include_proto!("torchft");
 }
 
-/// The version of the session protocol that this build speaks. An agent with another one is
-/// refused with a sentence.
+/// The version of the session protocol that this build speaks. An agent with a different version is
+/// refused with an explanation.
 pub const SESSION_PROTOCOL: u32 = 1;
 
 /// The largest message either side accepts, in bytes.
