@@ -1,7 +1,8 @@
-//! The layers: an import only points down, and the crates of L0 and L1 are pure.
+//! Checks the crate layers: dependencies point only to lower layers, and the crates of L0 and L1
+//! are pure.
 //!
-//! A crate names its layer at the start of its description (`L1: ...`). Dev-dependencies are free: a test may build upon
-//! anything.
+//! A crate names its layer at the start of its description (`L1: ...`). Dev-dependencies are
+//! not restricted.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,9 +13,9 @@ use serde_json::Value;
 
 use crate::Findings;
 
-/// What crates of L0 and L1 may depend on besides each other. `raft` and what belongs to it only
-/// behind muster-consensus, wire types only in muster-proto.
-const PURE: &[&str] = &[
+/// The external crates that L0 and L1 may depend on. See [`RESTRICTED_DEPENDENCIES`] for `raft` and
+/// the wire types.
+const PURE_DEPENDENCIES: &[&str] = &[
     "base64",
     "bytes",
     "cel",
@@ -39,8 +40,9 @@ const PURE: &[&str] = &[
     "sobol_burley",
 ];
 
-/// The crates that are put together from others of their own layer, each from parts and from what stands before it here.
-const ASSEMBLED: &[&str] = &[
+/// The crates that may depend on crates of their own layer: on those that are not listed here, and
+/// on those listed before them.
+const SAME_LAYER_ORDER: &[&str] = &[
     "muster-coordinator-core",
     "muster-kinds",
     "muster-controllers",
@@ -64,15 +66,18 @@ const ASSEMBLED: &[&str] = &[
     "muster-coordinator",
 ];
 
-/// All that muster-shim may depend on from outside: it starts once for each replica, and must stay small.
-const SHIM: &[&str] =
+/// The only external crates that muster-shim may depend on. It starts once per replica, and must
+/// stay small.
+const SHIM_DEPENDENCIES: &[&str] =
     &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "thiserror"];
 
-/// What forbids clippy to let a pure crate read a clock, a file or a hash table's order. Each has a copy.
+/// The clippy configuration that bans clocks, files and hash table order. Every pure crate has
+/// a copy.
 const PURE_CLIPPY: &str = "coordinator/model/clippy.toml";
 
-/// Exceptions, with the one crate that may have them.
-const ONLY_IN: [(&str, &str); 6] = [
+/// External crates that only one crate may depend on. The gRPC crates are also allowed in L2
+/// and above.
+const RESTRICTED_DEPENDENCIES: [(&str, &str); 6] = [
     ("raft", "muster-consensus"),
     ("protobuf", "muster-consensus"),
     ("prost", "muster-proto"),
@@ -97,7 +102,7 @@ pub(crate) fn check(root: &Path) -> Findings {
     findings
 }
 
-/// Whether every pure crate has the copy of [`PURE_CLIPPY`] that makes clippy check it.
+/// Checks that every pure crate has a copy of [`PURE_CLIPPY`].
 fn check_clippy(root: &Path, metadata: &Value) -> Findings {
     let original = fs::read(root.join(PURE_CLIPPY)).ok();
     let packages = metadata["packages"].as_array().into_iter().flatten();
@@ -137,21 +142,21 @@ fn check_metadata(metadata: &Value) -> Findings {
                 Some(below) => findings.push(format!(
                     "{name} (L{own}) depends on {other} (L{below}): an import may only point down"
                 )),
-                None => findings.extend(foreign(name, own, other)),
+                None => findings.extend(check_external(name, own, other)),
             }
         }
     }
     findings
 }
 
-/// Whether a crate may be put together from another one of its layer.
+/// Returns whether a crate may depend on another crate of the same layer.
 fn may_use(name: &str, other: &str) -> bool {
     if other == "muster-service" {
         // Every L2 crate may use it, except the shim, which must not link an async runtime.
         return name != "muster-shim";
     }
-    let place = |name: &str| ASSEMBLED.iter().position(|one| *one == name);
-    place(name).is_some_and(|own| place(other).is_none_or(|other| other < own))
+    let position = |name: &str| SAME_LAYER_ORDER.iter().position(|listed| *listed == name);
+    position(name).is_some_and(|own| position(other).is_none_or(|other| other < own))
 }
 
 fn layer(package: &Value) -> Option<u8> {
@@ -160,17 +165,17 @@ fn layer(package: &Value) -> Option<u8> {
     digit.parse().ok()
 }
 
-/// What is wrong with a dependency from outside.
-fn foreign(name: &str, layer: u8, dependency: &str) -> Option<String> {
-    if name == "muster-shim" && !SHIM.contains(&dependency) {
+/// Returns a finding if a crate may not have this external dependency.
+fn check_external(name: &str, layer: u8, dependency: &str) -> Option<String> {
+    if name == "muster-shim" && !SHIM_DEPENDENCIES.contains(&dependency) {
         return Some(format!("{name} depends on {dependency}, and must stay small"));
     }
-    if let Some((_, home)) = ONLY_IN.iter().find(|(only, _)| *only == dependency) {
+    if let Some((_, home)) = RESTRICTED_DEPENDENCIES.iter().find(|(only, _)| *only == dependency) {
         let upper = matches!(dependency, "tonic" | "prost" | "tonic-prost") && layer >= 2;
         return (name != *home && !upper)
             .then(|| format!("{name} depends on {dependency}, which only {home} may"));
     }
-    (layer <= 1 && !PURE.contains(&dependency)).then(|| {
+    (layer <= 1 && !PURE_DEPENDENCIES.contains(&dependency)).then(|| {
         format!(
             "{name} (L{layer}) depends on {dependency}, which is not on the list of pure crates"
         )

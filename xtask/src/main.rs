@@ -12,15 +12,15 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
-  verify [--all]   everything that must hold before a change lands: fmt, lint, clippy, tests, seeded bugs, benches once;
-           with --all also what takes long: upgrades from the released version, large states, many seeds, the kube client
-  lint     layers, copies of clippy.toml, file sizes, names, left-overs
-  dist [--debug]   a wheel, a .deb, an .rpm and an archive in target/dist
+  verify [--all]   run all checks for a change: fmt, lint, clippy, tests, seeded bugs, benches once;
+           --all adds the slow checks: upgrades from the released version, large states, many seeds, the kube client
+  lint     check layers, copies of clippy.toml, file sizes, names and leftover debug code
+  dist [--debug]   build a wheel, a .deb, an .rpm, an image and an archive in target/dist
   fix      format and apply clippy's suggestions
-  sim      runs of the simulator: --seed N [--until MS] [--aloud], or --seeds A..B
-  sim-mutations [NAME]   bugs that are put in on purpose, each of which the simulator must catch";
+  sim      run the simulator: --seed N [--until MS] [--aloud], or --seeds A..B
+  sim-mutations [NAME]   check that the simulator catches each deliberately seeded bug";
 
-/// What a task found wrong.
+/// The problems that a task found. Empty means success.
 type Findings = Vec<String>;
 
 fn main() -> ExitCode {
@@ -56,8 +56,8 @@ fn lint() -> Findings {
     findings
 }
 
-/// A program that may call cargo. What cargo tells `xtask` of its own crate would reach build scripts, and have much of the
-/// workspace built anew.
+/// Creates a command that may invoke cargo. The variables that cargo sets for `xtask` are removed,
+/// because they would reach build scripts and trigger a rebuild of much of the workspace.
 fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -69,8 +69,8 @@ fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// The workspace.
+/// Returns the workspace root.
 fn root() -> PathBuf {
-    let own = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    own.parent().map(PathBuf::from).unwrap_or(own)
+    let manifest_dir = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.parent().map(PathBuf::from).unwrap_or(manifest_dir)
 }

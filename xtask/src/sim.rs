@@ -1,9 +1,9 @@
-//! The simulator by hand: any number of seeds, as fast as the machine is, with debug assertions.
+//! Runs the simulator on any number of seeds, optimised but with debug assertions.
 //!
 //! ```text
-//! cargo xtask sim --seed N [--until MS] [--aloud]      one run again, up to a simulated millisecond, telling every event
-//! cargo xtask sim --seeds A..B                         many, until one fails
-//! cargo xtask sim-mutations [NAME]                     seeded bugs, each of which must be caught
+//! cargo xtask sim --seed N [--until MS] [--aloud]      replay one seed, up to a simulated time, logging every event
+//! cargo xtask sim --seeds A..B                         run a range of seeds until one fails
+//! cargo xtask sim-mutations [NAME]                     check that each seeded bug is caught
 //! ```
 
 use std::io::{BufRead, BufReader};
@@ -13,15 +13,16 @@ use std::time::Instant;
 
 use crate::Findings;
 
-/// The simulator, as cargo knows it.
-const SIMULATOR: [&str; 4] = ["--profile", "sim", "--package", "muster-sim"];
+/// The cargo arguments that select the simulator.
+const SIMULATOR_ARGS: [&str; 4] = ["--profile", "sim", "--package", "muster-sim"];
 
 /// The test that runs seeds.
-const TEST: &str =
+const SEEDS_TEST: &str =
     "seeds::whole_clusters_keep_every_promise_in_the_storm_and_come_to_an_end_after_it";
 
-/// The scenarios that are run beside the seeds when a bug is to be caught: what they are about is rare among seeds.
-const RARE: [&str; 5] = [
+/// The scenarios that also run against each seeded bug, because random seeds rarely reach
+/// their situations.
+const RARE_SCENARIOS: [&str; 5] = [
     "scenarios::gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die",
     "scenarios::without_trouble_one_leader_leads_and_nobody_waits",
     "scenarios::gangs_of_cut_off_nodes_start_elsewhere_without_an_operator",
@@ -29,22 +30,25 @@ const RARE: [&str; 5] = [
     "scenarios::a_member_that_is_wrong_about_the_leaders_death_deposes_nobody",
 ];
 
-/// Every seeded bug of the pure crates, by what `seeded_bug` of `muster-model` calls it, and what it breaks.
+/// Every seeded bug in the pure crates: its name in `muster_model::seeded_bug`, and a description.
 const MUTATIONS: [(&str, &str); 22] = [
-    ("answer_before_commit", "the leader answers when it has proposed"),
+    ("answer_before_commit", "the leader replies before the entry is committed"),
     ("persist_without_sync", "a member does not wait for its disk"),
     ("keep_lost_flight", "a leader that lost an entry keeps it in its state"),
-    ("read_without_majority", "reads ask nobody whether the leader still leads"),
+    ("read_without_majority", "reads do not confirm leadership with a majority"),
     ("read_in_flight", "reads see what is not committed"),
-    ("campaign_without_pre_vote", "who takes a leader for dead deposes it without asking"),
-    ("forget_requests", "a request that is tried again is done again"),
+    (
+        "campaign_without_pre_vote",
+        "a member that suspects the leader deposes it without a pre-vote",
+    ),
+    ("forget_requests", "a retried request is applied twice"),
     ("take_stale_reports", "reports count whatever their fence"),
     ("open_early", "a generation opens when its first rank is ready"),
     ("assume_lost_is_dead", "replicas of an unreachable node count as ended"),
-    ("adopt_nothing", "an agent that starts again does not take over what runs"),
+    ("adopt_nothing", "a restarted agent does not adopt running replicas"),
     ("give_up_early", "the leader gives a lost node up before its agent has stopped"),
-    ("silence_is_an_answer", "an agent takes members that say nothing for ones that see no leader"),
-    ("report_stopped_early", "an agent tells of an end when it begins to stop"),
+    ("silence_is_an_answer", "an agent treats unresponsive members as reporting no leader"),
+    ("report_stopped_early", "an agent reports an exit when it begins to stop the replica"),
     ("commit_checkpoint_early", "a checkpoint is committed by its first acknowledgement"),
     ("resume_unverified", "a gang resumes when one rank has verified its shard"),
     ("pass_offered_step", "a rank does not wait at the step that it has offered to save"),
@@ -58,10 +62,10 @@ const MUTATIONS: [(&str, &str); 22] = [
     ("render_on_raft_thread", "lists are rendered on the thread that drives Raft"),
 ];
 
-/// A seeded bug is caught within so many seeds.
+/// The number of seeds within which a seeded bug must be caught.
 const SEEDS_PER_MUTATION: u64 = 300;
 
-/// Runs seeds as the arguments say.
+/// Runs the seeds that the arguments select.
 pub(crate) fn sim(root: &Path, arguments: &[String]) -> Findings {
     let mut command = simulate(root);
     let mut arguments = arguments.iter();
@@ -70,7 +74,7 @@ pub(crate) fn sim(root: &Path, arguments: &[String]) -> Findings {
         match argument.as_str() {
             "--seed" => match value().parse::<u64>() {
                 Ok(seed) => command.env("MUSTER_SIM_SEEDS", format!("{seed}..{}", seed + 1)),
-                Err(_) => return vec!["--seed wants a number".into()],
+                Err(_) => return vec!["--seed requires a number".into()],
             },
             "--seeds" => command.env("MUSTER_SIM_SEEDS", value()),
             "--until" => command.env("MUSTER_SIM_UNTIL", value()),
@@ -85,7 +89,7 @@ pub(crate) fn sim(root: &Path, arguments: &[String]) -> Findings {
     }
 }
 
-/// Every seeded bug (or the one that is named) must be caught.
+/// Checks that the simulator catches every seeded bug, or only the named one.
 pub(crate) fn mutations(root: &Path, arguments: &[String]) -> Findings {
     let wanted = arguments.first();
     let is_chosen = |name: &str| wanted.is_none_or(|wanted| wanted == name);
@@ -96,28 +100,29 @@ pub(crate) fn mutations(root: &Path, arguments: &[String]) -> Findings {
     if !findings.is_empty() {
         return findings;
     }
-    for (name, what) in MUTATIONS.iter().filter(|(name, _)| is_chosen(name)) {
-        let began = Instant::now();
-        match caught(root, name) {
-            Ok(Some(why)) => {
-                let why: String = why.chars().take(160).collect();
+    for (name, description) in MUTATIONS.iter().filter(|(name, _)| is_chosen(name)) {
+        let started = Instant::now();
+        match run_with_bug(root, name) {
+            Ok(Some(failure)) => {
+                let failure: String = failure.chars().take(160).collect();
                 println!(
-                    "{name} ({what}): caught in {:.0} s: {why}",
-                    began.elapsed().as_secs_f64()
+                    "{name} ({description}): caught in {:.0} s: {failure}",
+                    started.elapsed().as_secs_f64()
                 );
             }
-            Ok(None) => findings
-                .push(format!("{name} ({what}) is not caught by {SEEDS_PER_MUTATION} seeds")),
+            Ok(None) => findings.push(format!(
+                "{name} ({description}) is not caught by {SEEDS_PER_MUTATION} seeds"
+            )),
             Err(error) => findings.push(format!("{name}: {error}")),
         }
     }
     findings
 }
 
-/// Builds the simulator, so that an error of the compiler is seen.
+/// Builds the simulator first, so that compiler errors are visible.
 fn build(root: &Path) -> Findings {
     let mut command = super::command("cargo");
-    command.args(["test", "--no-run"]).args(SIMULATOR).current_dir(root);
+    command.args(["test", "--no-run"]).args(SIMULATOR_ARGS).current_dir(root);
     match command.status() {
         Ok(status) if status.success() => Vec::new(),
         Ok(_) => vec!["the simulator does not build; see above".into()],
@@ -125,36 +130,37 @@ fn build(root: &Path) -> Findings {
     }
 }
 
-/// The line with which a seed failed while a bug was on, if one did.
-fn caught(root: &Path, bug: &str) -> Result<Option<String>, String> {
+/// Runs the simulator with a bug enabled, and returns the line that reports the failure, if there
+/// is one.
+fn run_with_bug(root: &Path, bug: &str) -> Result<Option<String>, String> {
     let mut child = simulate(root)
-        .args(RARE)
+        .args(RARE_SCENARIOS)
         .env("MUSTER_SIM_SEEDS", format!("0..{SEEDS_PER_MUTATION}"))
         .env("MUSTER_SIM_BUG", bug)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| format!("cargo cannot be run: {error}"))?;
-    let mut why = None;
+    let mut failure = None;
     if let Some(output) = child.stderr.take() {
         for line in BufReader::new(output).lines().map_while(Result::ok) {
-            let is_it = line.starts_with("seed ") || line.contains("panicked at");
-            if is_it && (why.is_none() || line.starts_with("seed ")) {
-                why = Some(line);
+            let is_failure = line.starts_with("seed ") || line.contains("panicked at");
+            if is_failure && (failure.is_none() || line.starts_with("seed ")) {
+                failure = Some(line);
             }
         }
     }
     let status = child.wait().map_err(|error| error.to_string())?;
-    match (status.success(), why) {
+    match (status.success(), failure) {
         (true, _) => Ok(None),
-        (false, Some(why)) => Ok(Some(why)),
+        (false, Some(failure)) => Ok(Some(failure)),
         (false, None) => Err("the simulator cannot be run".into()),
     }
 }
 
 fn simulate(root: &Path) -> Command {
     let mut command = super::command("cargo");
-    command.args(["test", "--quiet"]).args(SIMULATOR);
-    command.args(["--", "--exact", TEST, "--nocapture"]).current_dir(root);
+    command.args(["test", "--quiet"]).args(SIMULATOR_ARGS);
+    command.args(["--", "--exact", SEEDS_TEST, "--nocapture"]).current_dir(root);
     command
 }

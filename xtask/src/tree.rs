@@ -1,4 +1,5 @@
-//! What a reader would trip over: files too long, folders without a purpose, left-overs.
+//! Lints the source tree: overlong files, vague folder names, leftover debug code and
+//! undocumented dependencies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,12 +7,11 @@ use std::process::Command;
 
 use crate::Findings;
 
-/// A file may not be longer.
-const LONGEST: usize = 800;
-/// Words that say nothing about what a folder is for.
-const EMPTY_NAMES: [&str; 5] = ["common", "util", "utils", "helpers", "misc"];
-/// What must not stay behind in code.
-const LEFT_OVERS: [&str; 4] = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore"];
+const MAX_FILE_LINES: usize = 800;
+/// File and folder names that say nothing about their purpose.
+const VAGUE_NAMES: [&str; 5] = ["common", "util", "utils", "helpers", "misc"];
+/// Placeholders and debug code that must not be committed.
+const FORBIDDEN_SNIPPETS: [&str; 4] = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore"];
 /// The start of a skip that is printed instead of recorded.
 const PRINTED_SKIP: &str = "println!(\"skipped";
 
@@ -19,13 +19,13 @@ pub(crate) fn check(root: &Path) -> Findings {
     let mut findings = Vec::new();
     let dependencies = fs::read_to_string(root.join("docs/dependencies.md")).unwrap_or_default();
     findings.extend(undocumented(root, &dependencies));
-    for path in tracked(root) {
+    for path in tracked_files(root) {
         findings.extend(check_file(root, &path));
     }
     findings
 }
 
-fn tracked(root: &Path) -> Vec<PathBuf> {
+fn tracked_files(root: &Path) -> Vec<PathBuf> {
     let listed = Command::new("git").args(["ls-files"]).current_dir(root).output();
     let text = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     text.unwrap_or_default().lines().map(PathBuf::from).collect()
@@ -35,18 +35,21 @@ fn check_file(root: &Path, path: &Path) -> Findings {
     let mut findings = Vec::new();
     for part in path.components().filter_map(|part| part.as_os_str().to_str()) {
         let stem = part.split('.').next().unwrap_or(part);
-        if EMPTY_NAMES.contains(&stem) {
+        if VAGUE_NAMES.contains(&stem) {
             findings.push(format!("{}: {stem:?} says nothing about a purpose", path.display()));
         }
     }
     if path.extension().is_none_or(|extension| extension != "rs") {
         return findings;
     }
-    // A file that git lists and that is gone is being deleted.
+    // A tracked file that no longer exists is being deleted.
     let Ok(text) = fs::read_to_string(root.join(path)) else { return findings };
     let lines = text.lines().count();
-    if lines > LONGEST {
-        findings.push(format!("{}: {lines} lines, at most {LONGEST} are allowed", path.display()));
+    if lines > MAX_FILE_LINES {
+        findings.push(format!(
+            "{}: {lines} lines, at most {MAX_FILE_LINES} are allowed",
+            path.display()
+        ));
     }
     if path.starts_with("xtask") {
         return findings;
@@ -56,7 +59,7 @@ fn check_file(root: &Path, path: &Path) -> Findings {
         if line.contains(PRINTED_SKIP) && !may_print_skips {
             findings.push(format!("{}:{}: use muster_tests::skip!", path.display(), number + 1));
         }
-        if let Some(found) = LEFT_OVERS.iter().find(|left_over| line.contains(**left_over)) {
+        if let Some(found) = FORBIDDEN_SNIPPETS.iter().find(|snippet| line.contains(**snippet)) {
             findings.push(format!("{}:{}: left-over {found}", path.display(), number + 1));
         }
     }

@@ -1,4 +1,4 @@
-//! The whole verification, step by step, with the time that each step took.
+//! Runs all verification steps in order, and reports how long each took.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,24 +8,25 @@ use std::time::Instant;
 use crate::skips::Skips;
 use crate::{Findings, sim};
 
-/// The newest commit whose data, commands and members must go on working.
-const RELEASED: &str = "9398f92";
-/// Jobs of a hundred replicas each that wait while leaders must stay leaders; without `--all` there are fewer.
+/// The latest release, whose data, commands and members must keep working.
+const RELEASED_COMMIT: &str = "9398f92";
+/// The number of waiting jobs, of 100 replicas each, under which leadership must stay stable. Runs
+/// without `--all` use fewer.
 const WAITING_JOBS: &str = "1150";
-/// The versions of torch whose clients must find their way in our store: the last with the old protocol, the first with
-/// today's, one from the middle, the newest.
-const TORCH: &str = "2.1.2,2.2.2,2.6.0,2.15.0";
-/// The seeds that the simulator runs, optimised.
-const SEEDS: &str = "0..3000";
+/// The torch versions whose clients are tested against our store: the last with the old protocol,
+/// the first with the current one, one in between, and the newest.
+const TORCH_VERSIONS: &str = "2.1.2,2.2.2,2.6.0,2.15.0";
+/// The seeds that the optimised simulator runs.
+const SEED_RANGE: &str = "0..3000";
 
-/// One call of cargo.
+/// One invocation of cargo.
 struct Step {
     name: &'static str,
     arguments: &'static [&'static str],
 }
 
-/// What must hold before a change lands. The crate of the `kube` tests is left out, because its dependencies would have
-/// almost everything compiled once more.
+/// The checks that every change must pass. The crate of the `kube` tests is excluded, because its
+/// dependencies would cause almost everything to be compiled again.
 const STEPS: [Step; 4] = [
     Step { name: "formatting", arguments: &["fmt", "--all", "--check"] },
     Step {
@@ -46,8 +47,9 @@ const STEPS: [Step; 4] = [
     },
 ];
 
-/// What `--all` adds: documentation, benchmarks that still run, and the real `kube` crate.
-const LONG: [Step; 4] = [
+/// The checks that `--all` adds: documentation, a smoke run of the benchmarks, and the real
+/// `kube` crate.
+const SLOW_STEPS: [Step; 4] = [
     Step {
         name: "documentation",
         arguments: &[
@@ -81,7 +83,7 @@ const LONG: [Step; 4] = [
     Step { name: "kube client", arguments: &["test", "--package=muster-kube-client-tests"] },
 ];
 
-const FIX: [Step; 2] = [
+const FIX_STEPS: [Step; 2] = [
     Step {
         name: "clippy",
         arguments: &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty"],
@@ -89,28 +91,28 @@ const FIX: [Step; 2] = [
     Step { name: "formatting", arguments: &["fmt", "--all"] },
 ];
 
-/// Runs every step until one fails. With `--all` those that take long or need much, too.
+/// Runs the steps until one fails. `--all` includes the slow and resource-heavy ones.
 pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
     let all = match arguments {
         [] => false,
         [all] if all == "--all" => true,
-        _ => return vec!["verify takes nothing but --all".into()],
+        _ => return vec!["verify accepts only --all".into()],
     };
     let mut findings = super::lint();
     let skips_file = std::env::temp_dir().join(format!("muster-skips-{}", std::process::id()));
     let mut environment = vec![("MUSTER_TEST_SKIPS", skips_file.clone().into_os_string())];
-    // Most tests wait for processes most of the time.
+    // Use more threads than cores, because most tests spend their time waiting for processes.
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
         let threads = std::thread::available_parallelism().map_or(4, |cores| cores.get() * 2);
         environment.push(("RUST_TEST_THREADS", threads.to_string().into()));
     }
     if all && findings.is_empty() {
-        match released(root) {
+        match released_binary(root) {
             Ok(binary) => environment.push(("MUSTER_RELEASED", binary.into_os_string())),
             Err(error) => findings.push(error),
         }
         environment.push(("MUSTER_WAITING_JOBS", WAITING_JOBS.into()));
-        environment.push(("MUSTER_TEST_TORCH", TORCH.into()));
+        environment.push(("MUSTER_TEST_TORCH", TORCH_VERSIONS.into()));
         environment.push(("MUSTER_TEST_LONG", "1".into()));
         let corpus = root.join("../shared/corpus");
         if corpus.is_dir() {
@@ -131,8 +133,8 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
         findings = timed("seeded bugs", || sim::mutations(root, &[]));
     }
     if all && findings.is_empty() {
-        findings = timed("seeds", || sim::sim(root, &["--seeds".into(), SEEDS.into()]));
-        for step in &LONG {
+        findings = timed("seeds", || sim::sim(root, &["--seeds".into(), SEED_RANGE.into()]));
+        for step in &SLOW_STEPS {
             if findings.is_empty() {
                 findings = timed(step.name, || cargo(root, step, &environment));
             }
@@ -145,7 +147,7 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
     findings
 }
 
-/// Lists the skipped tests. In CI, a skip for want of a package is a finding.
+/// Lists the skipped tests. In CI, a skip caused by a missing package is a finding.
 fn report_skips(file: &Path) -> Findings {
     // The file does not exist if no test was skipped.
     let records = std::fs::read_to_string(file).unwrap_or_default();
@@ -156,7 +158,7 @@ fn report_skips(file: &Path) -> Findings {
     if is_ci { skips.preventable() } else { Vec::new() }
 }
 
-/// The crate that needs libtorch.
+/// Checks the burn-in crate, which needs libtorch and so has its own script.
 fn burn_in(root: &Path) -> Findings {
     let script = "worker/burn-in/check.sh";
     let status = super::command("sh").arg(root.join(script)).status();
@@ -164,7 +166,7 @@ fn burn_in(root: &Path) -> Findings {
 }
 
 pub(crate) fn fix(root: &Path) -> Findings {
-    FIX.iter().flat_map(|step| cargo(root, step, &[])).collect()
+    FIX_STEPS.iter().flat_map(|step| cargo(root, step, &[])).collect()
 }
 
 fn timed(name: &str, run: impl FnOnce() -> Findings) -> Findings {
@@ -186,7 +188,7 @@ fn cargo(root: &Path, step: &Step, environment: &[(&str, OsString)]) -> Findings
     failed.into_iter().collect()
 }
 
-/// A kube-apiserver to hold the API against, built where the recipe for one is at hand.
+/// Returns a kube-apiserver to compare the API with, building it if its build script is available.
 fn kube_apiserver(root: &Path) -> Result<Option<PathBuf>, String> {
     let recipe = root.join("../shared/tools/kube_apiserver/build.sh");
     let binary = root.join("target/kube-apiserver");
@@ -201,22 +203,22 @@ fn kube_apiserver(root: &Path) -> Result<Option<PathBuf>, String> {
     }
 }
 
-/// The binary of the released commit, built in a work tree of its own.
-fn released(root: &Path) -> Result<PathBuf, String> {
-    let tree = root.join("target/released").join(RELEASED);
+/// Returns the binary of the released commit, building it in a separate worktree if needed.
+fn released_binary(root: &Path) -> Result<PathBuf, String> {
+    let tree = root.join("target/released").join(RELEASED_COMMIT);
     let binary = tree.join("target/debug/muster");
     if binary.is_file() {
         return Ok(binary);
     }
-    println!("xtask verify: building the released {RELEASED}");
+    println!("xtask verify: building the released {RELEASED_COMMIT}");
     let mut checkout = Command::new("git");
-    checkout.args(["worktree", "add", "--force", "--detach"]).arg(&tree).arg(RELEASED);
+    checkout.args(["worktree", "add", "--force", "--detach"]).arg(&tree).arg(RELEASED_COMMIT);
     let mut build = super::command("cargo");
     build.args(["build", "--package", "muster", "--target-dir"]).arg(tree.join("target"));
     for (command, folder) in [(&mut checkout, root), (&mut build, &tree)] {
         let is_done = command.current_dir(folder).status().is_ok_and(|status| status.success());
         if !is_done {
-            return Err(format!("the released {RELEASED} cannot be built: {command:?}"));
+            return Err(format!("the released {RELEASED_COMMIT} cannot be built: {command:?}"));
         }
     }
     Ok(binary)

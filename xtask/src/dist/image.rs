@@ -1,4 +1,5 @@
-//! A container image that holds the binary, the libraries that it links, and certificates: `podman load` and `docker load` read it.
+//! Builds a container image with the binary, its shared libraries and CA certificates, for `podman
+//! load` and `docker load`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,17 +9,17 @@ use serde_json::json;
 
 use super::{VERSION, go_architecture, run};
 
-/// Where distributions keep the certificates that programs trust.
-const CERTIFICATES: [&str; 2] =
+/// The paths of the CA bundle on common distributions.
+const CA_BUNDLE_PATHS: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
-const USERS: &str =
+const PASSWD_FILE: &str =
     "root:x:0:0:root:/root:/usr/bin/muster\nnobody:x:65534:65534::/:/usr/bin/muster\n";
 
-/// Makes it in `dist`.
-pub(super) fn make(dist: &Path, binary: &Path) -> Result<(), String> {
+/// Writes the image archive to `dist`.
+pub(super) fn build(dist: &Path, binary: &Path) -> Result<(), String> {
     let name = format!("muster-{VERSION}-{}-image", std::env::consts::ARCH);
     let (folder, root) = (dist.join(&name), dist.join("root"));
-    fill(&root, binary)?;
+    populate_root(&root, binary)?;
     fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
     let layer = folder.join("layer.tar");
     archive(&root, &layer, &["."])?;
@@ -48,28 +49,28 @@ pub(super) fn make(dist: &Path, binary: &Path) -> Result<(), String> {
     removed.map_err(|error| format!("{}: {error}", folder.display()))
 }
 
-/// What the container sees as its files.
-fn fill(root: &Path, binary: &Path) -> Result<(), String> {
+/// Populates the image's root file system.
+fn populate_root(root: &Path, binary: &Path) -> Result<(), String> {
     let copy = |from: &Path, to: &Path| {
         let to = root.join(to.strip_prefix("/").unwrap_or(to));
-        let made = to.parent().map_or(Ok(()), fs::create_dir_all);
-        let copied = made.and_then(|()| fs::copy(from, &to));
+        let created = to.parent().map_or(Ok(()), fs::create_dir_all);
+        let copied = created.and_then(|()| fs::copy(from, &to));
         copied.map(drop).map_err(|error| format!("{}: {error}", from.display()))
     };
     copy(binary, Path::new("/usr/bin/muster"))?;
     for library in libraries(binary)? {
         copy(&library, &library)?;
     }
-    match CERTIFICATES.iter().map(Path::new).find(|path| path.exists()) {
-        Some(certificates) => copy(certificates, Path::new(CERTIFICATES[0]))?,
+    match CA_BUNDLE_PATHS.iter().map(Path::new).find(|path| path.exists()) {
+        Some(certificates) => copy(certificates, Path::new(CA_BUNDLE_PATHS[0]))?,
         None => return Err("this machine has no ca-certificates; install that package".into()),
     }
-    let made = fs::create_dir_all(root.join("tmp"))
-        .and_then(|()| fs::write(root.join("etc/passwd"), USERS));
-    made.map_err(|error| format!("{}: {error}", root.display()))
+    let created = fs::create_dir_all(root.join("tmp"))
+        .and_then(|()| fs::write(root.join("etc/passwd"), PASSWD_FILE));
+    created.map_err(|error| format!("{}: {error}", root.display()))
 }
 
-/// The shared libraries that the dynamic linker loads for a program, and the linker.
+/// Returns the shared libraries that a program loads, including the dynamic linker.
 fn libraries(binary: &Path) -> Result<Vec<PathBuf>, String> {
     let output = Command::new("ldd").arg(binary).output();
     let output = output.map_err(|error| format!("ldd cannot be run: {error}"))?;
