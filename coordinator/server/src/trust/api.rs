@@ -17,7 +17,7 @@ use muster_trust::{Fingerprint, JoinToken, Peer, Seed, Subject, UserToken};
 use tonic::{Code, Request, Response, Status};
 use tracing::info;
 
-use super::holder::Trust;
+use super::local::Trust;
 use crate::grpc::request_id;
 
 /// The maximum lifetime of a join token. Creating a new token is safer than keeping an old
