@@ -12,18 +12,18 @@ use muster_images::Mirror;
 use crate::exit::Failure;
 use crate::target::Target;
 
+mod argument_order;
 mod checkpoints;
-mod mixed_up;
 mod nodes;
 mod pipeline;
 mod run;
 mod trust;
 mod web;
 
-pub(crate) use checkpoints::{CheckpointsCommand, SomeCheckpoints};
-pub(crate) use nodes::{Changes, CheckNodes, Drain, Nodes, NodesCommand, SomeNodes};
+pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand};
+pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCommand};
 pub(crate) use pipeline::{
-    ArtifactsOfPipeline, LogsOfPipeline, Mlflow, PipelineCommand, PipelineRun, RunPipeline,
+    Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
 };
 pub(crate) use run::{Program, Run};
 pub(crate) use trust::{Kubeconfig, Login, Token, TokenCommand, TokenCreate};
@@ -42,30 +42,30 @@ pub(crate) struct Cli {
 impl Cli {
     /// Reads the command line and the environment. Prints an error and exits if they are invalid.
     pub(crate) fn read() -> Self {
-        let typed: Vec<_> = std::env::args_os().collect();
-        let matches = Self::command().try_get_matches_from(&typed).unwrap_or_else(|error| {
-            mixed_up::explained(&error, &typed[1..]).unwrap_or(error).exit()
+        let arguments: Vec<_> = std::env::args_os().collect();
+        let matches = Self::command().try_get_matches_from(&arguments).unwrap_or_else(|error| {
+            argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error).exit()
         });
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        let is_typed = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
+        let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
         // These commands need both a server and a data directory.
         let needs_both = matches!(
             cli.command,
             Command::Agent(_) | Command::Coordinator(_) | Command::Up(_) | Command::Login(_)
         );
         // --data-dir on the command line takes precedence over a server from the environment, and its token.
-        if is_typed("data_dir")
-            && !is_typed("server")
+        if is_explicit("data_dir")
+            && !is_explicit("server")
             && !needs_both
             && cli.global.server.take().is_some()
         {
-            cli.global.token_file = cli.global.token_file.filter(|_| is_typed("token_file"));
+            cli.global.token_file = cli.global.token_file.filter(|_| is_explicit("token_file"));
         }
         cli
     }
 }
 
-/// Flags of every command.
+/// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
     /// The coordinator, https://HOST:PORT, or several of its members, separated by commas. [default: the one from `muster
@@ -80,7 +80,7 @@ pub(crate) struct Global {
     /// [default: $XDG_DATA_HOME/muster or ~/.local/share/muster]
     #[arg(long, global = true, env = "MUSTER_DATA_DIR", value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The namespace.
+    /// The namespace to use.
     #[arg(long, short, global = true, env = "MUSTER_NAMESPACE", default_value = "default")]
     pub(crate) namespace: String,
     /// The log level of daemons, such as debug or info,muster_coordinator=trace.
@@ -91,10 +91,10 @@ pub(crate) struct Global {
     pub(crate) log_json: bool,
 }
 
-/// What to do.
+/// The subcommands of `muster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Train with a program, or submit manifests; follow the jobs, and exit with their result.
+    /// Run a training program or submit manifests, follow the jobs, and exit with their result.
     Run(Box<Run>),
     /// Start a coordinator and an agent on this machine.
     Up(Up),
@@ -105,39 +105,39 @@ pub(crate) enum Command {
     /// List jobs, pods, nodes, events and other objects.
     Get(Get),
     /// Show the details of a job or another object.
-    Describe(Named),
-    /// See what an experiment has found.
+    Describe(NamedObject),
+    /// Plot the results of an experiment, or serve Katib's gRPC APIs.
     #[command(subcommand)]
     Experiment(ExperimentCommand),
-    /// Run compiled pipelines, and see what came of them.
+    /// Run compiled pipelines and inspect their results.
     #[command(subcommand)]
     Pipeline(PipelineCommand),
     /// Print the logs of a job's ranks.
     Logs(Logs),
-    /// Show what nodes and jobs use now: cores, memory and GPUs.
+    /// Show the current CPU, memory and GPU usage of nodes and jobs.
     Top(Top),
     /// Open the web page in your browser.
     Web(Web),
     /// Run a program in a running replica.
     Exec(Exec),
-    /// Copy files that a job's ranks wrote to this machine.
+    /// Copy files from a job's ranks to this machine.
     Cp(Copy),
     /// Delete jobs and other objects.
     Delete(Delete),
     /// Suspend a job: stop its ranks and free its resources.
     #[command(alias = "stop")]
-    Suspend(Named),
+    Suspend(NamedObject),
     /// Resume a suspended job.
-    Resume(Named),
+    Resume(NamedObject),
     /// Change the number of Workers of an elastic job.
     Scale(Scale),
     /// Make a running job save a checkpoint, and wait until it is committed.
-    Checkpoint(Named),
+    Checkpoint(NamedObject),
     /// List, verify or remove the checkpoints of a job.
     #[command(subcommand)]
     Checkpoints(CheckpointsCommand),
-    /// Show the Python stacks of a job's ranks, the odd ones first.
-    Stacks(Named),
+    /// Show the Python stack traces of a job's ranks, outliers first.
+    Stacks(NamedObject),
     /// Wait until a job or another object meets a condition.
     Wait(Wait),
     /// Explain why a job is waiting, or what an error code means.
@@ -154,7 +154,7 @@ pub(crate) enum Command {
     Kubeconfig(Kubeconfig),
     /// Save a coordinator's address and a user token for later commands.
     Login(Login),
-    /// Delete what `login` has saved.
+    /// Delete the credentials that `muster login` saved.
     Logout,
     /// Show your user name and roles.
     Whoami(Output),
@@ -178,7 +178,7 @@ pub(crate) enum Command {
     Version(Output),
     /// Print a completion script.
     Completions {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
 }
@@ -191,9 +191,9 @@ pub(crate) enum Format {
     Table,
     /// A table with more columns.
     Wide,
-    /// JSON.
+    /// JSON, for scripts.
     Json,
-    /// YAML.
+    /// YAML, for scripts.
     Yaml,
     /// Kind and name only.
     Name,
@@ -216,7 +216,7 @@ pub(crate) struct Up {
     /// Stop after this time without requests and running jobs.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub(crate) exit_when_idle: Option<Duration>,
-    /// Started by another muster process, which waits for a message on standard output.
+    /// Set when another muster process starts this one and waits for a message on standard output.
     #[arg(long, hide = true)]
     pub(crate) background: bool,
     #[command(flatten)]
@@ -234,7 +234,7 @@ pub(crate) struct Listeners {
     /// The address of the HTTP API: Kubernetes API, /healthz, /readyz, /metrics.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7451")]
     pub(crate) http_listen: SocketAddr,
-    /// After this time without contact to its agent, a node is unreachable.
+    /// Mark a node as unreachable after this time without contact to its agent.
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "10")]
     pub(crate) lease: Duration,
     /// Use TLS on loopback too. It is always used on other addresses.
@@ -243,16 +243,18 @@ pub(crate) struct Listeners {
     /// The address at which other members, agents and clients reach the gRPC API. [default: that of --listen]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
-    /// Where artifacts of pipelines go: s3://BUCKET/PREFIX, or a folder that all nodes see. [default: artifacts in the data directory]
+    /// Where to store pipeline artifacts: s3://BUCKET/PREFIX, or a directory that all nodes share.
+    /// [default: artifacts in the data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) pipeline_root: Option<PathBuf>,
-    /// When artifacts of pipelines have more than this, such as 200GB, those that were used least recently are deleted. Those
-    /// of runs that have not ended stay. [default: no limit]
+    /// The size limit for pipeline artifacts, such as 200GB. The least recently used are deleted
+    /// first, and never those of unfinished runs. [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(crate) artifact_limit: Option<u64>,
 }
 
-/// A size in bytes: a Kubernetes quantity such as `200G` or `200Gi`, optionally followed by `B`.
+/// Parses a size in bytes: a Kubernetes quantity such as `200G` or `200Gi`, optionally followed by
+/// `B`.
 fn size(text: &str) -> Result<u64, String> {
     let text = text.strip_suffix('B').unwrap_or(text);
     let quantity: muster_model::Quantity =
@@ -263,7 +265,7 @@ fn size(text: &str) -> Result<u64, String> {
 /// Where images come from.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Registries {
-    /// Ask another place for the images of a registry first: docker.io=mirror.example.org/hub.
+    /// Try a mirror first for the images of a registry: docker.io=mirror.example.org/hub.
     #[arg(
         long = "registry-mirror",
         value_name = "REGISTRY=PLACE",
@@ -272,7 +274,7 @@ pub(crate) struct Registries {
         value_parser = mirror
     )]
     pub(crate) mirrors: Vec<Mirror>,
-    /// A registry or mirror, as HOST:PORT, that has no TLS.
+    /// A registry or mirror, as HOST:PORT, that does not use TLS.
     #[arg(
         long = "insecure-registry",
         value_name = "HOST",
@@ -307,7 +309,8 @@ pub(crate) struct Node {
     /// if there is no environment for it).
     #[arg(long, value_name = "RUNTIME", default_value = "auto", env = "MUSTER_RUNTIME")]
     pub(crate) runtime: RuntimeChoice,
-    /// The socket of Docker or Podman, which run images then. [default: the first usual one that responds]
+    /// The socket of the Docker or Podman daemon to run images with. [default: the first usual one
+    /// that responds]
     #[arg(long, value_name = "SOCKET", env = "MUSTER_ENGINE")]
     pub(crate) engine: Option<PathBuf>,
     #[command(flatten)]
@@ -320,19 +323,19 @@ pub(crate) struct Node {
     /// first, and never those in use. [default: 55 % of the file system]
     #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = size)]
     pub(crate) disk_budget: Option<u64>,
-    /// Do not use control groups. Limits are not enforced then.
+    /// Do not use control groups. Resource limits are then not enforced.
     #[arg(long)]
     pub(crate) no_cgroups: bool,
     /// Stop all ranks this long after the last contact to a leader, unless there is no leader: 60s, 5m, or never. The
     /// coordinator then restarts them on other nodes. [default: 60s; never, if the coordinator is on this machine]
     #[arg(long, value_parser = cut_off, value_name = "TIME")]
     pub(crate) cut_off_after: Option<CutOff>,
-    /// The port at which other agents ask whether this one can reach a leader. [default: any]
+    /// The port on which other agents ask this agent whether it can reach a leader. [default: any]
     #[arg(long, value_name = "PORT")]
     pub(crate) witness_port: Option<u16>,
 }
 
-/// The time after which a disconnected agent has stopped all ranks, or `never`.
+/// Parses the time after which a disconnected agent has stopped all ranks, or `never`.
 fn cut_off(text: &str) -> Result<CutOff, String> {
     if text == "never" {
         return Ok(CutOff::Never);
@@ -368,10 +371,11 @@ pub(crate) struct Debug {
     pub(crate) command: DebugCommand,
 }
 
-/// What to collect.
+/// The subcommands of `muster debug`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DebugCommand {
-    /// Collect everything in a directory. Values of variables, commands and annotations are left out.
+    /// Collect logs and state in a directory. Values of variables, commands and annotations are
+    /// left out.
     Bundle {
         /// The directory, which must not exist yet.
         #[arg(value_name = "DIR")]
@@ -384,7 +388,7 @@ pub(crate) enum DebugCommand {
 /// `muster examples`
 #[derive(Debug, Args)]
 pub(crate) struct Examples {
-    /// A directory for them, which must not exist yet.
+    /// The directory to write the examples to, which must not exist yet.
     #[arg(value_name = "DIR")]
     pub(crate) directory: Option<PathBuf>,
     #[command(flatten)]
@@ -394,7 +398,7 @@ pub(crate) struct Examples {
 /// `muster backup`
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
-    /// The file. An existing one is replaced when the backup is complete.
+    /// The file to write. An existing file is replaced when the backup is complete.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
 }
@@ -402,7 +406,7 @@ pub(crate) struct Backup {
 /// `muster restore`
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup.
+    /// The backup file.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     #[command(flatten)]
@@ -418,12 +422,12 @@ pub(crate) struct Members {
     pub(crate) output: Output,
 }
 
-/// What to do with members.
+/// The subcommands of `muster members`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersCommand {
     /// Remove a member. Stop its process when it is gone from the list.
     Remove {
-        /// Its id in `muster members`.
+        /// The member's id, as shown by `muster members`.
         id: u64,
     },
     /// Transfer leadership to another member.
@@ -436,10 +440,10 @@ pub(crate) enum MembersCommand {
 /// `muster agent`
 #[derive(Debug, Args)]
 pub(crate) struct Agent {
-    /// The address at which other nodes reach this one's ranks. [default: detected]
+    /// The address at which other nodes reach the ranks on this node. [default: detected]
     #[arg(long, value_name = "IP")]
     pub(crate) address: Option<IpAddr>,
-    /// The user for the agent and all ranks, if it is started by root.
+    /// The user to run the agent and all ranks as, if the agent is started by root.
     #[arg(long, value_name = "USER")]
     pub(crate) run_as: Option<String>,
     /// A file with a join token for the role agent. Only needed until the agent has a certificate.
@@ -452,7 +456,7 @@ pub(crate) struct Agent {
 /// `muster apply`
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
-    /// Manifests; - is standard input.
+    /// Manifest files or directories; - is standard input.
     #[arg(long = "filename", short = 'f', required = true, value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
     /// Check the manifests without changing anything.
@@ -465,12 +469,13 @@ pub(crate) struct Apply {
 /// `muster get`
 #[derive(Debug, Args)]
 pub(crate) struct Get {
-    /// TYPE[,TYPE...] [NAME...] or TYPE/NAME...; by default jobs of all kinds, and the last runs of programs. Types have the
-    /// same names as in kubectl, such as pytorchjobs, pods, cm or roles.rbac.authorization.k8s.io. `runs` are those of `muster
-    /// run -- PROGRAM`, also earlier ones.
+    /// TYPE[,TYPE...] [NAME...] or TYPE/NAME...; by default, jobs of all kinds and the most recent
+    /// runs of programs. Types have the same names as in kubectl, such as pytorchjobs, pods, cm or
+    /// roles.rbac.authorization.k8s.io. The type `runs` lists current and earlier runs of `muster
+    /// run -- PROGRAM`.
     #[arg(value_name = "TYPE[/NAME]")]
     pub(crate) what: Vec<String>,
-    /// In all namespaces.
+    /// List objects in all namespaces.
     #[arg(long, short = 'A')]
     pub(crate) all_namespaces: bool,
     /// Only objects with these labels: app=x,tier in (a,b).
@@ -490,15 +495,15 @@ pub(crate) struct Get {
 #[derive(Debug, Args)]
 pub(crate) struct Scale {
     #[command(flatten)]
-    pub(crate) job: Named,
-    /// How many it gets when there is room.
+    pub(crate) job: NamedObject,
+    /// The desired number of Workers. The job grows to it when there is capacity.
     #[arg(long, visible_alias = "nodes", value_name = "N")]
     pub(crate) replicas: u32,
 }
 
-/// A job's name.
+/// The arguments of a command that acts on one job or other object.
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct NamedObject {
     /// NAME, KIND/NAME or KIND NAME.
     #[arg(value_name = "JOB", required = true, num_args = 1..=2)]
     job: Vec<String>,
@@ -506,8 +511,8 @@ pub(crate) struct Named {
     pub(crate) output: Output,
 }
 
-impl Named {
-    /// The job. Two words must be a kind and a name.
+impl NamedObject {
+    /// Returns the named object. Two arguments must be a kind and a name.
     pub(crate) fn target(&self) -> Result<Target, Failure> {
         let mut targets = Target::parse_all(&self.job);
         match (targets.pop(), targets.pop()) {
@@ -541,7 +546,8 @@ pub(crate) struct Logs {
     /// The logs of this generation. [default: the current one]
     #[arg(long, value_name = "N")]
     pub(crate) generation: Option<u32>,
-    /// The logs from before the last restart, or else of the earlier run that `muster run` has replaced.
+    /// The logs from before the last restart or, if there was none, of the earlier run that `muster
+    /// run` replaced.
     #[arg(long, short, conflicts_with = "generation")]
     pub(crate) previous: bool,
 }
@@ -549,7 +555,7 @@ pub(crate) struct Logs {
 /// `muster top`
 #[derive(Debug, Args)]
 pub(crate) struct Top {
-    /// Jobs in all namespaces.
+    /// Show jobs in all namespaces.
     #[arg(long, short = 'A')]
     pub(crate) all_namespaces: bool,
     #[command(flatten)]
@@ -582,16 +588,18 @@ pub(crate) struct Exec {
 /// `muster experiment`
 #[derive(Debug, Subcommand)]
 pub(crate) enum ExperimentCommand {
-    /// Write a page with its plots: history, parallel coordinates, slices and importance.
+    /// Write an HTML page with an experiment's plots: history, parallel coordinates, slices and
+    /// importance.
     Plot(Plot),
-    /// Answer Katib's gRPC protocols: suggestions by Muster's algorithms, and the metrics of trials.
+    /// Serve Katib's gRPC APIs: suggestions from Muster's algorithms, and the metrics of trials.
     Serve(ServeExperiments),
 }
 
 /// `muster experiment serve`
 #[derive(Debug, Args)]
 pub(crate) struct ServeExperiments {
-    /// The address to listen on. The protocols have no passwords, and on others than loopback only suggestions are served.
+    /// The address to listen on. The APIs have no authentication, so only suggestions are served on
+    /// addresses other than loopback.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6789")]
     pub(crate) listen: std::net::SocketAddr,
 }
@@ -599,7 +607,7 @@ pub(crate) struct ServeExperiments {
 /// `muster experiment plot`
 #[derive(Debug, Args)]
 pub(crate) struct Plot {
-    /// The experiment.
+    /// The name of the experiment.
     #[arg(value_name = "EXPERIMENT")]
     pub(crate) experiment: String,
     /// The file to write. [default: EXPERIMENT.html]
@@ -610,10 +618,10 @@ pub(crate) struct Plot {
 /// `muster cp`
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
-    /// JOB:PATH or JOB/RANK:PATH. The path starts in the folder that the job runs in.
+    /// JOB:PATH or JOB/RANK:PATH. The path is relative to the job's working directory.
     #[arg(value_name = "JOB[/RANK]:PATH")]
     pub(crate) from: String,
-    /// A directory, or the name of the copy.
+    /// The destination: an existing directory, or the name of the copy.
     #[arg(value_name = "TO", default_value = ".")]
     pub(crate) to: PathBuf,
 }
@@ -630,13 +638,13 @@ pub(crate) struct Delete {
     /// What to do with objects that the deleted ones own.
     #[arg(long, value_enum, default_value_t = Cascade::Background)]
     pub(crate) cascade: Cascade,
-    /// Give the ranks of jobs so many seconds to end, instead of terminationGracePeriodSeconds.
+    /// How many seconds the ranks of jobs get to exit, instead of terminationGracePeriodSeconds.
     #[arg(long, value_name = "SECONDS")]
     pub(crate) grace_period: Option<u64>,
     /// Kill the ranks of jobs: the same as --grace-period=0.
     #[arg(long, conflicts_with = "grace_period")]
     pub(crate) force: bool,
-    /// Do not wait until they are deleted.
+    /// Do not wait until the objects are gone.
     #[arg(long)]
     pub(crate) no_wait: bool,
     /// Do not fail if an object does not exist.
@@ -662,7 +670,7 @@ pub(crate) struct Wait {
     /// condition=NAME[=VALUE], phase=PHASE or delete.
     #[arg(long = "for", value_name = "WHAT", default_value = "condition=Succeeded")]
     pub(crate) what: String,
-    /// The timeout.
+    /// How long to wait.
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
     pub(crate) timeout: Duration,
 }
@@ -684,23 +692,23 @@ pub(crate) struct Env {
     pub(crate) command: EnvCommand,
 }
 
-/// What to do with environments.
+/// The subcommands of `muster env`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum EnvCommand {
     /// List the environments.
     List(Output),
-    /// List the images that containers run from without an engine.
+    /// List the cached images, from which containers run without Docker or Podman.
     Images(Output),
     /// Fetch an image before a job needs it.
     Pull {
-        /// The image.
+        /// The image to fetch.
         image: String,
         #[command(flatten)]
         registries: Registries,
     },
     /// Delete unused environments and images.
     Prune {
-        /// Only those that were not used for this many days.
+        /// Only delete those that have not been used for this many days.
         #[arg(long, value_name = "DAYS")]
         older_than: Option<u64>,
         /// Only show what would be deleted.
@@ -709,7 +717,7 @@ pub(crate) enum EnvCommand {
     },
     /// Build the environment of an image before a job needs it.
     Build {
-        /// The image.
+        /// The image whose environment to build.
         image: String,
         /// Additional packages, separated by commas.
         #[arg(long, default_value = "", hide_default_value = true)]
@@ -720,12 +728,12 @@ pub(crate) enum EnvCommand {
     },
     /// Delete an environment.
     Remove {
-        /// Its name or key.
+        /// The environment's name or key.
         name: String,
     },
 }
 
-/// A duration in seconds, or with a unit: 90, 90s, 5m, 2h.
+/// Parses a duration in seconds, or with a unit: 90, 90s, 5m, 2h.
 fn seconds(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {

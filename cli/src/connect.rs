@@ -20,9 +20,9 @@ use crate::daemon::{self, Endpoint};
 use crate::exit::Failure;
 use crate::last_member;
 use crate::login::Login;
-use crate::output::say;
+use crate::output::print_message;
 
-/// The data directory.
+/// Returns the data directory.
 pub(crate) fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
     if let Some(directory) = &global.data_dir {
         return Ok(std::path::absolute(directory)?);
@@ -37,12 +37,12 @@ pub(crate) fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
     })
 }
 
-/// A client of the coordinator. Does not start one.
+/// Returns a client of the coordinator. Does not start a coordinator.
 pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     if let Some(client) = configured(global)? {
         return Ok(client);
     }
-    match Endpoint::of_running(&data_dir(global)?) {
+    match Endpoint::find_running(&data_dir(global)?) {
         Some(endpoint) => local(global, &endpoint),
         None => Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
@@ -58,22 +58,23 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
         return Ok(client);
     }
     let data = data_dir(global)?;
-    let endpoint = match Endpoint::of_answering(&data) {
+    let endpoint = match Endpoint::find_responding(&data) {
         Some(endpoint) => endpoint,
         None => daemon::start(global, &data)?,
     };
     local(global, &endpoint)
 }
 
-/// How long somebody may take who stops Muster and starts it again.
-const RESTART: Duration = Duration::from_secs(15);
+/// How long to wait for a stopped daemon to be started again.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// As [`connect_or_start`], for a client that was connected: it starts what has crashed, but nothing that was stopped.
-pub(crate) fn connect_again(global: &Global) -> Result<Client, Failure> {
+/// Like [`connect_or_start`], for a client that lost its connection. Restarts a daemon that
+/// crashed, but not one that was stopped.
+pub(crate) fn reconnect_or_restart(global: &Global) -> Result<Client, Failure> {
     if configured(global)?.is_none() {
-        let (data, began) = (data_dir(global)?, Instant::now());
-        while !Endpoint::is_noted(&data) {
-            if began.elapsed() > RESTART {
+        let (data, started) = (data_dir(global)?, Instant::now());
+        while !Endpoint::file_exists(&data) {
+            if started.elapsed() > RESTART_TIMEOUT {
                 let text =
                     "Muster was stopped; its ranks go on running, and `muster up` takes over again";
                 return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
@@ -84,7 +85,7 @@ pub(crate) fn connect_again(global: &Global) -> Result<Client, Failure> {
     connect_or_start(global)
 }
 
-/// A client of the coordinator from a flag or the login.
+/// Returns a client of the coordinator that a flag or the login names, if any.
 fn configured(global: &Global) -> Result<Option<Client>, Failure> {
     if let Some(server) = &global.server {
         return client(server, credentials(global, server)?).map(Some);
@@ -111,8 +112,9 @@ fn local(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure> {
 }
 
 fn client(server: &str, credentials: Credentials) -> Result<Client, Failure> {
-    let notice = |error: &Error| say(format!("{error}; retrying"));
-    let client = Client::new(&last_member::first(server), credentials)?.with_notice(notice);
+    let notice = |error: &Error| print_message(format!("{error}; retrying"));
+    let client =
+        Client::new(&last_member::preferred_order(server), credentials)?.with_notice(notice);
     let server = server.to_owned();
     Ok(client.with_memory(move |member| last_member::remember(&server, member)))
 }
@@ -147,11 +149,13 @@ fn from_data_dir(server: &str, data: &Path) -> Result<Credentials, Failure> {
              --token-file, or, on a member's machine, its --data-dir"
         )));
     }
-    let identity = Identity::load(&path).map_err(|error| refused(&error))?;
-    identity.map(|identity| Credentials::identity(&identity)).ok_or_else(|| refused(&"it is gone"))
+    let identity = Identity::load(&path).map_err(|error| unauthenticated(&error))?;
+    identity
+        .map(|identity| Credentials::identity(&identity))
+        .ok_or_else(|| unauthenticated(&"it is gone"))
 }
 
-fn refused(error: &dyn std::fmt::Display) -> Failure {
+fn unauthenticated(error: &dyn std::fmt::Display) -> Failure {
     Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string())
 }
 
@@ -162,7 +166,7 @@ fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
         return if is_tls(server) {
             user(&token)
         } else {
-            let token = UserToken::parse(&token).map_err(|error| refused(&error))?;
+            let token = UserToken::parse(&token).map_err(|error| unauthenticated(&error))?;
             plain(&token.shown())
         };
     }
@@ -183,14 +187,14 @@ fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
 }
 
 fn plain(token: &str) -> Result<Credentials, Failure> {
-    Credentials::plain(token).ok_or_else(|| refused(&"the token has invalid characters"))
+    Credentials::plain(token).ok_or_else(|| unauthenticated(&"the token has invalid characters"))
 }
 
-/// A user's token, for the cluster whose authority it pins.
+/// Returns the credentials for a user token, which pins the cluster's certificate authority.
 pub(crate) fn user(token: &str) -> Result<Credentials, Failure> {
-    let token = UserToken::parse(token).map_err(|error| refused(&error))?;
+    let token = UserToken::parse(token).map_err(|error| unauthenticated(&error))?;
     Credentials::pinned(&token.shown(), token.ca)
-        .ok_or_else(|| refused(&"the token has invalid characters"))
+        .ok_or_else(|| unauthenticated(&"the token has invalid characters"))
 }
 
 /// Reads a token file; `-` is standard input.

@@ -23,22 +23,22 @@ use tokio::time::timeout;
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::output::{Spinner, say};
+use crate::output::{Spinner, print_message};
 
 /// A daemon that was started by a client stops after this time without work.
-const IDLE: &str = "15m";
+const IDLE_TIMEOUT: &str = "15m";
 /// How long a running daemon may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long another daemon may take to start or to stop.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to check for that.
+/// How often to check the lock while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time between two checks whether a running daemon is about to stop.
-const RECHECK_AFTER: Duration = Duration::from_millis(200);
+/// The time between the two checks of whether a running daemon is about to stop.
+const RECHECK_DELAY: Duration = Duration::from_millis(200);
 /// A larger log is rotated when the daemon starts.
-const LOG_BYTES: u64 = 10 << 20;
+const MAX_LOG_BYTES: u64 = 10 << 20;
 /// What a daemon in the background writes to its standard output, a pipe, when it is ready.
-const READY: &str = "ready";
+const READY_MESSAGE: &str = "ready";
 
 /// The addresses of a running daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub(crate) struct Endpoint {
     pub(crate) grpc: String,
     /// The HTTP API.
     pub(crate) http: String,
-    /// What followed `up` on its command line.
+    /// The arguments after `up` on the daemon's command line.
     #[serde(default)]
     pub(crate) arguments: Vec<String>,
 }
@@ -66,28 +66,30 @@ impl Endpoint {
         data.join("endpoint.json")
     }
 
-    /// The endpoint of the daemon that runs on a data directory, if there is one.
-    pub(crate) fn of_running(data: &Path) -> Option<Self> {
-        DirectoryLock::is_held(data).then(|| Self::last(data))?
+    /// Returns the endpoint of the daemon that runs on a data directory, if there is one.
+    pub(crate) fn find_running(data: &Path) -> Option<Self> {
+        DirectoryLock::is_held(data).then(|| Self::read(data))?
     }
 
-    /// Whether a daemon runs, or has crashed: one that stops takes the file away.
-    pub(crate) fn is_noted(data: &Path) -> bool {
+    /// Whether the endpoint file exists. It remains after a crash, but a daemon that stops removes
+    /// it.
+    pub(crate) fn file_exists(data: &Path) -> bool {
         Self::path(data).exists()
     }
 
-    /// That of the running daemon, or of one that has crashed.
-    fn last(data: &Path) -> Option<Self> {
+    /// Reads the endpoint file, which belongs to a running or a crashed daemon.
+    fn read(data: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(Self::path(data)).ok()?).ok()
     }
 
-    /// As [`Endpoint::of_running`], if the daemon also responds: one that is stopping still has the lock for a moment.
-    pub(crate) fn of_answering(data: &Path) -> Option<Self> {
-        Self::of_running(data).filter(Self::answers)
+    /// Like [`Endpoint::find_running`], but only if the daemon also responds. A stopping daemon still
+    /// holds the lock for a moment.
+    pub(crate) fn find_responding(data: &Path) -> Option<Self> {
+        Self::find_running(data).filter(Self::responds)
     }
 
     /// Whether the HTTP API responds.
-    fn answers(&self) -> bool {
+    fn responds(&self) -> bool {
         let probe =
             || muster_service::block_on(async { timeout(RESPONSE_TIMEOUT, self.is_live()).await });
         // The calling thread may already belong to a runtime.
@@ -100,7 +102,8 @@ impl Endpoint {
         let address = self.http.split_once("://").map_or(&*self.http, |(_, address)| address);
         let stream = TcpStream::connect(address.parse::<SocketAddr>().ok()?).await.ok()?;
         if self.http.starts_with("https://") {
-            // The daemon has the lock, so it runs; that it accepts connections means that it is not stopping.
+            // The daemon holds the lock, so it is running, and it accepts connections, so it is not
+            // stopping.
             return Some(true);
         }
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
@@ -168,22 +171,23 @@ pub(crate) enum Locked {
 
 /// Locks a data directory, or finds the daemon that runs on it. Waits for one that is starting or stopping.
 pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
-    let begin = Instant::now();
-    let mut told = false;
+    let started = Instant::now();
+    let mut has_reported = false;
     loop {
         if let Some(lock) = DirectoryLock::take(data)? {
             return Ok(Locked::Ours(lock));
         }
-        if let Some(endpoint) = Endpoint::of_answering(data) {
+        if let Some(endpoint) = Endpoint::find_responding(data) {
             // It may have just received the signal to stop.
-            park_timeout(RECHECK_AFTER);
-            if Endpoint::of_answering(data).as_ref() == Some(&endpoint) {
+            park_timeout(RECHECK_DELAY);
+            if Endpoint::find_responding(data).as_ref() == Some(&endpoint) {
                 return Ok(Locked::Other(endpoint));
             }
             continue;
         }
-        if begin.elapsed() > LOCK_TIMEOUT {
-            let pid = Endpoint::of_running(data).map(|endpoint| format!(" (pid {})", endpoint.pid));
+        if started.elapsed() > LOCK_TIMEOUT {
+            let pid =
+                Endpoint::find_running(data).map(|endpoint| format!(" (pid {})", endpoint.pid));
             let message = format!(
                 "another muster{} uses {} and does not respond; stop it, or choose another --data-dir",
                 pid.unwrap_or_default(),
@@ -191,8 +195,12 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
             );
             return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
         }
-        if begin.elapsed() > Duration::from_secs(1) && !std::mem::replace(&mut told, true) {
-            say(format!("another muster is starting or stopping on {}; waiting", data.display()));
+        if started.elapsed() > Duration::from_secs(1) && !std::mem::replace(&mut has_reported, true)
+        {
+            print_message(format!(
+                "another muster is starting or stopping on {}; waiting",
+                data.display()
+            ));
         }
         park_timeout(POLL_INTERVAL);
     }
@@ -202,21 +210,23 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
 pub(crate) fn start(global: &Global, data: &Path) -> Result<Endpoint, Failure> {
     let spinner = Spinner::start("starting a coordinator and an agent on this machine");
     let arguments = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
-    let arguments = [&arguments[..], &["--exit-when-idle", IDLE]].concat();
+    let arguments = [&arguments[..], &["--exit-when-idle", IDLE_TIMEOUT]].concat();
     let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
-    let crashed = Endpoint::last(data).map(|last| last.arguments);
-    if let Some(own) = crashed.filter(|own| !own.is_empty() && *own != arguments) {
-        let endpoint = background(global, data, &own)?;
+    let crashed = Endpoint::read(data).map(|last| last.arguments);
+    if let Some(previous) =
+        crashed.filter(|previous| !previous.is_empty() && *previous != arguments)
+    {
+        let endpoint = background(global, data, &previous)?;
         spinner.finish(&format!(
             "started Muster on this machine again, with `muster up {}` as before it crashed (pid {})",
-            own.join(" "),
+            previous.join(" "),
             endpoint.pid
         ));
         return Ok(endpoint);
     }
     let endpoint = background(global, data, &arguments)?;
     spinner.finish(&format!(
-        "started a coordinator and an agent on this machine (pid {}, data in {}); they stop after {IDLE} \
+        "started a coordinator and an agent on this machine (pid {}, data in {}); they stop after {IDLE_TIMEOUT} \
          without work, or with `muster down`",
         endpoint.pid,
         data.display()
@@ -236,12 +246,12 @@ pub(crate) fn background(
     };
     make_private(data).map_err(failed)?;
     let log_path = data.join("daemon.log");
-    if fs::metadata(&log_path).is_ok_and(|log| log.len() > LOG_BYTES) {
+    if fs::metadata(&log_path).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
         fs::rename(&log_path, data.join("daemon.log.1")).map_err(failed)?;
     }
     let log =
         OpenOptions::new().create(true).append(true).mode(0o600).open(&log_path).map_err(failed)?;
-    let begun = log.metadata().map_err(failed)?.len();
+    let start_offset = log.metadata().map_err(failed)?.len();
     let (reader, writer) = io::pipe().map_err(failed)?;
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args(["up", "--background", "--data-dir"]).arg(data).args(arguments);
@@ -254,11 +264,11 @@ pub(crate) fn background(
     drop(command);
     let mut line = String::new();
     BufReader::new(reader).read_line(&mut line).map_err(failed)?;
-    match Endpoint::of_running(data) {
-        Some(endpoint) if line.trim() == READY => Ok(endpoint),
+    match Endpoint::find_running(data) {
+        Some(endpoint) if line.trim() == READY_MESSAGE => Ok(endpoint),
         _ => {
             let status = child.wait().map_err(failed)?;
-            let last = last_lines(&log_path, begun);
+            let last = last_lines(&log_path, start_offset);
             Err(Failure::unreachable(
                 ErrorCode::DAEMON_START_FAILED,
                 format!(
@@ -277,17 +287,17 @@ pub(crate) fn leave_session() {
 }
 
 /// Tells the process that started this daemon that it is ready, and closes the pipe.
-pub(crate) fn say_ready() -> io::Result<()> {
+pub(crate) fn notify_ready() -> io::Result<()> {
     let mut out = io::stdout();
-    writeln!(out, "{READY}")?;
+    writeln!(out, "{READY_MESSAGE}")?;
     out.flush()?;
-    let nothing = OpenOptions::new().write(true).open("/dev/null")?;
-    Ok(rustix::stdio::dup2_stdout(nothing)?)
+    let dev_null = OpenOptions::new().write(true).open("/dev/null")?;
+    Ok(rustix::stdio::dup2_stdout(dev_null)?)
 }
 
 /// Stops the daemon of a data directory, and waits until it has exited.
 pub(crate) fn stop(data: &Path) -> Result<Option<u32>, Failure> {
-    let Some(endpoint) = Endpoint::of_running(data) else { return Ok(None) };
+    let Some(endpoint) = Endpoint::find_running(data) else { return Ok(None) };
     let pid = i32::try_from(endpoint.pid).ok().and_then(Pid::from_raw);
     let Some(pid) = pid.filter(|pid| test_kill_process(*pid).is_ok()) else { return Ok(None) };
     kill_process(pid, Signal::TERM).map_err(io::Error::from)?;
@@ -310,18 +320,21 @@ pub(crate) fn make_private(path: &Path) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
     if metadata.permissions().mode() & 0o077 != 0 {
-        say(format!("{} was accessible to other users; their access was removed", path.display()));
+        print_message(format!(
+            "{} was accessible to other users; their access was removed",
+            path.display()
+        ));
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
     }
     Ok(())
 }
 
-/// The last lines of a log that were written after the offset `begun`.
-fn last_lines(path: &Path, begun: u64) -> String {
+/// Returns the last lines of a log that were written after `start_offset`.
+fn last_lines(path: &Path, start_offset: u64) -> String {
     let mut bytes = Vec::new();
     if let Ok(mut file) = File::open(path) {
         let length = file.metadata().map_or(0, |metadata| metadata.len());
-        let from = begun.max(length.saturating_sub(64 << 10));
+        let from = start_offset.max(length.saturating_sub(64 << 10));
         let _ = file.seek(SeekFrom::Start(from)).and_then(|_| file.read_to_end(&mut bytes));
     }
     let text = String::from_utf8_lossy(&bytes);
@@ -343,11 +356,11 @@ mod tests {
             arguments: Vec::new(),
         };
         endpoint.publish(data.path()).unwrap();
-        assert_eq!(Endpoint::of_running(data.path()), None);
+        assert_eq!(Endpoint::find_running(data.path()), None);
         let lock = DirectoryLock::take(data.path()).unwrap().unwrap();
         assert!(DirectoryLock::take(data.path()).unwrap().is_none());
-        assert_eq!(Endpoint::of_running(data.path()), Some(endpoint));
+        assert_eq!(Endpoint::find_running(data.path()), Some(endpoint));
         drop(lock);
-        assert_eq!(Endpoint::of_running(data.path()), None);
+        assert_eq!(Endpoint::find_running(data.path()), None);
     }
 }

@@ -16,15 +16,15 @@ use muster_client::Error as ClientError;
 use muster_model::ErrorCode;
 
 /// The job failed.
-pub(crate) const JOB_FAILED: u8 = 1;
-const USAGE: u8 = 2;
+pub(crate) const EXIT_JOB_FAILED: u8 = 1;
+const EXIT_USAGE: u8 = 2;
 /// The request was refused: it is invalid, in conflict, or for something that does not exist.
-pub(crate) const REFUSED: u8 = 3;
-const UNREACHABLE: u8 = 4;
-/// A timeout.
-pub(crate) const TIMED_OUT: u8 = 5;
+pub(crate) const EXIT_REFUSED: u8 = 3;
+const EXIT_UNREACHABLE: u8 = 4;
+/// A wait timed out.
+pub(crate) const EXIT_TIMED_OUT: u8 = 5;
 /// Interrupted by Ctrl-C.
-pub(crate) const INTERRUPTED: u8 = 130;
+pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 
 /// Why a command did not succeed.
 #[derive(Debug)]
@@ -38,20 +38,20 @@ pub(crate) struct Failure {
 impl Failure {
     /// The command line is invalid.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self { exit: USAGE, code: None, message: message.into() }
+        Self { exit: EXIT_USAGE, code: None, message: message.into() }
     }
 
     /// The request was refused.
     pub(crate) fn refused(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { exit: REFUSED, code: Some(code), message: message.into() }
+        Self { exit: EXIT_REFUSED, code: Some(code), message: message.into() }
     }
 
     /// The coordinator cannot be reached or started.
     pub(crate) fn unreachable(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { exit: UNREACHABLE, code: Some(code), message: message.into() }
+        Self { exit: EXIT_UNREACHABLE, code: Some(code), message: message.into() }
     }
 
-    /// The same with another exit code.
+    /// Replaces the exit code.
     pub(crate) fn with_exit(mut self, exit: u8) -> Self {
         self.exit = exit;
         self
@@ -84,14 +84,14 @@ impl std::fmt::Display for Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let exit = match &error {
-            ClientError::Unreachable { .. } => UNREACHABLE,
+            ClientError::Unreachable { .. } => EXIT_UNREACHABLE,
             // There was no leader.
-            ClientError::Refused { .. } if error.is_elsewhere() => UNREACHABLE,
-            ClientError::Refused { .. } => REFUSED,
+            ClientError::Refused { .. } if error.is_elsewhere() => EXIT_UNREACHABLE,
+            ClientError::Refused { .. } => EXIT_REFUSED,
             ClientError::Address { .. }
             | ClientError::NoAuthority { .. }
             | ClientError::SpeaksTls { .. }
-            | ClientError::Tls { .. } => USAGE,
+            | ClientError::Tls { .. } => EXIT_USAGE,
         };
         Self { exit, code: error.code(), message: error.to_string() }
     }
@@ -99,6 +99,6 @@ impl From<ClientError> for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self { exit: REFUSED, code: None, message: error.to_string() }
+        Self { exit: EXIT_REFUSED, code: None, message: error.to_string() }
     }
 }

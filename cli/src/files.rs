@@ -8,7 +8,7 @@ use muster_model::ErrorCode;
 
 use crate::exit::Failure;
 
-/// No coordinator accepts more than 1.5 MiB.
+/// The most that is read of a manifest. No coordinator accepts more than 1.5 MiB anyway.
 const MAX_BYTES: u64 = 4 << 20;
 
 /// The extensions of manifests in a directory.
@@ -22,7 +22,7 @@ pub(crate) struct Manifest {
     pub(crate) bytes: Vec<u8>,
     /// The directory to which relative paths refer.
     pub(crate) directory: PathBuf,
-    /// What was sent of that directory, as `sha256:DIGEST`, where nodes do not see it.
+    /// The uploaded copy of that directory, as `sha256:DIGEST`, if the nodes do not share it.
     pub(crate) folder: Option<String>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
         found.sort();
         for file in found {
             let manifest = read(&file)?;
-            if !is_comment(&manifest.bytes) {
+            if !has_only_comments(&manifest.bytes) {
                 manifests.push(manifest);
             }
         }
@@ -64,21 +64,21 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
 }
 
 /// Whether a file has nothing but comments.
-fn is_comment(bytes: &[u8]) -> bool {
+fn has_only_comments(bytes: &[u8]) -> bool {
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     lines.all(|line| line.is_empty() || line.starts_with(b"#") || line == b"---")
 }
 
 /// Reads a manifest; `-` is standard input.
 fn read(path: &Path) -> Result<Manifest, Failure> {
-    let here = std::env::current_dir()?;
+    let current_dir = std::env::current_dir()?;
     if path == Path::new("-") {
         let mut bytes = Vec::new();
         std::io::stdin().take(MAX_BYTES).read_to_end(&mut bytes)?;
         return Ok(Manifest {
             name: "standard input".into(),
             bytes,
-            directory: here,
+            directory: current_dir,
             folder: None,
         });
     }
@@ -97,6 +97,6 @@ fn read(path: &Path) -> Result<Manifest, Failure> {
     let mut bytes = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut bytes).map_err(fail)?;
     let absolute = fs::canonicalize(path).map_err(fail)?;
-    let directory = absolute.parent().map_or(here, Path::to_path_buf);
+    let directory = absolute.parent().map_or(current_dir, Path::to_path_buf);
     Ok(Manifest { name, bytes, directory, folder: None })
 }

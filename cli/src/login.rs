@@ -12,7 +12,7 @@ use crate::connect::user;
 use crate::exit::Failure;
 
 /// The extension of the certificate's file.
-const CERTIFICATE: &str = "pem";
+const CERTIFICATE_EXTENSION: &str = "pem";
 
 /// A coordinator and the user's credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ impl Login {
         config_folder().map(|folder| folder.join("login.json"))
     }
 
-    fn named_path() -> Result<PathBuf, Failure> {
+    fn required_path() -> Result<PathBuf, Failure> {
         Self::path().ok_or_else(|| {
             Failure::usage("there is no home directory to save the login in; set XDG_CONFIG_HOME")
         })
@@ -58,8 +58,8 @@ impl Login {
         if !self.token.is_empty() {
             return user(&self.token);
         }
-        let refused = |why: String| Failure::unreachable(ErrorCode::UNAUTHENTICATED, why);
-        let path = Self::named_path()?.with_extension(CERTIFICATE);
+        let refused = |reason: String| Failure::unreachable(ErrorCode::UNAUTHENTICATED, reason);
+        let path = Self::required_path()?.with_extension(CERTIFICATE_EXTENSION);
         let identity = Identity::load(&path).map_err(|error| refused(error.to_string()))?;
         match identity.filter(|identity| identity.expires() > SystemTime::now()) {
             Some(identity) => Ok(Credentials::identity(&identity)),
@@ -71,8 +71,8 @@ impl Login {
 
     /// Saves the login, with a certificate if there is one.
     pub(crate) fn store(&self, certificate: Option<&Identity>) -> Result<PathBuf, Failure> {
-        let path = Self::named_path()?;
-        let certificate_path = path.with_extension(CERTIFICATE);
+        let path = Self::required_path()?;
+        let certificate_path = path.with_extension(CERTIFICATE_EXTENSION);
         match certificate {
             Some(certificate) => {
                 certificate
@@ -90,8 +90,8 @@ impl Login {
 
     /// Deletes the login. Returns whether there was one.
     pub(crate) fn forget() -> Result<bool, Failure> {
-        let path = Self::named_path()?;
-        let certificate = path.with_extension(CERTIFICATE);
+        let path = Self::required_path()?;
+        let certificate = path.with_extension(CERTIFICATE_EXTENSION);
         if exists(&certificate) {
             std::fs::remove_file(certificate)?;
         }

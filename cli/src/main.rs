@@ -1,7 +1,8 @@
 //! L3: the binary.
 //!
-//! `muster shim DIR` is handled first: a shim starts for every replica, and does not need what other commands set up.
-//! So are the others that only Muster itself calls. `muster rsh` has the command line of ssh.
+//! Internal subcommands such as `muster shim DIR` are dispatched first: a shim starts for every
+//! replica, and does not need the setup of other commands. `muster rsh` also bypasses clap, because
+//! it takes the command line of ssh.
 
 mod args;
 mod commands;
@@ -20,14 +21,15 @@ use std::process::ExitCode;
 use crate::args::Cli;
 use crate::exit::Failure;
 
-/// The coordinator's threads free what other threads have allocated, many thousand times a second.
+/// The coordinator's threads free memory that other threads allocated, thousands of times per
+/// second, which mimalloc handles well.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     let words = || std::env::args().skip(2).collect::<Vec<_>>();
-    let done = match arguments.next().as_ref().and_then(|first| first.to_str()) {
+    let result = match arguments.next().as_ref().and_then(|first| first.to_str()) {
         Some("shim") => match (arguments.next(), arguments.next()) {
             (Some(directory), None) => Ok(muster_shim_services::run(directory.as_ref())),
             _ => Err(Failure::usage("usage: muster shim DIRECTORY")),
@@ -39,5 +41,5 @@ fn main() -> ExitCode {
         Some("rsh") => commands::rsh(words()),
         _ => commands::run(Cli::read()),
     };
-    done.unwrap_or_else(|failure| failure.report())
+    result.unwrap_or_else(|failure| failure.report())
 }

@@ -27,7 +27,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait at the end for the other side to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What the program gets from this process.
+/// The input and signals that this process forwards to the program.
 pub(crate) struct Input {
     /// Standard input, with an empty piece at its end.
     pub(crate) stdin: mpsc::Receiver<Vec<u8>>,
@@ -47,10 +47,10 @@ pub(crate) async fn run(
         let error = match transport.connect(session.open(open)).await {
             Ok(mut connection) => {
                 let ended = relay(&mut session, &mut connection, &mut input).await?;
-                if let Some(how) = ended {
+                if let Some(end_state) = ended {
                     connection.send(session.acknowledge_end()).await;
                     connection.close(CLOSE_TIMEOUT).await;
-                    return Ok(how);
+                    return Ok(end_state);
                 }
                 if connection.has_received {
                     last_contact = Instant::now();
@@ -82,7 +82,7 @@ async fn relay(
         while let Some(message) = session.next_input() {
             connection.send(message).await;
         }
-        let answer = tokio::select! {
+        let reply = tokio::select! {
             output = connection.receive() => match output {
                 Some(Output::Stdout(bytes)) => {
                     write(&mut io::stdout().lock(), &bytes)?;
@@ -114,8 +114,8 @@ async fn relay(
             }
             signal = input.signals.next() => Some(message(signal)),
         };
-        if let Some(answer) = answer {
-            connection.send(answer).await;
+        if let Some(reply) = reply {
+            connection.send(reply).await;
         }
     }
 }

@@ -18,7 +18,7 @@ fn means_any_job(word: &str) -> bool {
 
 /// Whether objects of a type are jobs. Unknown types are not.
 pub(crate) fn is_job(kind: &str) -> bool {
-    means_any_job(kind) || Resource::named(kind).first().is_some_and(|one| one.is_job())
+    means_any_job(kind) || Resource::named(kind).first().is_some_and(|resource| resource.is_job())
 }
 
 impl Target {
@@ -46,17 +46,17 @@ impl Target {
     }
 }
 
-/// The arguments of `muster get`: all objects of a type, or some.
+/// A selection of `muster get`: all objects of a type, or the named ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Selection {
     /// The type as on the command line.
     pub(crate) kind: String,
-    /// Empty: all.
+    /// The names of the objects; empty means all.
     pub(crate) names: Vec<String>,
 }
 
 impl Selection {
-    /// Reads TYPE[,TYPE...] [NAME...] or TYPE/NAME... A category such as `all` is replaced by its types.
+    /// Reads TYPE[,TYPE...] [NAME...] or TYPE/NAME... A category such as `arguments` is replaced by its types.
     ///
     /// # Errors
     /// If both forms are mixed.
@@ -66,7 +66,7 @@ impl Selection {
         };
         let with_name = words.iter().filter(|word| word.contains('/')).count();
         if with_name == 0 {
-            let kinds = first.split(',').filter(|kind| !kind.is_empty()).flat_map(expanded);
+            let kinds = first.split(',').filter(|kind| !kind.is_empty()).flat_map(expand_category);
             return Ok(kinds.map(|kind| Self { kind, names: names.to_vec() }).collect());
         }
         if with_name < words.len() {
@@ -74,28 +74,31 @@ impl Selection {
             return Err(Failure::usage(message));
         }
         let targets = words.iter().map(|word| Target::parse(word));
-        Ok(targets.map(|one| Self { kind: one.kind, names: vec![one.name] }).collect())
+        Ok(targets.map(|target| Self { kind: target.kind, names: vec![target.name] }).collect())
     }
 }
 
-/// The types in a category, or the type itself.
-fn expanded(word: &str) -> Vec<String> {
+/// Returns the types in a category, or else the type itself.
+fn expand_category(word: &str) -> Vec<String> {
     let types = Resource::named(word);
-    let is_category =
-        types.iter().any(|one| !one.info().is_version_of(types[0].info())) && !means_any_job(word);
+    let is_category = types.iter().any(|resource| !resource.info().is_version_of(types[0].info()))
+        && !means_any_job(word);
     if !is_category {
         return vec![word.to_owned()];
     }
-    // Jobs of all kinds are one table.
-    let mut all: Vec<String> = Vec::new();
-    for one in types {
-        let kind =
-            if one.source() == Source::Jobs { "jobs".into() } else { one.info().qualified() };
-        if !all.contains(&kind) {
-            all.push(kind);
+    // Jobs of all kinds share one table.
+    let mut kinds: Vec<String> = Vec::new();
+    for resource in types {
+        let kind = if resource.source() == Source::Jobs {
+            "jobs".into()
+        } else {
+            resource.info().qualified()
+        };
+        if !kinds.contains(&kind) {
+            kinds.push(kind);
         }
     }
-    all
+    kinds
 }
 
 #[cfg(test)]
@@ -115,8 +118,8 @@ mod tests {
 
     #[test]
     fn the_kind_can_precede_the_names() {
-        let parse = |all: &[&str]| {
-            let targets = Target::parse_all(&words(all));
+        let parse = |arguments: &[&str]| {
+            let targets = Target::parse_all(&words(arguments));
             targets.iter().map(|t| format!("{}/{}", t.kind, t.name)).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(parse(&["a", "b"]), "/a /b");
@@ -135,10 +138,12 @@ mod tests {
 
     #[test]
     fn several_types_or_objects_can_be_asked_for() {
-        let parse = |all: &[&str]| {
-            let found = Selection::parse_all(&words(all)).unwrap();
-            let shown = found.iter().map(|one| format!("{} {}", one.kind, one.names.join("+")));
-            shown.map(|one| one.trim_end().to_owned()).collect::<Vec<_>>().join("; ")
+        let parse = |arguments: &[&str]| {
+            let found = Selection::parse_all(&words(arguments)).unwrap();
+            let shown = found
+                .iter()
+                .map(|selection| format!("{} {}", selection.kind, selection.names.join("+")));
+            shown.map(|selection| selection.trim_end().to_owned()).collect::<Vec<_>>().join("; ")
         };
         assert_eq!(parse(&[]), "jobs");
         assert_eq!(parse(&["pods,cm"]), "pods; cm");

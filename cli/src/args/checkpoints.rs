@@ -4,22 +4,23 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{Named, Output};
+use super::{NamedObject, Output};
 
-/// What to do with a job's checkpoints.
+/// The subcommands of `muster checkpoints`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckpointsCommand {
-    /// List those that are committed.
+    /// List the committed checkpoints.
     #[command(alias = "list")]
-    Ls(Named),
-    /// Read their files on this machine, and compare them with what the ranks acknowledged.
-    Verify(SomeCheckpoints),
-    /// Remove some, so that the job does not resume from them.
+    Ls(NamedObject),
+    /// Read the files of checkpoints on this machine, and compare them with what the ranks
+    /// acknowledged.
+    Verify(CheckpointSelection),
+    /// Remove checkpoints, so that the job does not resume from them.
     #[command(alias = "remove")]
     Rm {
         #[command(flatten)]
-        which: SomeCheckpoints,
-        /// All of them: the job starts from the beginning.
+        selection: CheckpointSelection,
+        /// Remove all checkpoints, so that the job starts from the beginning.
         #[arg(long, conflicts_with = "names", required_unless_present = "names")]
         all: bool,
     },
@@ -27,13 +28,13 @@ pub(crate) enum CheckpointsCommand {
 
 /// Checkpoints of a job.
 #[derive(Debug, Args)]
-pub(crate) struct SomeCheckpoints {
+pub(crate) struct CheckpointSelection {
     /// NAME or KIND/NAME.
     pub(crate) job: String,
-    /// Their names or steps.
+    /// The names or steps of the checkpoints.
     #[arg(value_name = "CHECKPOINT")]
     pub(crate) names: Vec<String>,
-    /// Where this machine sees the job's folder of checkpoints. [default: where the job does]
+    /// The path of the job's checkpoint folder on this machine. [default: where the job does]
     #[arg(long, value_name = "DIR")]
     pub(crate) folder: Option<PathBuf>,
     #[command(flatten)]

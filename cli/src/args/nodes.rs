@@ -16,46 +16,47 @@ pub(crate) struct Nodes {
     pub(crate) output: Output,
 }
 
-/// What to do with nodes.
+/// The subcommands of `muster nodes`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodesCommand {
     /// Mark nodes as unschedulable. Running gangs are not affected.
-    Cordon(SomeNodes),
+    Cordon(NodeNames),
     /// Mark nodes as schedulable.
-    Uncordon(SomeNodes),
+    Uncordon(NodeNames),
     /// Cordon nodes and evict all gangs that have ranks there. A gang stops as a whole and is scheduled again, which does not
     /// count as a failure. Returns when nothing runs on the nodes any more.
     Drain(Drain),
-    /// Run an all-reduce over nodes, with NCCL on their free GPUs or else over TCP, and find the node or link that makes it fail.
+    /// Run an all-reduce across nodes, with NCCL on their free GPUs or otherwise over TCP, and find
+    /// the node or link that makes it fail.
     Check(CheckNodes),
     /// Set (key=value) or remove (key-) labels of a node. They survive restarts of the agent.
-    Label(Changes),
+    Label(NodeChanges),
     /// Set (key=value:EFFECT, key:EFFECT) or remove (key:EFFECT-, key-) taints of a node. Effects are NoSchedule,
     /// PreferNoSchedule and NoExecute.
-    Taint(Changes),
-    /// Remove an unreachable node for good. Make sure that nothing runs on it any more.
+    Taint(NodeChanges),
+    /// Permanently remove an unreachable node. Make sure that nothing runs on it any more.
     Remove {
-        /// Its name.
+        /// The name of the node.
         name: String,
     },
 }
 
-/// Nodes by their names.
+/// The arguments of `muster nodes cordon` and `uncordon`.
 #[derive(Debug, Args)]
-pub(crate) struct SomeNodes {
-    /// Their names.
+pub(crate) struct NodeNames {
+    /// The names of the nodes.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) output: Output,
 }
 
-/// Changes of one node.
+/// The arguments of `muster nodes label` and `taint`.
 #[derive(Debug, Args)]
-pub(crate) struct Changes {
-    /// Its name.
+pub(crate) struct NodeChanges {
+    /// The name of the node.
     pub(crate) name: String,
-    /// The changes.
+    /// The labels or taints to set or remove.
     #[arg(value_name = "CHANGE", required = true)]
     pub(crate) changes: Vec<String>,
     /// Replace existing values.
@@ -68,7 +69,7 @@ pub(crate) struct Changes {
 /// `muster nodes drain`
 #[derive(Debug, Args)]
 pub(crate) struct Drain {
-    /// Their names.
+    /// The names of the nodes.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
     /// The time between SIGTERM and SIGKILL. [default: that of each pod template]
@@ -90,16 +91,17 @@ pub(crate) struct Drain {
 /// `muster nodes check`
 #[derive(Debug, Args)]
 pub(crate) struct CheckNodes {
-    /// Their names. [default: all that are connected]
+    /// The names of the nodes. [default: all that are connected]
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// Fail below this bus bandwidth, in bytes a second, such as 10G. Default: half of what is usual for the nodes.
+    /// Fail below this bus bandwidth, in bytes per second, such as 10G. Default: half of what is
+    /// usual for the nodes.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(crate) min_bandwidth: Option<u64>,
-    /// How long a node may be silent. [default: 10]
+    /// How long to wait for a node to respond. [default: 10]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub(crate) timeout: Option<Duration>,
-    /// Cordon the nodes that make it fail.
+    /// Cordon the nodes that make the check fail.
     #[arg(long)]
     pub(crate) cordon: bool,
     #[command(flatten)]

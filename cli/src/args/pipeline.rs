@@ -1,4 +1,4 @@
-//! `muster pipeline`
+//! The flags of `muster pipeline`.
 
 use std::path::PathBuf;
 
@@ -9,23 +9,23 @@ use super::{Get, Output};
 /// `muster pipeline`
 #[derive(Debug, Subcommand)]
 pub(crate) enum PipelineCommand {
-    /// Run a pipeline that the KFP SDK has compiled, and follow it to its end.
+    /// Run a pipeline that was compiled with the KFP SDK, and follow it until it ends.
     Run(RunPipeline),
-    /// List the runs of pipelines.
+    /// List pipeline runs.
     Runs(Get),
-    /// Follow a run to its end.
+    /// Follow a run until it ends.
     Follow(PipelineRun),
     /// Print the logs of a run's steps.
-    Logs(LogsOfPipeline),
-    /// Run again what has failed. Steps that have succeeded keep their results.
+    Logs(PipelineLogs),
+    /// Retry the failed steps of a run. Steps that have succeeded keep their results.
     Retry(PipelineRun),
     /// Stop a run and its steps.
     Stop(PipelineRun),
     /// List the artifacts of a run.
-    Artifacts(ArtifactsOfPipeline),
-    /// Show what each artifact was made from, and what uses it.
-    Lineage(ArtifactsOfPipeline),
-    /// Start an MLflow server on this machine, to which all steps log.
+    Artifacts(PipelineArtifacts),
+    /// Show which artifacts each artifact was made from, and which steps use it.
+    Lineage(PipelineArtifacts),
+    /// Start an MLflow server on this machine, and configure all steps to log to it.
     Mlflow(Mlflow),
 }
 
@@ -41,13 +41,14 @@ pub(crate) struct RunPipeline {
     /// The name of the run. [default: that of the pipeline, with a suffix]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Where artifacts go: s3://BUCKET/PREFIX, or a directory that all nodes see. [default: that of the pipeline or the coordinator]
+    /// Where to store artifacts: s3://BUCKET/PREFIX, or a directory that all nodes share. [default:
+    /// that of the pipeline or the coordinator]
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<String>,
-    /// Run all steps, whatever earlier runs have given.
+    /// Run all steps, instead of reusing the results of earlier runs.
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Do not wait for its end.
+    /// Do not wait for the run to end.
     #[arg(long, short)]
     pub(crate) detach: bool,
     #[command(flatten)]
@@ -57,15 +58,15 @@ pub(crate) struct RunPipeline {
 /// `muster pipeline mlflow`
 #[derive(Debug, Args)]
 pub(crate) struct Mlflow {
-    /// The port. It listens on loopback only.
+    /// The port of the server, which listens on loopback only.
     #[arg(long, default_value_t = 5000)]
     pub(crate) port: u16,
 }
 
-/// A run.
+/// The arguments of a command that acts on one pipeline run.
 #[derive(Debug, Args)]
 pub(crate) struct PipelineRun {
-    /// The run.
+    /// The name of the run.
     #[arg(value_name = "RUN")]
     pub(crate) run: String,
     #[command(flatten)]
@@ -74,19 +75,19 @@ pub(crate) struct PipelineRun {
 
 /// `muster pipeline logs`
 #[derive(Debug, Args)]
-pub(crate) struct LogsOfPipeline {
-    /// The run.
+pub(crate) struct PipelineLogs {
+    /// The name of the run.
     #[arg(value_name = "RUN")]
     pub(crate) run: String,
-    /// Tasks, as the run names them. [default: all]
+    /// The tasks, by their names in the run. [default: all]
     #[arg(value_name = "TASK")]
     pub(crate) tasks: Vec<String>,
 }
 
 /// `muster pipeline artifacts` and `muster pipeline lineage`
 #[derive(Debug, Args)]
-pub(crate) struct ArtifactsOfPipeline {
-    /// The run.
+pub(crate) struct PipelineArtifacts {
+    /// The name of the run.
     #[arg(value_name = "RUN")]
     pub(crate) run: String,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The flags of `muster run`. Those that torchrun, Slurm or Docker have, too, are named as there.
+//! The flags of `muster run`. Flags that torchrun, Slurm or Docker also have use the same names.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use super::Output;
                       muster run [OPTIONS] FILE..."
 )]
 pub(crate) struct Run {
-    /// Manifests; - is standard input.
+    /// Manifest files or directories; - is standard input.
     #[arg(value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
     /// Submit the jobs and exit.
@@ -25,7 +25,8 @@ pub(crate) struct Run {
     /// Delete the jobs when they have ended.
     #[arg(long)]
     pub(crate) rm: bool,
-    /// Copy what the ranks wrote to this directory when the jobs have ended, if their folder was sent to the nodes.
+    /// When the jobs have ended, copy the files that the ranks wrote into this directory. Applies
+    /// if the jobs' folder was sent to the nodes.
     #[arg(long, value_name = "DIR", conflicts_with = "detach")]
     pub(crate) fetch: Option<PathBuf>,
     /// The working directory of ranks. [default: the current one; that of the manifest]
@@ -37,12 +38,13 @@ pub(crate) struct Run {
     pub(crate) program: Program,
 }
 
-/// What stands above the options that manifests have no use for.
-pub(super) const FOR_PROGRAMS: &str = "Options for a program";
+/// The help heading of the options that do not apply to manifests.
+pub(super) const PROGRAM_OPTIONS_HEADING: &str = "Options for a program";
 
-/// A program to train with, and how. What has a form of its own is read later, so that all mistakes are told at once.
+/// A training program and its options. Values with their own syntax are parsed later, so that all
+/// mistakes are reported at once.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = FOR_PROGRAMS)]
+#[command(next_help_heading = PROGRAM_OPTIONS_HEADING)]
 pub(crate) struct Program {
     /// The program and its arguments, after --, as with torchrun or srun.
     #[arg(last = true, value_name = "PROGRAM")]
@@ -50,7 +52,8 @@ pub(crate) struct Program {
     /// Run a Python module; its arguments come after --.
     #[arg(long, short)]
     pub(crate) module: Option<String>,
-    /// How many nodes to train on. With MIN:MAX, the training shrinks and grows with the nodes that have room.
+    /// How many nodes to train on. With MIN:MAX, the training shrinks and grows with the available
+    /// nodes.
     #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
     pub(crate) nodes: Option<String>,
     /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto (gpu if there are any,
@@ -69,10 +72,10 @@ pub(crate) struct Program {
     /// The job's name. [default: that of the script]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// A variable for the program; NAME alone passes on the one of this shell.
+    /// An environment variable for the program; NAME alone passes on its value from this shell.
     #[arg(long, short, value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<String>,
-    /// A file with a variable on each line.
+    /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
     /// The image to run in. [default: your virtual environment or uv project, or else one with PyTorch and your
@@ -82,7 +85,8 @@ pub(crate) struct Program {
     /// A Python version, such as 3.12, or the path of an interpreter or a virtual environment.
     #[arg(long, value_name = "VERSION|PATH")]
     pub(crate) python: Option<String>,
-    /// Packages to install beside PyTorch or what the image has: "transformers, datasets<4".
+    /// Packages to install in addition to PyTorch or those of the image: "transformers,
+    /// datasets<4".
     #[arg(long, value_name = "PACKAGES")]
     pub(crate) packages: Vec<String>,
     /// A file with packages to install, as for pip.
@@ -91,17 +95,18 @@ pub(crate) struct Program {
     /// End the training after this time: minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
     #[arg(long, short, value_name = "TIME")]
     pub(crate) time: Option<String>,
-    /// Send the program a signal so many seconds before --time is up, 60 if not said, so that it saves its state: USR1@120.
+    /// Send the program a signal this many seconds (60 by default) before --time is up, so that it
+    /// can save its state: USR1@120.
     #[arg(long, value_name = "SIGNAL[@SECONDS]")]
     pub(crate) signal: Option<String>,
-    /// Start the program again so many times, whatever has failed. [default: never after an error of its own; without a limit
-    /// for ranks that were killed or lost with their node]
+    /// Restart the program up to this many times, after any failure. [default: never after an error
+    /// of its own; without a limit for ranks that were killed or lost with their node]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub(crate) max_restarts: Option<u32>,
     /// Run the program in a terminal, such as a shell on a GPU, and delete the job when it ends.
     #[arg(long, conflicts_with_all = ["detach", "quiet", "output", "dry_run"])]
     pub(crate) pty: bool,
-    /// Print the manifest that this stands for, and run nothing. `muster run` and kubectl take it.
+    /// Print the equivalent manifest, and run nothing. Both `muster run` and kubectl accept it.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

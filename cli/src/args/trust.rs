@@ -13,7 +13,7 @@ pub(crate) struct Token {
     pub(crate) command: TokenCommand,
 }
 
-/// What to do with tokens.
+/// The subcommands of `muster token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token and print it. It cannot be shown again.
@@ -22,13 +22,14 @@ pub(crate) enum TokenCommand {
     List(Output),
     /// Remove tokens. Machines that have joined with them stay in the cluster; use `token revoke` for those.
     Remove {
-        /// Their ids in `muster token list`.
+        /// The ids of the tokens, as shown by `muster token list`.
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
     /// Revoke the certificates of an agent, a member or a user. They can get new ones with a token.
     Revoke {
-        /// agent/NODE, member/ID or user/NAME; agent/NODE/AGENT (see its log) for an agent that its node no longer has.
+        /// agent/NODE, member/ID or user/NAME; or agent/NODE/AGENT (see the agent's log) for a
+        /// former agent of a node.
         #[arg(value_name = "SUBJECT")]
         subject: String,
     },
@@ -40,7 +41,7 @@ pub(crate) struct TokenCreate {
     /// Create a join token for agents or members.
     #[arg(long, value_parser = ["agent", "member"], required_unless_present = "user")]
     pub(crate) role: Option<String>,
-    /// How many machines can join with it.
+    /// How many machines can join with the token.
     #[arg(long, default_value_t = 1, conflicts_with = "user", value_name = "COUNT")]
     pub(crate) uses: u32,
     /// Create a token for this user.
@@ -49,7 +50,7 @@ pub(crate) struct TokenCreate {
     /// The user's role: viewer, editor or admin, in all namespaces or in one. Can be repeated.
     #[arg(long, value_name = "ROLE[:NAMESPACE]", requires = "user", conflicts_with = "role")]
     pub(crate) grant: Vec<String>,
-    /// How long it is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever for users]
+    /// How long the token is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever for users]
     #[arg(long, value_parser = seconds, value_name = "TIME")]
     pub(crate) ttl: Option<Duration>,
     #[command(flatten)]

@@ -17,11 +17,11 @@ use crate::connect::{data_dir, read_token};
 use crate::exit::Failure;
 
 /// The agent's main loop. Its ranks keep running without it, so it can stop at any time.
-pub(super) const AGENT: TaskKind =
+pub(super) const AGENT_TASK: TaskKind =
     TaskKind { name: "agent", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 
-/// The failure of a start.
-pub(super) fn failed(error: &Error) -> Failure {
+/// Converts an error from starting the agent.
+pub(super) fn start_failure(error: &Error) -> Failure {
     let message = format!("the agent cannot start: {error}");
     match error {
         Error::Enrol(EnrolError::Refused { answered: true, .. }) => {
@@ -32,8 +32,8 @@ pub(super) fn failed(error: &Error) -> Failure {
     }
 }
 
-/// As [`failed`], but explains a missing token file.
-fn without_token(error: &Error, file: Option<&Path>) -> Failure {
+/// Like [`start_failure`], but explains a missing token file.
+fn start_failure_with_hint(error: &Error, file: Option<&Path>) -> Failure {
     match (error, file.filter(|file| !muster_trust::exists(file))) {
         (Error::Enrol(EnrolError::NoToken(MissingCertificate::NeverJoined)), Some(file)) => {
             Failure::usage(format!(
@@ -42,11 +42,11 @@ fn without_token(error: &Error, file: Option<&Path>) -> Failure {
                 file.display()
             ))
         }
-        _ => failed(error),
+        _ => start_failure(error),
     }
 }
 
-/// The agent's credentials.
+/// Returns the agent's credentials.
 fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> {
     let is_tls = global.server.as_ref().is_some_and(|server| server.starts_with("https://"));
     if !is_tls {
@@ -78,11 +78,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
     let Some(coordinator) = global.server.clone() else {
         return Err(Failure::usage("set the coordinator with --server https://HOST:PORT"));
     };
-    let target =
+    let membership =
         Membership { access: access(global, &args, &data)?, coordinator, address: args.address };
-    let is_shared = target.coordinator.starts_with("https://");
-    let user = run_as::wanted(args.run_as.as_deref(), is_shared)?;
-    let mut config = agent_config(&data, &args.node, target)?;
+    let is_shared = membership.coordinator.starts_with("https://");
+    let user = run_as::target_user(args.run_as.as_deref(), is_shared)?;
+    let mut config = agent_config(&data, &args.node, membership)?;
     if let Some(user) = &user {
         config.variables = run_as::variables_of(user, config.variables);
         if std::env::var_os("MUSTER_ENVIRONMENTS").is_none_or(|root| root.is_empty()) {
@@ -95,10 +95,10 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
         let supervisor = Supervisor::new();
         let agent = Agent::open(config, supervisor.tasks().clone())
             .await
-            .map_err(|error| without_token(&error, args.join_token_file.as_deref()))?;
+            .map_err(|error| start_failure_with_hint(&error, args.join_token_file.as_deref()))?;
         supervisor
             .tasks()
-            .spawn(AGENT, async move { agent.run().await.map(|never| match never {}) });
+            .spawn(AGENT_TASK, async move { agent.run().await.map(|never| match never {}) });
         supervise(supervisor, signals, std::future::pending()).await
     })
 }

@@ -6,7 +6,7 @@ use muster_client::api::applied::Outcome;
 use serde_json::{Value, json};
 
 use super::folder;
-use super::submit::{How, check_all, refused, show_warnings, submit};
+use super::submit::{ApplyOptions, check_all, refused, show_warnings, submit};
 use crate::args::{Apply, Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -22,8 +22,8 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
         folder::attach(&client, global, &mut manifests, false).await?;
     }
     for manifest in manifests {
-        let how = How { dry_run: args.dry_run, ..How::default() };
-        let reply = submit(&client, &manifest, &global.namespace, how).await?;
+        let options = ApplyOptions { dry_run: args.dry_run, ..ApplyOptions::default() };
+        let reply = submit(&client, &manifest, &global.namespace, options).await?;
         if !reply.refused.is_empty() {
             return Err(refused(&manifest, &reply.refused));
         }

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::args::{Backup, Format, Global, Restore};
 use crate::connect::{connect, data_dir};
 use crate::exit::Failure;
-use crate::output::{Spinner, line, print_value, say};
+use crate::output::{Spinner, line, print_message, print_value};
 
 /// Writes the coordinator's state to a file, atomically.
 pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, Failure> {
@@ -23,7 +23,7 @@ pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, F
     let client = connect(global)?;
     let temporary = args.file.with_extension("new");
     let spinner = Spinner::start("taking a backup");
-    let written = write(&client, &temporary).await;
+    let written = download(&client, &temporary).await;
     let total = match written {
         Ok(total) => total,
         Err(failure) => {
@@ -31,17 +31,17 @@ pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, F
             return Err(failure);
         }
     };
-    std::fs::rename(&temporary, &args.file).map_err(|error| unwritten(&args.file, &error))?;
+    std::fs::rename(&temporary, &args.file).map_err(|error| write_failure(&args.file, &error))?;
     spinner.finish(&format!("wrote the state to {} ({total} bytes)", args.file.display()));
     Ok(ExitCode::SUCCESS)
 }
 
-fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::refused(ErrorCode::BACKUP_FAILED, format!("{}: {error}", path.display()))
 }
 
-async fn write(client: &muster_client::Client, path: &Path) -> Result<u64, Failure> {
-    let named = |error: std::io::Error| unwritten(path, &error);
+async fn download(client: &muster_client::Client, path: &Path) -> Result<u64, Failure> {
+    let to_failure = |error: std::io::Error| write_failure(path, &error);
     let mut stream = client.backup().await?;
     let mut file = std::fs::OpenOptions::new()
         .write(true)
@@ -49,13 +49,13 @@ async fn write(client: &muster_client::Client, path: &Path) -> Result<u64, Failu
         .truncate(true)
         .mode(0o600)
         .open(path)
-        .map_err(named)?;
+        .map_err(to_failure)?;
     let mut total = 0;
     while let Some(piece) = stream.next().await? {
-        file.write_all(&piece.data).map_err(named)?;
+        file.write_all(&piece.data).map_err(to_failure)?;
         total += piece.data.len() as u64;
         if piece.total == Some(total) {
-            file.sync_all().map_err(named)?;
+            file.sync_all().map_err(to_failure)?;
             return Ok(total);
         }
     }
@@ -65,8 +65,8 @@ async fn write(client: &muster_client::Client, path: &Path) -> Result<u64, Failu
     ))
 }
 
-/// How many jobs are named.
-const NAMED: usize = 10;
+/// How many unfinished jobs are listed by name.
+const MAX_JOBS_SHOWN: usize = 10;
 
 /// Creates a data directory from a backup.
 pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failure> {
@@ -84,19 +84,21 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
     }
     line(format!("restored {jobs} jobs and {nodes} nodes into {}", data.display()));
     if !unfinished.is_empty() {
-        let (some, more) = unfinished.split_at(unfinished.len().min(NAMED));
+        let (shown, more) = unfinished.split_at(unfinished.len().min(MAX_JOBS_SHOWN));
         let more = match more.len() {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        say(format!(
+        print_message(format!(
             "{} jobs had not ended when the backup was taken: {}{more}; those that have ended since then run again",
             unfinished.len(),
-            some.join(", ")
+            shown.join(", ")
         ));
     }
-    say("start it with `muster coordinator` or `muster up`; other members join it as new members");
-    say(
+    print_message(
+        "start it with `muster coordinator` or `muster up`; other members join it as new members",
+    );
+    print_message(
         "make sure that no member of the old cluster is running: agents cannot tell the clusters apart",
     );
     Ok(ExitCode::SUCCESS)

@@ -12,9 +12,9 @@ use super::up::{run_daemon, supervise_until};
 use crate::args::{Coordinator as Args, Global, Listeners};
 use crate::connect::{data_dir, read_token};
 use crate::daemon::{self, Endpoint, Locked};
-use crate::exit::{Failure, REFUSED};
+use crate::exit::{EXIT_REFUSED, Failure};
 
-/// A coordinator's configuration.
+/// Builds a coordinator's configuration from the flags.
 pub(super) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config {
     Config {
         grpc: listeners.listen,
@@ -28,11 +28,11 @@ pub(super) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config 
     }
 }
 
-/// The failure of a start.
-pub(super) fn failed(error: &muster_coordinator::Error) -> Failure {
+/// Converts an error from starting the coordinator.
+pub(super) fn start_failure(error: &muster_coordinator::Error) -> Failure {
     let failure = Failure::unreachable(code_of(error), error.to_string());
     match error {
-        muster_coordinator::Error::Join { answered: true, .. } => failure.with_exit(REFUSED),
+        muster_coordinator::Error::Join { answered: true, .. } => failure.with_exit(EXIT_REFUSED),
         _ => failure,
     }
 }
@@ -49,7 +49,7 @@ fn code_of(error: &muster_coordinator::Error) -> ErrorCode {
     }
 }
 
-/// The addresses of a daemon on this machine.
+/// Returns the endpoint that clients on this machine use to reach the daemon.
 pub(super) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpoint {
     let scheme = if addresses.tls { "https" } else { "http" };
     let grpc = match advertised {
@@ -65,13 +65,13 @@ pub(super) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpo
     }
 }
 
-/// Starts logging, as long as the result is not dropped.
+/// Starts logging. Logging stops when the result is dropped.
 pub(super) fn start_logging(global: &Global) -> Telemetry {
     let format = if global.log_json { LogFormat::Json } else { LogFormat::Text };
     init_telemetry(global.log.as_deref(), format)
 }
 
-/// The cluster that this member joins, if there is one in the flags.
+/// Returns the cluster that this member joins, if the flags name one.
 fn join(args: &Args) -> Result<Option<Join>, Failure> {
     let Some(through) = &args.join else {
         return match &args.join_token_file {
@@ -124,11 +124,14 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
         let signals = Signals::listen()?;
         let supervisor = Supervisor::new();
         let readiness = Readiness::default();
-        let coordinator = Coordinator::bind(config).await.map_err(|error| failed(&error))?;
+        let coordinator = Coordinator::bind(config).await.map_err(|error| start_failure(&error))?;
         let addresses = coordinator.addresses()?;
         info!(grpc = %addresses.grpc, http = %addresses.http, "listening");
         let endpoint = endpoint(&addresses, args.listeners.advertise.as_deref());
-        coordinator.start(supervisor.tasks(), &readiness).await.map_err(|error| failed(&error))?;
+        coordinator
+            .start(supervisor.tasks(), &readiness)
+            .await
+            .map_err(|error| start_failure(&error))?;
         endpoint.publish(&data)?;
         let withdraw = || Endpoint::withdraw(&data);
         supervise_until(supervisor, signals, std::future::pending(), withdraw).await

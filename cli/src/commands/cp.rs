@@ -1,4 +1,4 @@
-//! `muster cp`, and `--fetch` of `muster run`: files that ranks wrote.
+//! `muster cp` and `muster run --fetch`: copy the files that ranks wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -16,10 +16,10 @@ use tokio::sync::mpsc;
 use crate::args::{Copy, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Spinner, say};
+use crate::output::{Spinner, print_message};
 
-/// Pieces that wait to be written.
-const WAITING: usize = 16;
+/// How many received pieces may wait to be written.
+const CHANNEL_CAPACITY: usize = 16;
 /// Nodes send names only together with contents, so a listing stops after this much of an archive.
 const MAX_LISTING_BYTES: u64 = 16 << 20;
 
@@ -39,7 +39,7 @@ impl Source {
             [kind, rest @ ..] if !rest.is_empty() && !Resource::named(kind).is_empty() => {
                 (*kind, rest)
             }
-            all => ("", all),
+            unqualified => ("", unqualified),
         };
         let (job, replica) = match words {
             [job] => (*job, ""),
@@ -57,7 +57,8 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
         Failure::usage(format!("{:?}: write JOB:PATH, or JOB/RANK:PATH", args.from))
     })?;
     let name = Path::new(&source.path).file_name().unwrap_or(OsStr::new(&source.job));
-    // As with cp, into a directory that is there, or else under the name.
+    // As with cp, copy into the destination if it is a directory, and otherwise use it as the new
+    // name.
     let to = if args.to.is_dir() { args.to.join(name) } else { args.to.clone() };
     let to = std::path::absolute(to)?;
     let (Some(folder), Some(name)) = (to.parent(), to.file_name()) else {
@@ -76,32 +77,40 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
         files: Some(files),
     };
     let client = connect(global)?;
-    let what = format!("copying to {}", to.display());
+    let message = format!("copying to {}", to.display());
     let folder = folder.to_owned();
     let copying = read_archive(&client, request, move |archive| unpack(archive, &folder, u64::MAX));
-    let copied = Spinner::around(&what, copying).await??.files;
-    say(format!("{copied} files copied to {}", to.display()));
+    let copied = Spinner::show_during(&message, copying).await??.files;
+    print_message(format!("{copied} files copied to {}", to.display()));
     Ok(ExitCode::SUCCESS)
 }
 
-/// `muster run --fetch`: copies what the ranks of a job have written, over what an earlier run has left there.
+/// `muster run --fetch`: copies the files that the ranks of a job wrote, overwriting those of an
+/// earlier run.
 pub(super) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<(), Failure> {
-    let Some(written) = Written::of(client, job).await? else {
-        say(format!("nothing to fetch: {} ran in a folder that the nodes share", job.name));
+    let Some(written) = WrittenFiles::of(client, job).await? else {
+        print_message(format!(
+            "nothing to fetch: {} ran in a folder that the nodes share",
+            job.name
+        ));
         return Ok(());
     };
     let Fetched { files, has_rank_folders } = written.fetch(to, u64::MAX).await?;
-    let apart =
+    let collision_note =
         if has_rank_folders { ", those of the same names in folders of their ranks" } else { "" };
-    say(format!("{files} files that the ranks wrote are in {}{apart}", to.display()));
+    print_message(format!(
+        "{files} files that the ranks wrote are in {}{collision_note}",
+        to.display()
+    ));
     Ok(())
 }
 
 /// The files that the ranks of a job have written into their nodes' copies of its folder.
-pub(super) struct Written<'a> {
+pub(super) struct WrittenFiles<'a> {
     client: &'a Client,
     job: &'a api::Ref,
-    /// The replicas to ask. Replicas on one node share a copy, so only the first of them is listed.
+    /// The replicas to read from. Replicas on one node share a copy, so only the first of them is
+    /// listed.
     replicas: Vec<String>,
     /// Whether any rank has started. Otherwise the nodes may not have a copy.
     has_started: bool,
@@ -109,14 +118,14 @@ pub(super) struct Written<'a> {
     pub(super) is_active: bool,
 }
 
-/// The result of [`Written::fetch`].
+/// The result of [`WrittenFiles::fetch`].
 pub(super) struct Fetched {
     pub(super) files: usize,
     /// Whether several nodes had a file of the same name.
     has_rank_folders: bool,
 }
 
-/// The result of [`Written::list`].
+/// The result of [`WrittenFiles::list`].
 #[derive(Default)]
 pub(super) struct Listing {
     /// The written entries at the top of the folder, each with the first replica that has it.
@@ -125,7 +134,7 @@ pub(super) struct Listing {
     pub(super) is_partial: bool,
 }
 
-impl<'a> Written<'a> {
+impl<'a> WrittenFiles<'a> {
     /// Returns `None` if the job's folder was not sent, because the nodes share it.
     pub(super) async fn of(client: &'a Client, job: &'a api::Ref) -> Result<Option<Self>, Failure> {
         let api::Ref { kind, namespace, name, .. } = job.clone();
@@ -171,18 +180,18 @@ impl<'a> Written<'a> {
     /// Copies the files into a directory, and fails if they exceed `max_bytes`. If several nodes have a file of
     /// the same name, the first one gets that name and the others go to a folder named after their replica.
     pub(super) async fn fetch(&self, to: &Path, mut max_bytes: u64) -> Result<Fetched, Failure> {
-        let what = format!("copying to {}", to.display());
+        let message = format!("copying to {}", to.display());
         let to = std::path::absolute(to)?;
         fs::create_dir_all(&to)?;
-        let arriving = Arriving(to.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
-        fs::create_dir(&arriving.0)?;
+        let staging = StagingDir(to.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
+        fs::create_dir(&staging.0)?;
         let (mut taken, mut has_rank_folders) = (BTreeSet::new(), false);
         for replica in &self.replicas {
-            let folder = arriving.0.clone();
+            let folder = staging.0.clone();
             let copying = self.read(replica, move |archive| unpack(archive, &folder, max_bytes));
-            max_bytes -= Spinner::around(&what, copying).await?.bytes;
-            let from = arriving.0.join(replica);
-            has_rank_folders |= place(&from, Path::new(""), &to, replica, &mut taken)?;
+            max_bytes -= Spinner::show_during(&message, copying).await?.bytes;
+            let from = staging.0.join(replica);
+            has_rank_folders |= move_into_place(&from, Path::new(""), &to, replica, &mut taken)?;
         }
         Ok(Fetched { files: taken.len(), has_rank_folders })
     }
@@ -230,45 +239,45 @@ impl<'a> Written<'a> {
     }
 }
 
-/// Where files lie before they are put in their places. It goes when it is dropped.
-struct Arriving(PathBuf);
+/// A temporary directory for files that are being received. It is deleted on drop.
+struct StagingDir(PathBuf);
 
-impl Drop for Arriving {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Moves the files below a directory to their places. `inside`: where it is in the folder; `taken`: what has come already.
-/// Answers whether some had to go to the replica's own folder.
-fn place(
+/// Moves the files under `from/subdirectory` into `to`. `taken` holds the paths that have already
+/// been written. Returns whether a name collision put any file into the replica's own folder.
+fn move_into_place(
     from: &Path,
-    inside: &Path,
+    subdirectory: &Path,
     to: &Path,
     replica: &str,
     taken: &mut BTreeSet<PathBuf>,
 ) -> io::Result<bool> {
-    let entries = match fs::read_dir(from.join(inside)) {
+    let entries = match fs::read_dir(from.join(subdirectory)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?,
     };
-    let mut is_apart = false;
+    let mut has_collision = false;
     for entry in entries {
         let entry = entry?;
-        let path = inside.join(entry.file_name());
+        let path = subdirectory.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            is_apart |= place(from, &path, to, replica, taken)?;
+            has_collision |= move_into_place(from, &path, to, replica, taken)?;
             continue;
         }
         let is_taken = taken.contains(&path);
-        is_apart |= is_taken;
+        has_collision |= is_taken;
         let path = if is_taken { Path::new(replica).join(path) } else { path };
         let target = to.join(&path);
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::rename(entry.path(), target)?;
         taken.insert(path);
     }
-    Ok(is_apart)
+    Ok(has_collision)
 }
 
 /// Passes the archive that the job's node sends to `consume`, on a thread that may block.
@@ -278,8 +287,9 @@ async fn read_archive<T: Send + 'static>(
     consume: impl FnOnce(Archive) -> io::Result<T> + Send + 'static,
 ) -> Result<io::Result<T>, ClientError> {
     let mut stream = client.files(request).await?;
-    let (sender, pieces) = mpsc::channel(WAITING);
-    let archive = Archive::new(Pieces { pieces, current: api::FilesPiece::default(), at: 0 });
+    let (sender, pieces) = mpsc::channel(CHANNEL_CAPACITY);
+    let archive =
+        Archive::new(PieceReader { pieces, current: api::FilesPiece::default(), offset: 0 });
     let consuming = tokio::task::spawn_blocking(move || consume(archive));
     let ended = loop {
         match stream.next().await {
@@ -314,7 +324,7 @@ fn unpack(mut archive: Archive, to: &Path, max_bytes: u64) -> io::Result<Unpacke
             return Err(io::Error::other(format!("they need more than the {limit} that are left")));
         }
         let is_file = !entry.header().entry_type().is_dir();
-        // Nothing outside of it, whatever the names say.
+        // `unpack_in` never writes outside the directory, whatever the entry's name.
         if entry.unpack_in(to)? && is_file {
             unpacked.files += 1;
         }
@@ -340,23 +350,23 @@ fn list(mut archive: Archive, replica: &str) -> io::Result<Listing> {
     Ok(listing)
 }
 
-type Archive = tar::Archive<Pieces>;
+type Archive = tar::Archive<PieceReader>;
 
-/// What has come so far, to be read on a thread that may block.
-struct Pieces {
+/// A blocking reader over the pieces that arrive from the node.
+struct PieceReader {
     pieces: mpsc::Receiver<api::FilesPiece>,
     current: api::FilesPiece,
-    at: usize,
+    offset: usize,
 }
 
-impl Read for Pieces {
+impl Read for PieceReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.current.data.len() {
+        while self.offset == self.current.data.len() {
             let Some(next) = self.pieces.blocking_recv() else { return Ok(0) };
-            (self.current, self.at) = (next, 0);
+            (self.current, self.offset) = (next, 0);
         }
-        let length = (&self.current.data[self.at..]).read(buffer)?;
-        self.at += length;
+        let length = (&self.current.data[self.offset..]).read(buffer)?;
+        self.offset += length;
         Ok(length)
     }
 }
@@ -368,7 +378,8 @@ mod tests {
     #[test]
     fn a_source_names_job_rank_and_path() {
         let parsed = |text: &str| {
-            Source::parse(text).map(|one| [one.kind, one.job, one.replica, one.path].join("|"))
+            Source::parse(text)
+                .map(|source| [source.kind, source.job, source.replica, source.path].join("|"))
         };
         for (text, expected) in [
             ("train:out/model.pt", Some("|train||out/model.pt")),

@@ -19,9 +19,9 @@ use crate::exit::Failure;
 use crate::output::{Spinner, line, print_value};
 
 /// How much of a log is included, from its end.
-const LOG_BYTES: u64 = 4 << 20;
-/// The replacement for values that are left out.
-const LEFT_OUT: &str = "(left out)";
+const MAX_LOG_BYTES: u64 = 4 << 20;
+/// The placeholder for values that may be secret.
+const REDACTED: &str = "(left out)";
 
 pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failure> {
     let DebugCommand::Bundle { directory, output } = &args.command;
@@ -37,15 +37,15 @@ pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failu
     })?;
     let mut bundle = Bundle { directory: directory.clone(), files: Vec::new() };
     let spinner = Spinner::start("collecting");
-    bundle.put("version.json", Ok(version()))?;
+    bundle.add_json("version.json", Ok(version()))?;
     match connect(global) {
-        Ok(client) => bundle.ask(&client, &spinner).await?,
-        Err(error) => bundle.put("coordinator.json", Err(error.to_string()))?,
+        Ok(client) => bundle.add_cluster_state(&client, &spinner).await?,
+        Err(error) => bundle.add_json("coordinator.json", Err(error.to_string()))?,
     }
     let data = data_dir(global)?;
-    bundle.put("files.json", Ok(files(&data)))?;
+    bundle.add_json("files.json", Ok(files(&data)))?;
     for log in ["daemon.log", "daemon.log.1"] {
-        bundle.log(&data.join(log), log)?;
+        bundle.add_log(&data.join(log), log)?;
     }
     spinner.finish(&format!("{} files in {}", bundle.files.len(), directory.display()));
     match output.output {
@@ -64,8 +64,8 @@ struct Bundle {
 }
 
 impl Bundle {
-    fn put(&mut self, name: &str, content: Result<Value, String>) -> Result<(), Failure> {
-        let content = content.unwrap_or_else(|why| json!({ "notAvailable": why }));
+    fn add_json(&mut self, name: &str, content: Result<Value, String>) -> Result<(), Failure> {
+        let content = content.unwrap_or_else(|reason| json!({ "notAvailable": reason }));
         let text = serde_json::to_vec_pretty(&content)
             .map_err(|error| Failure::usage(error.to_string()))?;
         self.write(name, &text)
@@ -77,27 +77,31 @@ impl Bundle {
         Ok(())
     }
 
-    /// The end of a log, if there is one.
-    fn log(&mut self, path: &Path, name: &str) -> Result<(), Failure> {
+    /// Adds the end of a log file, if the file exists.
+    fn add_log(&mut self, path: &Path, name: &str) -> Result<(), Failure> {
         let Ok(mut file) = fs::File::open(path) else { return Ok(()) };
         let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES)))?;
+        file.seek(SeekFrom::Start(length.saturating_sub(MAX_LOG_BYTES)))?;
         let mut end = Vec::new();
-        file.take(LOG_BYTES).read_to_end(&mut end)?;
+        file.take(MAX_LOG_BYTES).read_to_end(&mut end)?;
         self.write(name, &end)
     }
 
-    async fn ask(&mut self, client: &Client, spinner: &Spinner) -> Result<(), Failure> {
-        let said = |error: Error| error.to_string();
-        let status = client.status().await.map_err(said);
-        self.put("status.json", status.map(|status| of_status(&status)))?;
-        let members = client.members().await.map_err(said);
-        self.put("members.json", members.map(|members| of_members(&members)))?;
+    async fn add_cluster_state(
+        &mut self,
+        client: &Client,
+        spinner: &Spinner,
+    ) -> Result<(), Failure> {
+        let to_text = |error: Error| error.to_string();
+        let status = client.status().await.map_err(to_text);
+        self.add_json("status.json", status.map(|status| status_to_json(&status)))?;
+        let members = client.members().await.map_err(to_text);
+        self.add_json("members.json", members.map(|members| members_to_json(&members)))?;
         for kind in ["nodes", "jobs", "pods", "events"] {
-            spinner.tell(&format!("collecting {kind}"));
+            spinner.set_message(&format!("collecting {kind}"));
             let request = api::ListRequest { kind: kind.into(), ..api::ListRequest::default() };
-            let list = client.list(request).await.map_err(said);
-            self.put(&format!("{kind}.json"), list.map(|list| of_list(&list)))?;
+            let list = client.list(request).await.map_err(to_text);
+            self.add_json(&format!("{kind}.json"), list.map(|list| list_to_json(&list)))?;
         }
         Ok(())
     }
@@ -113,7 +117,7 @@ fn version() -> Value {
     })
 }
 
-fn of_status(status: &api::StatusReply) -> Value {
+fn status_to_json(status: &api::StatusReply) -> Value {
     json!({
         "version": status.version, "cluster": status.cluster, "member": status.member, "leader": status.leader,
         "term": status.term, "appliedIndex": status.applied, "digest": status.digest, "nodes": status.nodes,
@@ -121,48 +125,48 @@ fn of_status(status: &api::StatusReply) -> Value {
     })
 }
 
-fn of_members(reply: &api::ListMembersReply) -> Value {
+fn members_to_json(reply: &api::ListMembersReply) -> Value {
     let items: Vec<Value> = reply
         .members
         .iter()
-        .map(|one| {
+        .map(|member| {
             json!({
-                "id": one.member, "role": one.role, "address": one.address, "version": one.version,
-                "matchedIndex": one.matched, "active": one.active,
+                "id": member.member, "role": member.role, "address": member.address, "version": member.version,
+                "matchedIndex": member.matched, "active": member.active,
             })
         })
         .collect();
     json!({ "term": reply.term, "commitIndex": reply.commit, "answeredBy": reply.answered_by, "items": items })
 }
 
-fn of_list(list: &api::ListReply) -> Value {
+fn list_to_json(list: &api::ListReply) -> Value {
     let items: Vec<Value> = list
         .items
         .iter()
         .map(|item| {
             let mut value = serde_json::from_slice(&item.json).unwrap_or(Value::Null);
-            conceal(&mut value);
+            redact(&mut value);
             value
         })
         .collect();
     json!({ "resourceVersion": list.resource_version, "items": items })
 }
 
-/// Removes all values that may be secret.
-fn conceal(value: &mut Value) {
+/// Replaces all values that may be secret with a placeholder.
+fn redact(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(conceal),
+        Value::Array(items) => items.iter_mut().for_each(redact),
         Value::Object(fields) => {
             // An environment variable.
             if fields.contains_key("name") && fields.contains_key("value") {
-                fields["value"] = LEFT_OUT.into();
+                fields["value"] = REDACTED.into();
             }
             for (name, field) in fields {
                 match name.as_str() {
                     "args" | "command" | "annotations" | "data" | "stringData" => {
-                        *field = LEFT_OUT.into();
+                        *field = REDACTED.into();
                     }
-                    _ => conceal(field),
+                    _ => redact(field),
                 }
             }
         }
@@ -170,7 +174,8 @@ fn conceal(value: &mut Value) {
     }
 }
 
-/// Paths and sizes of the files in the data directory, for example to find a growing log or a missing snapshot.
+/// Lists the paths and sizes of the files in the data directory, for example to find a growing log
+/// or a missing snapshot.
 fn files(data: &Path) -> Value {
     fn walk(folder: &Path, depth: usize, found: &mut Vec<Value>) {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -202,7 +207,7 @@ mod tests {
                 "env": [{"name": "TOKEN", "value": "hush"}, {"name": "POD", "valueFrom": {"fieldRef": {}}}],
             }]}},
         });
-        conceal(&mut job);
+        redact(&mut job);
         let text = job.to_string();
         assert!(!text.contains("hush"), "{text}");
         assert!(

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
 
-use super::submit::{How, refused, submit};
+use super::submit::{ApplyOptions, refused, submit};
 use crate::args::{Cascade, Delete, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files;
-use crate::output::{Spinner, line, say};
+use crate::output::{Spinner, line, print_message};
 use crate::target::Target;
 
 pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Failure> {
@@ -18,8 +18,8 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     let named = Target::parse_all(&args.jobs).into_iter();
     let mut targets: Vec<_> = named.map(|target| (global.namespace.clone(), target)).collect();
     for manifest in files::read_all(&args.files)? {
-        let how = How { dry_run: true, ..How::default() };
-        let reply = submit(&client, &manifest, &global.namespace, how).await?;
+        let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
+        let reply = submit(&client, &manifest, &global.namespace, options).await?;
         if reply
             .refused
             .iter()
@@ -28,10 +28,10 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
             return Err(refused(&manifest, &reply.refused));
         }
         let named = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
-        // What cannot be applied can be deleted.
+        // An object can be deleted even if its manifest would be refused.
         let others = reply.refused.into_iter().filter_map(|refused| refused.r#ref);
         let others = others.filter(|reference| !reference.name.is_empty());
-        // A manifest may name a namespace of its own.
+        // A manifest may specify its own namespace.
         targets.extend(
             named.chain(others).map(|r| (r.namespace, Target { kind: r.kind, name: r.name })),
         );
@@ -43,17 +43,17 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
         ));
     }
     let grace_seconds = args.grace_period.or(args.force.then_some(0));
-    let how = Deletion { orphan: args.cascade == Cascade::Orphan, grace_seconds };
+    let options = DeleteOptions { orphan: args.cascade == Cascade::Orphan, grace_seconds };
     let mut missing = None;
     for (namespace, target) in &targets {
-        let deleted = match delete(&client, namespace, target, how).await {
+        let deleted = match delete(&client, namespace, target, options).await {
             Ok(reference) => reference,
             Err(error) if error.is_not_found() && args.ignore_not_found => continue,
-            // The others are deleted all the same; the first one that was not there is the result.
+            // Continue with the other objects, and return the first not-found error at the end.
             Err(error) if error.is_not_found() => {
                 match &missing {
                     None => missing = Some(error),
-                    Some(_) => say(error.to_string()),
+                    Some(_) => print_message(error.to_string()),
                 }
                 continue;
             }
@@ -67,32 +67,33 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     missing.map_or(Ok(ExitCode::SUCCESS), |error| Err(error.into()))
 }
 
-/// How to delete; by default everything that an object owns goes, too, and ranks have the time that they ask for.
+/// Options for a deletion. By default, owned objects are deleted too, and ranks get their
+/// configured grace period.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Deletion {
+pub(super) struct DeleteOptions {
     orphan: bool,
     grace_seconds: Option<u64>,
 }
 
-impl Deletion {
-    /// Ranks are killed.
-    pub(super) const AT_ONCE: Self = Self { orphan: false, grace_seconds: Some(0) };
+impl DeleteOptions {
+    /// Kills the ranks without a grace period.
+    pub(super) const IMMEDIATE: Self = Self { orphan: false, grace_seconds: Some(0) };
 }
 
-/// Deletes an object; the ranks of a job are being stopped when this returns.
+/// Deletes an object. The ranks of a job may still be stopping when this returns.
 pub(super) async fn delete(
     client: &Client,
     namespace: &str,
     target: &Target,
-    how: Deletion,
+    options: DeleteOptions,
 ) -> Result<api::Ref, muster_client::Error> {
     let request = api::DeleteRequest {
         kind: target.kind.clone(),
         namespace: namespace.to_owned(),
         name: target.name.clone(),
         request_id: Vec::new(),
-        orphan: how.orphan,
-        grace_seconds: how.grace_seconds,
+        orphan: options.orphan,
+        grace_seconds: options.grace_seconds,
     };
     Ok(client.delete(request).await?.r#ref.unwrap_or_default())
 }
@@ -109,16 +110,17 @@ pub(super) async fn wait_until_gone(client: &Client, object: &api::Ref) -> Resul
     let mut spinner = None;
     let mut seen = false;
     while let Some(event) = events.next().await? {
-        let ours = event.object.and_then(|one| one.r#ref).is_some_and(|r| r.uid == object.uid);
-        match (event.r#type, ours) {
+        let is_target =
+            event.object.and_then(|changed| changed.r#ref).is_some_and(|r| r.uid == object.uid);
+        match (event.r#type, is_target) {
             (kind, true) if kind == i32::from(api::watch_event::Type::Deleted) => return Ok(()),
             (_, true) => seen = true,
             (kind, false) if kind == i32::from(api::watch_event::Type::Synced) => {
                 if !seen {
                     return Ok(());
                 }
-                let what = format!("waiting for {} to be deleted", object.name);
-                spinner.get_or_insert_with(|| Spinner::start(&what));
+                let message = format!("waiting for {} to be deleted", object.name);
+                spinner.get_or_insert_with(|| Spinner::start(&message));
             }
             _ => {}
         }

@@ -6,12 +6,12 @@ use muster_client::{Client, api};
 use serde_json::{Value, json};
 
 use super::{experiment, training};
-use crate::args::{Format, Global, Named};
+use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Rows, TableOptions, age, line, print_rows, print_value, table_of};
+use crate::output::{TableOptions, TextTable, age, line, print_rows, print_value, table_of};
 
-pub(super) async fn run(global: &Global, args: &Named) -> Result<ExitCode, Failure> {
+pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let target = args.target()?;
     let client = connect(global)?;
     let (kind, name) = (target.kind.clone(), target.name.clone());
@@ -23,35 +23,35 @@ pub(super) async fn run(global: &Global, args: &Named) -> Result<ExitCode, Failu
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events: Vec<Value> =
             events.iter().filter_map(|event| serde_json::from_slice(&event.json).ok()).collect();
-        let mut all = json!({"object": object, "events": events});
+        let mut description = json!({"object": object, "events": events});
         if let Some(training) = training {
-            all["training"] = training;
+            description["training"] = training;
         }
-        print_value(&all, args.output.output)?;
+        print_value(&description, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    field("Name:", &text(&object["metadata"]["name"]));
+    print_field("Name:", &text(&object["metadata"]["name"]));
     if let Some(namespace) = object["metadata"]["namespace"].as_str() {
-        field("Namespace:", namespace);
+        print_field("Namespace:", namespace);
     }
-    field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
-    field("UID:", &text(&object["metadata"]["uid"]));
+    print_field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
+    print_field("UID:", &text(&object["metadata"]["uid"]));
     match &found.summary {
         Some(summary) => {
             let reference = found.r#ref.clone().unwrap_or_default();
             let (kind, namespace, name) = (reference.kind, reference.namespace, reference.name);
             let explained = client.explain(api::ExplainRequest { kind, namespace, name }).await?;
-            job(&object, summary, &explained.replicas);
+            print_job(&object, summary, &explained.replicas);
             training.map_or(Ok(()), training::show)?;
         }
         None if object["kind"] == "Experiment" => {
-            conditions(&object);
+            print_conditions(&object);
             experiment::show(&experiment::Results::fetch(&client, &object).await?);
             experiment::show_front(&object);
         }
         None => {
-            rest(&object)?;
+            print_remaining_fields(&object)?;
             if object["kind"] == "Trial" {
                 experiment::show_metrics(&client, &object).await?;
             }
@@ -71,11 +71,11 @@ pub(super) async fn run(global: &Global, args: &Named) -> Result<ExitCode, Failu
     Ok(ExitCode::SUCCESS)
 }
 
-fn field(name: &str, value: &str) {
+fn print_field(name: &str, value: &str) {
     line(format!("{name:<13}{value}"));
 }
 
-/// The events of an object; those of a job are also those of its pods.
+/// Returns the events of an object. For a job, this includes the events of its pods.
 async fn events(
     client: &Client,
     object: &api::Object,
@@ -102,33 +102,33 @@ async fn events(
     Ok(events)
 }
 
-/// What only jobs have.
-fn job(object: &Value, summary: &api::JobSummary, replicas: &[api::ReplicaSummary]) {
+/// Prints the sections that only jobs have.
+fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::ReplicaSummary]) {
     let created = object["metadata"]["creationTimestamp"].as_str().unwrap_or("-");
-    field("Created:", &format!("{created} ({} ago)", age(summary.created_ms)));
+    print_field("Created:", &format!("{created} ({} ago)", age(summary.created_ms)));
     let phase = if summary.deleting { "Deleting" } else { &summary.phase };
-    field("Phase:", &format!("{phase} (gang: {})", summary.gang_phase));
+    print_field("Phase:", &format!("{phase} (gang: {})", summary.gang_phase));
     if !summary.detail.is_empty() {
-        field("", &summary.detail);
+        print_field("", &summary.detail);
     }
-    field("Attempt:", &summary.attempt.to_string());
-    field("Generation:", &format!("{} ({} restarts)", summary.generation, summary.restarts));
-    conditions(object);
-    roles(summary);
+    print_field("Attempt:", &summary.attempt.to_string());
+    print_field("Generation:", &format!("{} ({} restarts)", summary.generation, summary.restarts));
+    print_conditions(object);
+    print_roles(summary);
     if !replicas.is_empty() {
         line("\nReplicas:");
         let rows = replicas.iter().map(|r| {
             vec![format!("  {}", r.name), r.phase.clone(), r.node.clone(), r.detail.clone()]
         });
         let header = vec!["  NAME", "PHASE", "NODE", "DETAIL"];
-        print_rows(&Rows { header, rows: rows.collect() });
+        print_rows(&TextTable { header, rows: rows.collect() });
     }
 }
 
-/// Everything else that an object says, field by field.
-fn rest(object: &Value) -> Result<(), Failure> {
+/// Prints the remaining fields of an object as YAML.
+fn print_remaining_fields(object: &Value) -> Result<(), Failure> {
     if let Some(created) = object["metadata"]["creationTimestamp"].as_str() {
-        field("Created:", created);
+        print_field("Created:", created);
     }
     let common = ["apiVersion", "kind", "metadata"];
     let mut shown = serde_json::Map::new();
@@ -141,7 +141,7 @@ fn rest(object: &Value) -> Result<(), Failure> {
     let fields = fields.filter(|(name, _)| !common.contains(&&***name));
     shown.extend(fields.map(|(name, value)| (name.clone(), value.clone())));
     if object["kind"] == "Secret" {
-        // What it holds is nobody's business here.
+        // Never print the values of a Secret.
         for value in shown.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
             *value.1 = "(not shown)".into();
         }
@@ -150,7 +150,7 @@ fn rest(object: &Value) -> Result<(), Failure> {
     print_value(&shown.into(), Format::Yaml)
 }
 
-fn conditions(job: &Value) {
+fn print_conditions(job: &Value) {
     line("\nConditions:");
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let conditions = job["status"]["conditions"].as_array().cloned().unwrap_or_default();
@@ -164,10 +164,10 @@ fn conditions(job: &Value) {
         ]
     });
     let header = vec!["  TYPE", "STATUS", "REASON", "SINCE", "MESSAGE"];
-    print_rows(&Rows { header, rows: rows.collect() });
+    print_rows(&TextTable { header, rows: rows.collect() });
 }
 
-fn roles(summary: &api::JobSummary) {
+fn print_roles(summary: &api::JobSummary) {
     line("\nRoles:");
     let rows = summary.roles.iter().map(|role| {
         vec![
@@ -181,5 +181,5 @@ fn roles(summary: &api::JobSummary) {
         ]
     });
     let header = vec!["  ROLE", "REPLICAS", "PREPARING", "READY", "RUNNING", "SUCCEEDED", "FAILED"];
-    print_rows(&Rows { header, rows: rows.collect() });
+    print_rows(&TextTable { header, rows: rows.collect() });
 }

@@ -9,7 +9,7 @@ use super::node_options::{node_caches, unreadable_data_dir};
 use crate::args::{Format, Global};
 use crate::connect::data_dir;
 use crate::exit::Failure;
-use crate::output::{Rows, line, print_rows, print_value};
+use crate::output::{TextTable, line, print_rows, print_value};
 
 pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
@@ -25,7 +25,7 @@ pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> 
         }
         Format::Table | Format::Wide => {
             let header = vec!["CACHE", "SIZE", "BUDGET", "PATH"];
-            print_rows(&Rows { header, rows: budgets.iter().flat_map(to_rows).collect() });
+            print_rows(&TextTable { header, rows: budgets.iter().flat_map(to_rows).collect() });
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -9,12 +9,14 @@ use crate::args::Global;
 use crate::connect::data_dir;
 use crate::daemon;
 use crate::exit::Failure;
-use crate::output::{Spinner, say};
+use crate::output::{Spinner, print_message};
 
-/// How many replicas were started and have not ended.
+/// Counts the replicas that were started and have not exited.
 fn running_replicas(data: &Path) -> usize {
     let replicas = std::fs::read_dir(data.join("agent/replicas")).into_iter().flatten().flatten();
-    replicas.filter(|one| one.path().join(SHIM).exists() && !one.path().join(EXIT).exists()).count()
+    replicas
+        .filter(|entry| entry.path().join(SHIM).exists() && !entry.path().join(EXIT).exists())
+        .count()
 }
 
 pub(super) fn run(global: &Global) -> Result<ExitCode, Failure> {
@@ -24,15 +26,15 @@ pub(super) fn run(global: &Global) -> Result<ExitCode, Failure> {
         Some(pid) => {
             spinner.finish(&format!("stopped (pid {pid})"));
             if let running @ 1.. = running_replicas(&data) {
-                let they = if running == 1 { "replica goes" } else { "replicas go" };
-                say(format!(
-                    "{running} {they} on running; `muster up` or `muster run` takes over again"
+                let subject = if running == 1 { "replica goes" } else { "replicas go" };
+                print_message(format!(
+                    "{running} {subject} on running; `muster up` or `muster run` takes over again"
                 ));
             }
         }
         None => {
             drop(spinner);
-            say(match daemon::has_agent(&data) {
+            print_message(match daemon::has_agent(&data) {
                 true => format!(
                     "an agent runs on {}, without a coordinator: stop it where it was started, with Ctrl-C or systemctl",
                     data.display()

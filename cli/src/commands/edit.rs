@@ -4,22 +4,22 @@ use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::submit::{How, refused, submit};
+use super::submit::{ApplyOptions, refused, submit};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::target::Target;
 
-/// How often to try, if there are conflicts.
-const ATTEMPTS: usize = 5;
+/// How many times to try an edit that fails with a conflict.
+const MAX_ATTEMPTS: usize = 5;
 
-/// Returns whether the job has changed, as `change` does.
+/// Applies `change` to a job, retrying on conflicts. Returns whether `change` modified the job.
 pub(super) async fn edit(
     client: &Client,
     namespace: &str,
     target: &Target,
     change: impl Fn(&mut Value) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
-    for _ in 1..ATTEMPTS {
+    for _ in 1..MAX_ATTEMPTS {
         match try_edit(client, namespace, target, &change).await {
             Err(failure) if failure.code() == Some(ErrorCode::CONFLICT) => {}
             other => return other,
@@ -64,9 +64,14 @@ async fn try_edit(
         directory: std::env::current_dir()?,
         folder: None,
     };
-    let mut reply =
-        submit(client, &manifest, namespace, How { update_only: true, ..How::default() }).await?;
-    // The user has written none.
-    reply.refused.iter_mut().for_each(|one| one.document.clear());
+    let mut reply = submit(
+        client,
+        &manifest,
+        namespace,
+        ApplyOptions { update_only: true, ..ApplyOptions::default() },
+    )
+    .await?;
+    // The user did not write this manifest, so a position in it would only confuse.
+    reply.refused.iter_mut().for_each(|refusal| refusal.document.clear());
     if reply.refused.is_empty() { Ok(true) } else { Err(refused(&manifest, &reply.refused)) }
 }

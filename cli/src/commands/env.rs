@@ -16,48 +16,47 @@ use serde_json::{Value, json};
 
 use super::images;
 use super::interrupts::Interrupts;
-use super::node_options::{environments_root, image_map, known_registries, node_caches};
+use super::node_options::{environments_root, image_map, node_caches, registry_config};
 use crate::args::{EnvCommand, Format, Global};
 use crate::connect::data_dir;
-use crate::exit::{Failure, INTERRUPTED};
-use crate::output::{Rows, Spinner, elapsed, line, print_rows, print_value, say};
+use crate::exit::{EXIT_INTERRUPTED, Failure};
+use crate::output::{Spinner, TextTable, elapsed, line, print_message, print_rows, print_value};
 
-/// Seconds per day.
-const DAY: u64 = 86_400;
+const SECONDS_PER_DAY: u64 = 86_400;
 
-fn failed(error: impl std::fmt::Display) -> Failure {
+fn environment_failure(error: impl std::fmt::Display) -> Failure {
     Failure::refused(ErrorCode::ENVIRONMENT_FAILED, error.to_string())
 }
 
 pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
-    let store = EnvironmentStore::open(&environments_root(&data)).map_err(failed)?;
+    let store = EnvironmentStore::open(&environments_root(&data)).map_err(environment_failure)?;
     let images_root = images_folder(store.root());
     match command {
         EnvCommand::Images(output) => images::list(&images_root, output.output)?,
         EnvCommand::Pull { image, registries } => {
             let environments = store.root().to_owned();
             let caches = NodeCaches { environments, ..node_caches(&data)? };
-            images::pull(&caches, &image, known_registries(&registries))?;
+            images::pull(&caches, &image, registry_config(&registries))?;
         }
         EnvCommand::List(output) => list(&store, output.output)?,
         EnvCommand::Prune { older_than, dry_run } => {
             prune(&store, older_than, dry_run)?;
-            let unused_for = older_than.unwrap_or(0).saturating_mul(DAY);
+            let unused_for = older_than.unwrap_or(0).saturating_mul(SECONDS_PER_DAY);
             images::prune(&images_root, Duration::from_secs(unused_for), dry_run)?;
         }
         EnvCommand::Build { image, packages, images } => {
             let map = match image_map(&data, images.as_deref()) {
-                Some(path) => ImageMap::load(&path).map_err(failed)?,
+                Some(path) => ImageMap::load(&path).map_err(environment_failure)?,
                 None => ImageMap::builtin(),
             };
-            // As an agent on this machine would build it.
+            // Build for the same GPU as an agent on this machine would.
             let machine = machine::detect(store.root(), &Overrides::default());
-            let gpu = gpu_of(&machine.map_err(failed)?);
+            let gpu = gpu_of(&machine.map_err(environment_failure)?);
             build(&store, &map, gpu, &image, &packages)?;
         }
         EnvCommand::Remove { name } => {
-            let removed = store.remove(&name).map_err(failed)?;
+            let removed = store.remove(&name).map_err(environment_failure)?;
             line(format!("{} removed ({})", removed.name, human_size(removed.size)));
         }
     }
@@ -65,7 +64,7 @@ pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Fail
 }
 
 fn list(store: &EnvironmentStore, format: Format) -> Result<(), Failure> {
-    let environments = store.list().map_err(failed)?;
+    let environments = store.list().map_err(environment_failure)?;
     match format {
         Format::Json | Format::Yaml => {
             let values: Vec<Value> = environments.iter().map(to_json).collect();
@@ -73,7 +72,7 @@ fn list(store: &EnvironmentStore, format: Format) -> Result<(), Failure> {
         }
         Format::Name => environments.iter().for_each(|stored| line(&stored.name)),
         Format::Table | Format::Wide if environments.is_empty() => {
-            say(format!("no environments in {}", store.root().display()));
+            print_message(format!("no environments in {}", store.root().display()));
         }
         Format::Table | Format::Wide => {
             let rows = environments.iter().map(|stored| {
@@ -87,7 +86,7 @@ fn list(store: &EnvironmentStore, format: Format) -> Result<(), Failure> {
                 ]
             });
             let header = vec!["NAME", "PYTHON", "SIZE", "LAST USED", "IN USE", "PACKAGES"];
-            print_rows(&Rows { header, rows: rows.collect() });
+            print_rows(&TextTable { header, rows: rows.collect() });
         }
     }
     Ok(())
@@ -113,22 +112,24 @@ fn to_json(stored: &Stored) -> Value {
 /// Removes unused environments; `older_than` is in days.
 fn prune(store: &EnvironmentStore, older_than: Option<u64>, dry_run: bool) -> Result<(), Failure> {
     let rule = match older_than {
-        Some(days) => PruneRule::UnusedFor(Duration::from_secs(days.saturating_mul(DAY))),
+        Some(days) => {
+            PruneRule::UnusedFor(Duration::from_secs(days.saturating_mul(SECONDS_PER_DAY)))
+        }
         None => PruneRule::AllUnused,
     };
-    let pruned = store.prune(rule, dry_run).map_err(failed)?;
-    let would = if dry_run { "would be removed" } else { "removed" };
+    let pruned = store.prune(rule, dry_run).map_err(environment_failure)?;
+    let verb = if dry_run { "would be removed" } else { "removed" };
     for stored in &pruned.removed {
-        line(format!("{} {would} ({})", stored.name, human_size(stored.size)));
+        line(format!("{} {verb} ({})", stored.name, human_size(stored.size)));
     }
     for leftover in &pruned.leftovers {
-        line(format!("{} {would} (not finished)", leftover.display()));
+        line(format!("{} {verb} (not finished)", leftover.display()));
     }
     for stored in &pruned.in_use {
-        say(format!("{} is in use and was kept", stored.name));
+        print_message(format!("{} is in use and was kept", stored.name));
     }
     let total: u64 = pruned.removed.iter().map(|stored| stored.size).sum();
-    say(format!("{} {would}, {}", pruned.removed.len(), human_size(total)));
+    print_message(format!("{} {verb}, {}", pruned.removed.len(), human_size(total)));
     Ok(())
 }
 
@@ -143,11 +144,11 @@ fn build(
     if !packages.is_empty() {
         annotations.insert(PACKAGES.to_owned(), packages.to_owned());
     }
-    let wishes =
-        Wishes::from_annotations(&annotations, Some(&std::env::current_dir()?)).map_err(failed)?;
-    let resolved = map.resolve(image, &wishes).map_err(failed)?;
+    let options = Wishes::from_annotations(&annotations, Some(&std::env::current_dir()?))
+        .map_err(environment_failure)?;
+    let resolved = map.resolve(image, &options).map_err(environment_failure)?;
     if let Some(warning) = &resolved.warning {
-        say(format!("warning: {warning}"));
+        print_message(format!("warning: {warning}"));
     }
     let Target::Environment(spec) = resolved.target else {
         line(format!("{image} runs in the machine's own environment ({})", resolved.origin));
@@ -156,7 +157,7 @@ fn build(
     let spinner = Spinner::start(&format!("environment of {image}"));
     let context = BuildContext { gpu, ..BuildContext::default() };
     let cancel = context.cancel.clone();
-    // uv and pip do not hear Ctrl-C.
+    // uv and pip do not receive Ctrl-C, so cancel the build explicitly.
     std::thread::spawn(move || {
         super::client(async move {
             Interrupts::listen()?.reached(1).await;
@@ -165,10 +166,10 @@ fn build(
         })
     });
     let built = store
-        .ensure(&spec, &context, &mut |progress| spinner.tell(&progress.phase.to_string()))
+        .ensure(&spec, &context, &mut |progress| spinner.set_message(&progress.phase.to_string()))
         .map_err(|error| match error {
-            Error::Cancelled => failed(error).with_exit(INTERRUPTED),
-            error => failed(error),
+            Error::Cancelled => environment_failure(error).with_exit(EXIT_INTERRUPTED),
+            error => environment_failure(error),
         })?;
     spinner.finish(&format!("environment of {image} is ready ({})", human_size(built.size)));
     line(built.path.display().to_string());

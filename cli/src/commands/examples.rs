@@ -1,4 +1,4 @@
-//! `muster examples`: the folder `examples` for somebody without a checkout.
+//! `muster examples`: provides the `examples` folder to users without a checkout.
 
 use std::fs;
 use std::io;
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::args::{Examples, Format};
 use crate::exit::Failure;
-use crate::output::{line, print_value, say};
+use crate::output::{line, print_message, print_value};
 
 /// The files of the folder `examples`, compiled in.
 macro_rules! files {
@@ -60,8 +60,8 @@ const FILES: &[(&str, &str)] = files![
     "xgboostjob/xgboostjob.yaml",
 ];
 
-/// The one of the README.
-const FIRST: &str = "train.py";
+/// The example that the README starts with.
+const README_EXAMPLE: &str = "train.py";
 
 pub(super) fn run(args: &Examples) -> Result<ExitCode, Failure> {
     let folder = args.directory.as_deref();
@@ -83,10 +83,11 @@ pub(super) fn run(args: &Examples) -> Result<ExitCode, Failure> {
         _ => paths.for_each(line),
     }
     match folder {
-        Some(folder) => {
-            say(format!("run one: muster run -- python {}", folder.join(FIRST).display()))
-        }
-        None => say("write them to a directory: muster examples DIR"),
+        Some(folder) => print_message(format!(
+            "run one: muster run -- python {}",
+            folder.join(README_EXAMPLE).display()
+        )),
+        None => print_message("write them to a directory: muster examples DIR"),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -100,7 +101,7 @@ fn write(folder: &Path) -> io::Result<()> {
         fs::write(file, text)
     });
     if written.is_err() {
-        // The first error is the one to tell.
+        // Report the write error, and not a failure to clean up.
         let _ = fs::remove_dir_all(folder);
     }
     written
@@ -110,17 +111,17 @@ fn write(folder: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// The files of a directory and those below it, without what Python leaves there.
+    /// Lists the files under a directory recursively, except for Python's caches.
     fn files(folder: &Path) -> Vec<std::path::PathBuf> {
         let entries = fs::read_dir(folder).expect("a directory").map(|entry| entry.unwrap().path());
-        let own = entries.filter(|path| !path.ends_with("__pycache__"));
-        own.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+        let sources = entries.filter(|path| !path.ends_with("__pycache__"));
+        sources.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
     }
 
     #[test]
     fn every_example_is_written_to_a_new_directory_only() {
-        let place = tempfile::tempdir().expect("room");
-        let folder = place.path().join("examples");
+        let temporary = tempfile::tempdir().expect("room");
+        let folder = temporary.path().join("examples");
         write(&folder).expect("room");
         let original = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
         let originals = files(&original);
@@ -131,6 +132,6 @@ mod tests {
         }
         let refused = write(&folder).expect_err("it exists");
         assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
-        assert!(folder.join(FIRST).exists());
+        assert!(folder.join(README_EXAMPLE).exists());
     }
 }

@@ -1,4 +1,4 @@
-//! `muster experiment`, and what `muster describe` shows of experiments.
+//! `muster experiment`, and the output of `muster describe` for experiments.
 
 mod drawing;
 mod front;
@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use crate::args::{Global, Plot, ServeExperiments};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_message;
 
 pub(super) use front::show_front;
 pub(super) use metrics::show as show_metrics;
@@ -48,23 +48,25 @@ pub(super) async fn plot(global: &Global, args: &Plot) -> Result<ExitCode, Failu
     fs::write(&file, page).map_err(|error| {
         io::Error::other(format!("{} cannot be written: {error}", file.display()))
     })?;
-    say(format!("{} written", file.display()));
+    print_message(format!("{} written", file.display()));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Serves Katib's gRPC services until Ctrl-C.
 pub(super) async fn serve(global: &Global, args: &ServeExperiments) -> Result<ExitCode, Failure> {
-    let failed = |error: io::Error| {
+    let listen_error = |error: io::Error| {
         io::Error::new(error.kind(), format!("cannot listen on {}: {error}", args.listen))
     };
-    let listener = TcpListener::bind(args.listen).await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
+    let listener = TcpListener::bind(args.listen).await.map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
     let metrics = if address.ip().is_loopback() {
         let client = connect(global)?;
-        say(format!("suggestions, early stopping and metrics of trials are served at {address}"));
+        print_message(format!(
+            "suggestions, early stopping and metrics of trials are served at {address}"
+        ));
         Some(TrialMetrics { client, namespace: global.namespace.clone() })
     } else {
-        say(format!(
+        print_message(format!(
             "suggestions are served at {address}, to everybody who reaches it; early stopping and metrics of trials only on loopback"
         ));
         None

@@ -1,4 +1,4 @@
-//! `muster explain`: why a job waits, or what an error code means.
+//! `muster explain`: why a job is waiting, or what an error code means.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::args::{Explain, Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Rows, line, print_rows, print_value};
+use crate::output::{TextTable, line, print_rows, print_value};
 use crate::target::Target;
 
 /// The pages of `docs/errors`, compiled in.
@@ -27,13 +27,13 @@ const PAGES: &[(&str, &str)] = pages![
     "M5005", "M5006", "M5007", "M5008", "M5009",
 ];
 
-/// The page of an error code.
+/// Returns the documentation page of an error code.
 pub(super) fn page(code: &str) -> Option<&'static str> {
     PAGES.iter().find(|(known, _)| known.eq_ignore_ascii_case(code)).map(|(_, page)| *page)
 }
 
 pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Failure> {
-    // Names of jobs have no capital letters.
+    // Job names are lower case, so this cannot be a job.
     if ErrorCode::parse(&args.what).is_some() {
         return Err(Failure::usage(format!(
             "unknown error code {}; docs/errors has a page for each code",
@@ -91,7 +91,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             .iter()
             .map(|r| vec![r.name.clone(), r.phase.clone(), r.node.clone(), r.detail.clone()]);
         let header = vec!["REPLICA", "PHASE", "NODE", "DETAIL"];
-        print_rows(&Rows { header, rows: rows.collect() });
+        print_rows(&TextTable { header, rows: rows.collect() });
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -11,17 +11,17 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::interrupts::Interrupts;
-use super::printed::Printed;
+use super::printed::PrintedLines;
 use super::run::Reconnect;
 use super::suspend;
 use crate::exit::Failure;
-use crate::output::{Board, Painter, elapsed};
+use crate::output::{LogFormatter, StatusBar, elapsed};
 use crate::target::Target;
 
 /// Without a terminal, minor changes of the status are printed at most this often.
 const MINOR_INTERVAL: Duration = Duration::from_secs(5);
-/// Ranks that start together are counted together.
-const SETTLE: Duration = Duration::from_millis(300);
+/// How long a minor change is delayed, so that ranks that start together appear in one update.
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);
 
 /// The pause before reconnecting.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
@@ -33,9 +33,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) enum Ended {
     Succeeded(api::JobSummary),
     Failed(api::JobSummary),
-    /// It was deleted.
+    /// The job was deleted.
     Gone,
-    /// Ctrl-C.
+    /// The user pressed Ctrl-C.
     Interrupted,
 }
 
@@ -43,21 +43,21 @@ pub(super) enum Ended {
 pub(super) struct Follower {
     job: api::Ref,
     quiet: bool,
-    board: Arc<Mutex<Board>>,
-    painter: Painter,
+    status_bar: Arc<Mutex<StatusBar>>,
+    formatter: LogFormatter,
     /// The prefix of status messages if several jobs are followed.
     prefix: String,
-    printed: Printed,
+    printed: PrintedLines,
     summary: api::JobSummary,
-    is_deleted: bool,
+    deletes_job: bool,
     /// Phase, generation and detail when the status was last printed.
     printed_status: (String, u32, String),
     /// The status as it was last printed.
     printed_line: String,
     /// When a minor change was last printed.
-    minor_at: Option<Instant>,
-    /// When the next one is printed, if there is one.
-    later: Option<Instant>,
+    last_minor_update: Option<Instant>,
+    /// When the pending minor change is printed, if there is one.
+    next_update: Option<Instant>,
     /// The warnings that were shown.
     warned: BTreeSet<String>,
     interrupts: Interrupts,
@@ -81,22 +81,22 @@ impl Follower {
     pub(super) fn new(
         job: api::Ref,
         quiet: bool,
-        board: Arc<Mutex<Board>>,
+        status_bar: Arc<Mutex<StatusBar>>,
         interrupts: Interrupts,
     ) -> Self {
         Self {
             prefix: String::new(),
-            painter: Painter::new(false, None),
+            formatter: LogFormatter::new(false, None),
             job,
             quiet,
-            board,
-            printed: Printed::default(),
+            status_bar,
+            printed: PrintedLines::default(),
             summary: api::JobSummary::default(),
-            is_deleted: false,
+            deletes_job: false,
             printed_status: Default::default(),
             printed_line: String::new(),
-            minor_at: None,
-            later: None,
+            last_minor_update: None,
+            next_update: None,
             warned: BTreeSet::new(),
             interrupts,
             interrupted: false,
@@ -106,12 +106,16 @@ impl Follower {
     /// Adds the job's name to status and output, if several jobs are followed.
     pub(super) fn with_prefix(self) -> Self {
         let name = self.job.name.clone();
-        Self { prefix: format!("{name}: "), painter: Painter::new(false, Some(name)), ..self }
+        Self {
+            prefix: format!("{name}: "),
+            formatter: LogFormatter::new(false, Some(name)),
+            ..self
+        }
     }
 
-    /// The job is deleted when this has ended.
-    pub(super) fn of_deleted(self, is_deleted: bool) -> Self {
-        Self { is_deleted, ..self }
+    /// Sets whether the job is deleted once following ends, as with `--rm`.
+    pub(super) fn with_deletion(self, deletes_job: bool) -> Self {
+        Self { deletes_job, ..self }
     }
 
     pub(super) async fn run(mut self, reconnect: &Reconnect) -> Result<Ended, Failure> {
@@ -122,9 +126,9 @@ impl Follower {
                 Err(WatchError::Failure(failure)) => return Err(failure),
                 Err(WatchError::Connection(error)) => {
                     let text = format!("{}{error}; the ranks keep running, retrying", self.prefix);
-                    self.board.lock().await.say(&text);
+                    self.status_bar.lock().await.print_message(&text);
                     tokio::time::sleep(RECONNECT_PAUSE).await;
-                    client = reconnect.again().await?;
+                    client = reconnect.reconnect().await?;
                 }
             }
         }
@@ -132,7 +136,7 @@ impl Follower {
 
     async fn watch(&mut self, client: &Client) -> Result<Ended, WatchError> {
         let mut events = client.watch(self.watch_request()).await?;
-        self.printed.read_again();
+        self.printed.rewind();
         let mut logs = self.open_logs(client).await?;
         let request = api::WatchRequest {
             kind: "events".into(),
@@ -140,7 +144,7 @@ impl Follower {
             name: String::new(),
             job_uid: self.job.uid.clone(),
         };
-        // Not everybody who may see jobs may see events.
+        // A user who may read jobs may not be allowed to read events.
         let mut warnings = client.watch(request).await.ok();
         loop {
             tokio::select! {
@@ -148,7 +152,7 @@ impl Follower {
                     let Some(event) = event? else {
                         return Err(WatchError::Connection(watch_ended(client)));
                     };
-                    if self.take_event(event).await {
+                    if self.handle_event(event).await {
                         return Ok(Ended::Gone);
                     }
                 }
@@ -158,7 +162,7 @@ impl Follower {
                     Err(error) if error.is_transient() => return Err(error.into()),
                     // Continue to watch the job without logs.
                     Err(error) => {
-                        self.board.lock().await.say(&format!("{}{error}", self.prefix));
+                        self.status_bar.lock().await.print_message(&format!("{}{error}", self.prefix));
                         logs = None;
                     }
                 },
@@ -166,7 +170,7 @@ impl Follower {
                     Ok(Some(event)) => self.warn(event).await,
                     _ => warnings = None,
                 },
-                () = reached(self.later) => self.show().await,
+                () = sleep_until_deadline(self.next_update) => self.show().await,
                 () = self.interrupts.next() => {
                     if self.interrupted {
                         return Ok(Ended::Interrupted);
@@ -190,22 +194,25 @@ impl Follower {
         }
     }
 
-    /// Shows a warning that the status does not tell.
+    /// Prints a warning event, unless the status already conveys it.
     async fn warn(&mut self, event: api::WatchEvent) {
         let event = event.object.map(|object| object.json).unwrap_or_default();
         let event: Value = serde_json::from_slice(&event).unwrap_or_default();
         let text = |field: &str| event[field].as_str().unwrap_or_default();
-        let is_told =
+        let is_in_status =
             ["Manifest", "Failed", "Restarting"].iter().any(|r| text("reason").ends_with(r));
         let is_ours = event["involvedObject"]["uid"] == *self.job.uid;
         if is_ours
             && text("type") == "Warning"
-            && !is_told
+            && !is_in_status
             && self.warned.insert(text("message").to_owned())
         {
             let message = text("message");
             if message != self.summary.detail {
-                self.board.lock().await.say(&format!("{}warning: {message}", self.prefix));
+                self.status_bar
+                    .lock()
+                    .await
+                    .print_message(&format!("{}warning: {message}", self.prefix));
             }
         }
     }
@@ -229,25 +236,25 @@ impl Follower {
     }
 
     /// Handles an event. Returns whether the job was deleted.
-    async fn take_event(&mut self, event: api::WatchEvent) -> bool {
+    async fn handle_event(&mut self, event: api::WatchEvent) -> bool {
         let kind = event.r#type();
-        let ours = event
+        let is_ours = event
             .object
             .as_ref()
             .and_then(|object| object.r#ref.as_ref())
             .is_some_and(|reference| reference.uid == self.job.uid);
         match kind {
-            Type::Deleted => return ours,
+            Type::Deleted => return is_ours,
             // The job was deleted before the watch started.
             Type::Synced => return self.summary.phase.is_empty(),
-            _ if !ours => return false,
+            _ if !is_ours => return false,
             _ => {}
         }
         if let Some(api::Object { summary: Some(summary), json, .. }) = event.object {
             if summary.restarts > self.summary.restarts
-                && let Some(why) = why_restarted(&json)
+                && let Some(reason) = restart_reason(&json)
             {
-                self.board.lock().await.say(&format!("{}{why}", self.prefix));
+                self.status_bar.lock().await.print_message(&format!("{}{reason}", self.prefix));
             }
             self.summary = summary;
             self.show().await;
@@ -257,34 +264,35 @@ impl Follower {
 
     async fn show(&mut self) {
         let summary = &self.summary;
-        let waits = summary.gang_phase == "Waiting";
-        let detail = if waits { summary.detail.clone() } else { String::new() };
+        let is_waiting = summary.gang_phase == "Waiting";
+        let detail = if is_waiting { summary.detail.clone() } else { String::new() };
         let status = (summary.phase.clone(), summary.generation, detail);
         let line = format!("{}{}", self.prefix, status_line(summary));
         let now = Instant::now();
         let is_major = status != self.printed_status;
         let is_minor = !is_major && line != self.printed_line;
-        let is_due = is_major || self.later.is_some_and(|later| now >= later);
-        self.board.lock().await.show(&line, is_major || is_minor && is_due);
+        let is_due = is_major || self.next_update.is_some_and(|next_update| now >= next_update);
+        self.status_bar.lock().await.show(&line, is_major || is_minor && is_due);
         if is_minor && !is_due {
-            let settled = now + SETTLE;
-            let later = self.minor_at.map_or(settled, |at| settled.max(at + MINOR_INTERVAL));
-            self.later.get_or_insert(later);
+            let settled = now + DEBOUNCE_DELAY;
+            let next_update =
+                self.last_minor_update.map_or(settled, |at| settled.max(at + MINOR_INTERVAL));
+            self.next_update.get_or_insert(next_update);
             return;
         }
         if is_minor {
-            self.minor_at = Some(now);
+            self.last_minor_update = Some(now);
         }
-        self.later = None;
+        self.next_update = None;
         (self.printed_status, self.printed_line) = (status, line);
     }
 
     async fn print(&mut self, mut chunk: api::LogChunk) {
-        self.printed.take(&mut chunk);
-        // A log that ends may leave a line without its end.
-        let bytes = self.painter.paint(&chunk);
+        self.printed.skip_printed(&mut chunk);
+        // A log that ends may leave an unterminated line.
+        let bytes = self.formatter.format_chunk(&chunk);
         if !bytes.is_empty() {
-            self.board.lock().await.print(&bytes);
+            self.status_bar.lock().await.print(&bytes);
         }
     }
 
@@ -293,14 +301,14 @@ impl Follower {
         self.interrupted = true;
         let target = Target { kind: self.job.kind.clone(), name: self.job.name.clone() };
         let name = &self.job.name;
-        let then = match self.is_deleted {
+        let hint = match self.deletes_job {
             true => "it is deleted then".to_owned(),
             false => {
                 format!("`muster resume {name}` resumes it, `muster delete {name}` deletes it")
             }
         };
-        self.board.lock().await.say(&format!(
-            "\nsuspending {name}; {then}. Press Ctrl-C again to exit without waiting."
+        self.status_bar.lock().await.print_message(&format!(
+            "\nsuspending {name}; {hint}. Press Ctrl-C again to exit without waiting."
         ));
         let set = suspend::set(client, &self.job.namespace, &target, true).await;
         set.map(|_| ()).map_err(WatchError::Failure)
@@ -320,7 +328,7 @@ impl Follower {
     /// next generation.
     async fn drain(&mut self, logs: &mut Option<LogStream>) {
         let rest = async {
-            while let Ok(Some(chunk)) = next_chunk_now(logs).await {
+            while let Ok(Some(chunk)) = next_chunk_if_open(logs).await {
                 self.print(chunk).await;
             }
         };
@@ -329,23 +337,24 @@ impl Follower {
     }
 }
 
-/// The reason of a job's last restart: the first line of the condition's message. The others are output of programs.
-fn why_restarted(job: &[u8]) -> Option<String> {
+/// Returns the reason for a job's last restart: the first line of the condition's message. The
+/// other lines are program output.
+fn restart_reason(job: &[u8]) -> Option<String> {
     let job: Value = serde_json::from_slice(job).ok()?;
     let conditions = job["status"]["conditions"].as_array()?;
     let restarting = conditions.iter().find(|condition| condition["type"] == "Restarting")?;
     Some(restarting["message"].as_str()?.lines().next()?.to_owned())
 }
 
-/// Waits for a moment, or for ever.
-async fn reached(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment).await,
+/// Sleeps until a deadline, or forever if there is none.
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
 
-/// The next chunk; waits forever if there is no log.
+/// Returns the next chunk; waits forever if there is no log stream.
 async fn next_chunk(logs: &mut Option<LogStream>) -> Result<Option<api::LogChunk>, ClientError> {
     match logs {
         Some(logs) => logs.next().await,
@@ -353,7 +362,7 @@ async fn next_chunk(logs: &mut Option<LogStream>) -> Result<Option<api::LogChunk
     }
 }
 
-/// The next event; waits forever if none are told.
+/// Returns the next event; waits forever if there is no event stream.
 async fn next_event(
     events: &mut Option<WatchStream>,
 ) -> Result<Option<api::WatchEvent>, ClientError> {
@@ -363,8 +372,8 @@ async fn next_event(
     }
 }
 
-/// The next chunk; `None` if there is no log.
-async fn next_chunk_now(
+/// Returns the next chunk, or `None` if there is no log stream.
+async fn next_chunk_if_open(
     logs: &mut Option<LogStream>,
 ) -> Result<Option<api::LogChunk>, ClientError> {
     match logs {
@@ -377,7 +386,8 @@ fn watch_ended(client: &Client) -> ClientError {
     ClientError::Unreachable { address: client.address(), why: "it ended the watch".into() }
 }
 
-/// A job's state in one line: `Starting: Master 1/1 ready, Worker 2/3 ready (fetching torch)`.
+/// Formats a job's state as one line: `Starting: Master 1/1 ready, Worker 2/3 ready (fetching
+/// torch)`.
 fn status_line(summary: &api::JobSummary) -> String {
     let counts = |count: fn(&api::RoleSummary) -> u32, word: &str| {
         let roles = summary.roles.iter();
@@ -410,20 +420,26 @@ fn status_line(summary: &api::JobSummary) -> String {
 // === impl Ended ===
 
 impl Ended {
-    /// How it ended, as text.
-    pub(super) fn sentence(&self, job: &api::Ref) -> String {
+    /// Describes the outcome for the user.
+    pub(super) fn describe(&self, job: &api::Ref) -> String {
         let name = format!("{} {}", job.kind, job.name);
         match self {
-            Self::Succeeded(summary) => format!("{name} succeeded{}", took(summary)),
+            Self::Succeeded(summary) => {
+                format!("{name} succeeded{}", format_duration_and_restarts(summary))
+            }
             Self::Failed(summary) => {
-                format!("{name} failed{}: {}", took(summary), summary.detail)
+                format!(
+                    "{name} failed{}: {}",
+                    format_duration_and_restarts(summary),
+                    summary.detail
+                )
             }
             Self::Gone => format!("{name} was deleted"),
             Self::Interrupted => format!("stopped following {name}"),
         }
     }
 
-    /// How it ended, in JSON.
+    /// Describes the outcome as JSON.
     pub(super) fn to_json(&self, job: &api::Ref) -> Value {
         let (phase, summary) = match self {
             Self::Succeeded(summary) => ("Succeeded", Some(summary)),
@@ -445,7 +461,7 @@ impl Ended {
     }
 }
 
-fn took(summary: &api::JobSummary) -> String {
+fn format_duration_and_restarts(summary: &api::JobSummary) -> String {
     let restarts = match summary.restarts {
         0 => String::new(),
         1 => ", 1 restart".into(),

@@ -13,12 +13,12 @@ use super::runs;
 use crate::args::{Format, Get, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, print_list, print_one, print_table, say, table_of};
+use crate::output::{TableOptions, print_list, print_message, print_one, print_table, table_of};
 use crate::target::Selection;
 
 pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure> {
     let format = args.output.output;
-    if args.what == [runs::TYPE] {
+    if args.what == [runs::RESOURCE_TYPE] {
         if args.watch || args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty() {
             return Err(Failure::usage(
                 "runs are listed all at once; only -n and -o apply to them",
@@ -42,10 +42,10 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
             let namespace = global.namespace.clone();
             match client.get(api::GetRequest { kind, namespace, name }).await {
                 Ok(object) => found.push(object),
-                // The others are shown all the same; the first one that is not there is the result.
+                // Continue with the other objects, and return the first not-found error at the end.
                 Err(error) if error.is_not_found() => match &missing {
                     None => missing = Some(error),
-                    Some(_) => say(error.to_string()),
+                    Some(_) => print_message(error.to_string()),
                 },
                 Err(error) => return Err(error.into()),
             }
@@ -54,18 +54,21 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
             found.extend(client.list(list_request(global, args, &selection.kind)).await?.items);
         }
     }
-    let is_one = matches!(&selections[..], [one] if one.names.len() == 1);
+    let is_single_object = matches!(&selections[..], [selection] if selection.names.len() == 1);
     let has_filter = args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty();
     if args.what.is_empty() && !has_filter && matches!(format, Format::Table | Format::Wide) {
-        runs::print_below(global, &found, TableOptions::of(format))?;
+        runs::print_jobs_and_runs(global, &found, TableOptions::of(format))?;
         return Ok(ExitCode::SUCCESS);
     }
     match &found[..] {
-        [object] if is_one => print_one(object, format)?,
+        [object] if is_single_object => print_one(object, format)?,
         [] if missing.is_some() => {}
-        all => {
+        objects => {
             let is_mixed = selections.len() > 1;
-            print_list(all, TableOptions { format, namespaces: args.all_namespaces, is_mixed })?;
+            print_list(
+                objects,
+                TableOptions { format, namespaces: args.all_namespaces, is_mixed },
+            )?;
         }
     }
     missing.map_or(Ok(ExitCode::SUCCESS), |error| Err(error.into()))
@@ -80,13 +83,13 @@ fn list_request(global: &Global, args: &Get, kind: &str) -> api::ListRequest {
     }
 }
 
-/// The namespace that is asked about; empty: all.
+/// Returns the namespace to query; empty means all namespaces.
 fn namespace(global: &Global, args: &Get) -> String {
     if args.all_namespaces { String::new() } else { global.namespace.clone() }
 }
 
-/// The pause before a watch that broke is begun anew.
-const AGAIN: Duration = Duration::from_millis(200);
+/// The pause before a broken watch is reopened.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 async fn watch(
     client: &Client,
@@ -109,7 +112,7 @@ async fn watch(
         ..api::WatchRequest::default()
     };
     let mut events = client.watch(request.clone()).await?;
-    let mut printed = Printed::new(args);
+    let mut printer = WatchPrinter::new(args);
     loop {
         let event = tokio::select! {
             event = events.next() => event,
@@ -119,21 +122,21 @@ async fn watch(
             Ok(Some(event)) => event,
             Err(error) if !error.is_transient() => return Err(error.into()),
             Ok(None) | Err(_) => {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RECONNECT_PAUSE).await;
                 events = client.watch(request.clone()).await?;
                 continue;
             }
         };
         match (event.r#type(), event.object) {
-            (Type::Synced, _) => printed.synced()?,
-            // Of a job that is gone there is only the name.
-            (Type::Deleted, Some(object)) if printed.rows.contains_key(&key(&object)) => {
-                printed.event(Type::Deleted, object)?;
+            (Type::Synced, _) => printer.synced()?,
+            // The event for a deleted job carries only its name, so the filters cannot be applied.
+            (Type::Deleted, Some(object)) if printer.rows.contains_key(&key(&object)) => {
+                printer.event(Type::Deleted, object)?;
             }
             (kind, Some(object)) if kind != Type::Deleted => {
                 let parsed = serde_json::from_slice(&object.json).unwrap_or_default();
-                if selector.matches(&parsed) && belongs(&parsed, &args.job) {
-                    printed.event(kind, object)?;
+                if selector.matches(&parsed) && belongs_to_job(&parsed, &args.job) {
+                    printer.event(kind, object)?;
                 }
             }
             _ => {}
@@ -141,8 +144,8 @@ async fn watch(
     }
 }
 
-/// Whether an object is, or belongs to, a job of this name; without a name every one is wanted.
-fn belongs(object: &Value, job: &str) -> bool {
+/// Returns whether an object is, or belongs to, the named job. An empty name matches everything.
+fn belongs_to_job(object: &Value, job: &str) -> bool {
     let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     let mut names = owners
         .map(|owner| &owner["name"])
@@ -154,43 +157,44 @@ fn key(object: &api::Object) -> String {
     format!("{:?}", object.r#ref)
 }
 
-/// What a watch has printed.
-struct Printed {
+/// Prints the events of a watch, without repeating unchanged rows.
+struct WatchPrinter {
     options: TableOptions,
-    /// What was there when the watch began, until all of it is known: it is one table.
-    first: Option<Vec<api::Object>>,
+    /// The initial objects, buffered until the watch is synced so that they print as one table.
+    initial: Option<Vec<api::Object>>,
     widths: Vec<u16>,
-    /// The rows without ages, by object: a watch that was begun anew tells everything again.
+    /// The printed rows by object, without their age columns. A reopened watch sends every object
+    /// again.
     rows: BTreeMap<String, Vec<String>>,
 }
 
-impl Printed {
+impl WatchPrinter {
     fn new(args: &Get) -> Self {
         let format = args.output.output;
         Self {
             options: TableOptions { format, namespaces: args.all_namespaces, is_mixed: false },
-            first: matches!(format, Format::Table | Format::Wide).then(Vec::new),
+            initial: matches!(format, Format::Table | Format::Wide).then(Vec::new),
             widths: Vec::new(),
             rows: BTreeMap::new(),
         }
     }
 
     fn synced(&mut self) -> Result<(), Failure> {
-        let first = self.first.take().unwrap_or_default();
-        self.print(&first, false)
+        let initial = self.initial.take().unwrap_or_default();
+        self.print(&initial, false)
     }
 
     fn event(&mut self, kind: Type, object: api::Object) -> Result<(), Failure> {
-        match &mut self.first {
-            Some(first) => {
-                first.push(object);
+        match &mut self.initial {
+            Some(initial) => {
+                initial.push(object);
                 Ok(())
             }
             None => self.print(&[object], kind == Type::Deleted),
         }
     }
 
-    fn print(&mut self, objects: &[api::Object], is_gone: bool) -> Result<(), Failure> {
+    fn print(&mut self, objects: &[api::Object], is_deleted: bool) -> Result<(), Failure> {
         let format = self.options.format;
         if !matches!(format, Format::Table | Format::Wide) {
             self.rows.extend(objects.iter().map(|object| (key(object), Vec::new())));
@@ -200,14 +204,14 @@ impl Printed {
         let ages: Vec<usize> = table.ages().collect();
         let mut keys = objects.iter().map(key);
         table.rows.retain_mut(|row| {
-            if is_gone {
+            if is_deleted {
                 row.push("(deleted)".into());
             }
-            // That time goes by is no news.
-            let news = row.iter().enumerate().filter(|(place, _)| !ages.contains(place));
-            let news: Vec<String> = news.map(|(_, cell)| cell.clone()).collect();
+            // A change of age alone does not count as a change.
+            let cells = row.iter().enumerate().filter(|(column, _)| !ages.contains(column));
+            let cells: Vec<String> = cells.map(|(_, cell)| cell.clone()).collect();
             let key = keys.next().unwrap_or_default();
-            self.rows.insert(key, news.clone()).is_none_or(|old| old != news)
+            self.rows.insert(key, cells.clone()).is_none_or(|old| old != cells)
         });
         if !table.rows.is_empty() {
             print_table(&table, &mut self.widths);

@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 
 use crate::args::Format;
 use crate::exit::Failure;
-use crate::output::{Rows, Spinner, elapsed, line, print_rows, print_value, say};
+use crate::output::{Spinner, TextTable, elapsed, line, print_message, print_rows, print_value};
 
-fn failed(error: impl std::fmt::Display) -> Failure {
+fn image_failure(error: impl std::fmt::Display) -> Failure {
     Failure::refused(ErrorCode::ENVIRONMENT_FAILED, error.to_string())
 }
 
 pub(super) fn list(root: &Path, format: Format) -> Result<(), Failure> {
-    let images = Store::open(root).and_then(|store| store.list()).map_err(failed)?;
+    let images = Store::open(root).and_then(|store| store.list()).map_err(image_failure)?;
     match format {
         Format::Json | Format::Yaml => {
             let values = images.iter().map(to_json).collect();
@@ -26,7 +26,7 @@ pub(super) fn list(root: &Path, format: Format) -> Result<(), Failure> {
         }
         Format::Name => images.iter().for_each(|image| line(image.digest.to_string())),
         Format::Table | Format::Wide if images.is_empty() => {
-            say(format!("no images in {}", root.display()));
+            print_message(format!("no images in {}", root.display()));
         }
         Format::Table | Format::Wide => {
             let rows = images.iter().map(|image| {
@@ -39,7 +39,7 @@ pub(super) fn list(root: &Path, format: Format) -> Result<(), Failure> {
                 ]
             });
             let header = vec!["IMAGE", "DIGEST", "SIZE", "LAST USED", "IN USE"];
-            print_rows(&Rows { header, rows: rows.collect() });
+            print_rows(&TextTable { header, rows: rows.collect() });
         }
     }
     Ok(())
@@ -62,29 +62,31 @@ pub(super) fn pull(
     let spinner = Spinner::start(&format!("image {image}"));
     let variables: Vec<_> = std::env::vars().collect();
     let images = OwnImages::new(images_folder(&caches.environments), registries);
-    let _held = images.pull(image, &variables, &mut |text| spinner.tell(&text)).map_err(failed)?;
+    let _held = images
+        .pull(image, &variables, &mut |text| spinner.set_message(&text))
+        .map_err(image_failure)?;
     caches.enforce_budget(&[]);
     spinner.finish(&format!("image {image} is there"));
     Ok(())
 }
 
-/// Removes images that nobody uses.
+/// Removes images that are not in use.
 pub(super) fn prune(root: &Path, unused_for: Duration, dry_run: bool) -> Result<(), Failure> {
-    let store = Store::open(root).map_err(failed)?;
+    let store = Store::open(root).map_err(image_failure)?;
     if dry_run {
         let is_old = |image: &&Stored| {
             !image.in_use && image.last_used.elapsed().is_ok_and(|since| since >= unused_for)
         };
-        for image in store.list().map_err(failed)?.iter().filter(is_old) {
+        for image in store.list().map_err(image_failure)?.iter().filter(is_old) {
             let size = human_size(image.size);
             line(format!("{} would be removed ({size})", image.names.join(" ")));
         }
         return Ok(());
     }
-    let pruned = store.prune(unused_for).map_err(failed)?;
+    let pruned = store.prune(unused_for).map_err(image_failure)?;
     pruned.images.iter().for_each(|digest| line(format!("image {digest} removed")));
     if pruned.bytes > 0 {
-        say(format!("images: {} removed", human_size(pruned.bytes)));
+        print_message(format!("images: {} removed", human_size(pruned.bytes)));
     }
     Ok(())
 }

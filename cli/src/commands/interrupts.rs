@@ -1,5 +1,5 @@
-//! Counts Ctrl-C from before anything is submitted, so that an interrupted command does not leave a job behind. SIGTERM, by
-//! which CI systems cancel commands, counts likewise.
+//! Counts Ctrl-C from before anything is submitted, so that an interrupted command does not leave a
+//! job behind. SIGTERM, which CI systems use to cancel commands, counts as well.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 #[derive(Debug, Clone)]
 pub(super) struct Interrupts {
     count: watch::Receiver<u32>,
-    taken: u32,
+    handled: u32,
     /// Counts interrupts as long as there is a clone.
     _listener: Arc<JoinSet<()>>,
 }
@@ -22,36 +22,36 @@ impl Interrupts {
     /// # Errors
     /// If the signal handler cannot be installed.
     pub(super) fn listen() -> std::io::Result<Self> {
-        let (mut interrupt, mut end) =
+        let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let (counted, count) = watch::channel(0);
+        let (sender, count) = watch::channel(0);
         let mut listener = JoinSet::new();
         listener.spawn(async move {
             loop {
                 tokio::select! {
                     _ = interrupt.recv() => {}
-                    _ = end.recv() => {}
+                    _ = terminate.recv() => {}
                 }
-                counted.send_modify(|count| *count += 1);
+                sender.send_modify(|count| *count += 1);
             }
         });
-        Ok(Self { count, taken: 0, _listener: Arc::new(listener) })
+        Ok(Self { count, handled: 0, _listener: Arc::new(listener) })
     }
 
-    /// Waits until there were this many in total.
+    /// Waits until the total number of interrupts reaches `times`.
     pub(super) fn reached(&self, times: u32) -> impl Future<Output = ()> + use<> {
-        let mut all = Self { taken: times - 1, ..self.clone() };
-        async move { all.next().await }
+        let mut interrupts = Self { handled: times - 1, ..self.clone() };
+        async move { interrupts.next().await }
     }
 
-    /// Waits for the next one.
+    /// Waits for the next interrupt.
     pub(super) async fn next(&mut self) {
-        let taken = self.taken;
-        let came = self.count.wait_for(|count| *count > taken).await.is_ok();
-        if !came {
+        let handled = self.handled;
+        let received = self.count.wait_for(|count| *count > handled).await.is_ok();
+        if !received {
             // The runtime is shutting down.
             std::future::pending().await
         }
-        self.taken += 1;
+        self.handled += 1;
     }
 }

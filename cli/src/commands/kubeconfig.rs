@@ -23,7 +23,7 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
         print_value(&credential(&data)?, Format::Json)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let Some(endpoint) = Endpoint::of_running(&data) else {
+    let Some(endpoint) = Endpoint::find_running(&data) else {
         return Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
             format!(
@@ -60,7 +60,7 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
-/// The user's credentials.
+/// Returns the `user` entry of the kubeconfig.
 fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
     let file = match (&global.token_file, is_tls) {
         (Some(file), _) => file.clone(),

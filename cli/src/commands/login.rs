@@ -12,7 +12,7 @@ use crate::args::{Format, Global, Login as Args};
 use crate::connect::{connect, read_token, user};
 use crate::exit::Failure;
 use crate::login::Login;
-use crate::output::{line, print_value, say};
+use crate::output::{line, print_message, print_value};
 
 /// Saves the login only if the coordinator accepts the token.
 pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
@@ -24,24 +24,25 @@ pub(super) async fn login(global: &Global, args: &Args) -> Result<ExitCode, Fail
     let token = read_token(file)?;
     let client = Client::new(&args.url, user(&token)?)?;
     let me = client.who_am_i().await?;
-    let certificate = if args.certificate { Some(certified(&client).await?) } else { None };
+    let certificate =
+        if args.certificate { Some(request_certificate(&client).await?) } else { None };
     let token = if certificate.is_some() { String::new() } else { token };
     let path = Login { server: args.url.clone(), token }.store(certificate.as_ref())?;
     let grants: Vec<String> = me.grants.iter().map(grant).collect();
     line(format!("logged in to {} as {} ({})", args.url, me.who, grants.join(", ")));
-    say(format!("saved in {}", path.display()));
+    print_message(format!("saved in {}", path.display()));
     Ok(ExitCode::SUCCESS)
 }
 
-/// A certificate for the user of `client`, with a key that never leaves this machine.
-async fn certified(client: &Client) -> Result<Identity, Failure> {
-    let refused = |why: &dyn std::fmt::Display| {
-        Failure::unreachable(ErrorCode::UNAUTHENTICATED, why.to_string())
+/// Requests a certificate for the user of `client`. The key never leaves this machine.
+async fn request_certificate(client: &Client) -> Result<Identity, Failure> {
+    let refused = |reason: &dyn std::fmt::Display| {
+        Failure::unreachable(ErrorCode::UNAUTHENTICATED, reason.to_string())
     };
-    let asked = KeyAndRequest::new().map_err(|error| refused(&error))?;
-    let reply = client.certify(asked.request().to_vec()).await?;
+    let key_and_request = KeyAndRequest::new().map_err(|error| refused(&error))?;
+    let reply = client.certify(key_and_request.request().to_vec()).await?;
     let ca = CaCertificate::from_pem(&reply.ca).map_err(|error| refused(&error))?;
-    let identity = asked.certified(&reply.certificate, &ca, &reply.cluster);
+    let identity = key_and_request.certified(&reply.certificate, &ca, &reply.cluster);
     identity.map_err(|error| refused(&error))
 }
 

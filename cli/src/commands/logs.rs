@@ -11,13 +11,13 @@ use muster_model::ErrorCode;
 use muster_model::annotations::RANK;
 use serde_json::Value;
 
-use super::printed::Printed;
-use super::run::Earlier;
-use super::runs::{self, Last};
+use super::printed::PrintedLines;
+use super::run::RunHistory;
+use super::runs::{self, LastRun};
 use crate::args::{Global, Logs};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Painter, say};
+use crate::output::{LogFormatter, print_message};
 use crate::target::Target;
 
 pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failure> {
@@ -25,20 +25,20 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
     let mut target = match &args.job {
         Some(job) => Target::parse(job),
         None => match runs::last(&client, global).await? {
-            Last::Job(job) => Target { kind: job.kind, name: job.name },
-            Last::File(file) => return print(args, "the last run", &file),
+            LastRun::Job(job) => Target { kind: job.kind, name: job.name },
+            LastRun::File(file) => return print_saved_log(args, "the last run", &file),
         },
     };
     let mut replicas = args.replicas.clone();
-    if let Some((job, replica)) = of_pod(&client, &global.namespace, &target).await? {
+    if let Some((job, replica)) = resolve_pod(&client, &global.namespace, &target).await? {
         target = job;
         replicas.push(replica);
     }
     let generation = match (args.generation, args.previous) {
         (Some(generation), _) => generation,
-        (None, true) => match previous(&client, &global.namespace, &target).await? {
+        (None, true) => match previous_generation(&client, &global.namespace, &target).await? {
             Some(generation) => generation,
-            None => return earlier(global, args, &target.name),
+            None => return print_replaced_run(global, args, &target.name),
         },
         (None, false) => 0,
     };
@@ -51,55 +51,56 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
         tail: args.tail,
         generation,
     };
-    let mut reading = Reading {
-        painter: Painter::new(args.timestamps, None),
-        any: false,
-        printed: Printed::default(),
+    let mut reader = LogReader {
+        formatter: LogFormatter::new(args.timestamps, None),
+        has_output: false,
+        printed: PrintedLines::default(),
     };
     let mut last_error = String::new();
     let mut request = request;
     loop {
-        match reading.read(&client, &request).await {
+        match reader.read(&client, &request).await {
             Ok(End::Reader) => break,
             // A coordinator that shuts down also ends its streams.
             Ok(End::Logs) if !args.follow || is_over(&client, &request).await? => break,
             Ok(End::Logs) => {
                 request.tail = None;
-                reading.printed.read_again();
-                tokio::time::sleep(AGAIN).await;
+                reader.printed.rewind();
+                tokio::time::sleep(RECONNECT_PAUSE).await;
             }
             Err(error) if args.follow && error.is_transient() => {
                 let text = format!("{error}; the ranks keep running, retrying");
                 if text != last_error {
-                    say(&text);
+                    print_message(&text);
                     last_error = text;
                 }
                 // Read everything again; lines that were printed are skipped.
                 request.tail = None;
-                reading.printed.read_again();
-                tokio::time::sleep(AGAIN).await;
+                reader.printed.rewind();
+                tokio::time::sleep(RECONNECT_PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }
     }
-    if !reading.any {
-        say("no output");
+    if !reader.has_output {
+        print_message("no output");
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// The pause before reconnecting.
-const AGAIN: Duration = Duration::from_millis(200);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why reading ended.
 enum End {
     /// The stream has ended.
     Logs,
-    /// Interrupted, or the output was closed.
+    /// The user interrupted the command, or standard output was closed.
     Reader,
 }
 
-/// Whether there will be no more output: the job has ended, or a certain generation was requested.
+/// Returns whether there will be no more output: the job has ended, or a specific generation was
+/// requested.
 async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Failure> {
     if request.generation != 0 {
         return Ok(true);
@@ -117,13 +118,13 @@ async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Fa
     }
 }
 
-struct Reading {
-    painter: Painter,
-    any: bool,
-    printed: Printed,
+struct LogReader {
+    formatter: LogFormatter,
+    has_output: bool,
+    printed: PrintedLines,
 }
 
-impl Reading {
+impl LogReader {
     /// Prints until the logs end, or until it is interrupted.
     async fn read(&mut self, client: &Client, request: &api::LogsRequest) -> Result<End, Error> {
         let mut stream = client.logs(request.clone()).await?;
@@ -133,10 +134,14 @@ impl Reading {
                 _ = tokio::signal::ctrl_c() => return Ok(End::Reader),
             };
             let Some(mut chunk) = chunk else { return Ok(End::Logs) };
-            self.printed.take(&mut chunk);
-            self.any |= !chunk.lines.is_empty();
+            self.printed.skip_printed(&mut chunk);
+            self.has_output |= !chunk.lines.is_empty();
             let mut out = std::io::stdout().lock();
-            if out.write_all(&self.painter.paint(&chunk)).and_then(|()| out.flush()).is_err() {
+            if out
+                .write_all(&self.formatter.format_chunk(&chunk))
+                .and_then(|()| out.flush())
+                .is_err()
+            {
                 // A closed pipe, as in `muster logs ddp | head`.
                 return Ok(End::Reader);
             }
@@ -144,8 +149,8 @@ impl Reading {
     }
 }
 
-/// The job and replica that a pod stands for, if there is no job of that name.
-async fn of_pod(
+/// Resolves a pod name to its job and replica, unless there is a job of that name.
+async fn resolve_pod(
     client: &Client,
     namespace: &str,
     target: &Target,
@@ -154,14 +159,15 @@ async fn of_pod(
         let (kind, namespace) = (kind.to_owned(), namespace.to_owned());
         client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
     };
-    let is_pod =
-        Resource::named(&target.kind).first().is_some_and(|one| one.source() == Source::Pods);
+    let is_pod = Resource::named(&target.kind)
+        .first()
+        .is_some_and(|resource| resource.source() == Source::Pods);
     if !(is_pod || target.kind.is_empty() && get("").await.is_err_and(|error| error.is_not_found()))
     {
         return Ok(None);
     }
     let pod = match get("pod").await {
-        // One that was submitted as such is a job.
+        // A pod that was submitted directly is itself a job.
         Ok(pod) if pod.summary.is_some() => return Ok(None),
         Ok(pod) => pod,
         Err(error) if error.is_not_found() => return Ok(None),
@@ -175,13 +181,13 @@ async fn of_pod(
     let (kind, name) = (job.kind.clone(), job.name.clone());
     let request = api::ExplainRequest { kind, namespace: namespace.to_owned(), name };
     let replica = client.explain(request).await?.replicas.into_iter().nth(rank);
-    // What has ended may have no place any more.
-    let short = target.name.strip_prefix(&format!("{}-", job.name)).map(str::to_owned);
-    Ok(replica.map(|replica| replica.name).or(short).map(|replica| (job, replica)))
+    // The coordinator may no longer list a replica that has ended, so fall back to the pod's name.
+    let suffix = target.name.strip_prefix(&format!("{}-", job.name)).map(str::to_owned);
+    Ok(replica.map(|replica| replica.name).or(suffix).map(|replica| (job, replica)))
 }
 
-/// The generation before the current one; `None` if there is none.
-async fn previous(
+/// Returns the generation before the current one, if there is one.
+async fn previous_generation(
     client: &Client,
     namespace: &str,
     target: &Target,
@@ -196,9 +202,9 @@ async fn previous(
 }
 
 /// Prints the output of the run that the job has replaced.
-fn earlier(global: &Global, args: &Logs, name: &str) -> Result<ExitCode, Failure> {
-    match Earlier::of(global, &global.namespace, name)?.last()? {
-        Some(file) => print(args, &format!("the run before {name}"), &file),
+fn print_replaced_run(global: &Global, args: &Logs, name: &str) -> Result<ExitCode, Failure> {
+    match RunHistory::of(global, &global.namespace, name)?.last()? {
+        Some(file) => print_saved_log(args, &format!("the run before {name}"), &file),
         None => {
             let message = format!("{name} was neither restarted nor run before");
             Err(Failure::refused(ErrorCode::NOT_FOUND, message))
@@ -207,10 +213,10 @@ fn earlier(global: &Global, args: &Logs, name: &str) -> Result<ExitCode, Failure
 }
 
 /// Prints the output of a run whose job is gone.
-fn print(args: &Logs, what: &str, file: &Path) -> Result<ExitCode, Failure> {
+fn print_saved_log(args: &Logs, run_label: &str, file: &Path) -> Result<ExitCode, Failure> {
     if !args.replicas.is_empty() || args.tail.is_some() || args.timestamps {
         let file = file.display();
-        let message = format!("the job of {what} is gone; its whole output is in {file}");
+        let message = format!("the job of {run_label} is gone; its whole output is in {file}");
         return Err(Failure::usage(message));
     }
     // A closed pipe is not an error.

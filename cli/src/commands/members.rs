@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::args::{Format, Global, Members, MembersCommand};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Rows, line, print_rows, print_value};
+use crate::output::{TextTable, line, print_rows, print_value};
 
 pub(super) async fn run(global: &Global, args: &Members) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
@@ -36,47 +36,47 @@ fn show(reply: &api::ListMembersReply, format: Format) -> Result<(), Failure> {
             print_value(&value, format)
         }
         Format::Name => {
-            reply.members.iter().for_each(|one| line(format!("member/{}", one.member)));
+            reply.members.iter().for_each(|member| line(format!("member/{}", member.member)));
             Ok(())
         }
         Format::Table | Format::Wide => {
-            let rows = reply.members.iter().map(|one| {
-                let lag = one.matched.map(|matched| reply.commit.saturating_sub(matched));
-                let seen = match one.active {
+            let rows = reply.members.iter().map(|member| {
+                let lag = member.matched.map(|matched| reply.commit.saturating_sub(matched));
+                let seen = match member.active {
                     Some(true) => "yes",
                     Some(false) => "no",
                     None => "-",
                 };
-                let disk = match one.disk_full {
+                let disk = match member.disk_full {
                     Some(true) => "full",
                     Some(false) => "ok",
                     None => "-",
                 };
                 vec![
-                    one.member.to_string(),
-                    one.role.clone(),
-                    one.address.clone(),
+                    member.member.to_string(),
+                    member.role.clone(),
+                    member.address.clone(),
                     seen.into(),
                     disk.into(),
                     lag.map_or_else(|| "-".into(), |lag| lag.to_string()),
-                    one.version.clone(),
+                    member.version.clone(),
                 ]
             });
             let header = vec!["ID", "ROLE", "ADDRESS", "HEARD", "DISK", "BEHIND", "VERSION"];
-            print_rows(&Rows { header, rows: rows.collect() });
+            print_rows(&TextTable { header, rows: rows.collect() });
             Ok(())
         }
     }
 }
 
-fn to_json(one: &api::MemberInfo) -> Value {
+fn to_json(member: &api::MemberInfo) -> Value {
     json!({
-        "id": one.member,
-        "role": one.role,
-        "address": one.address,
-        "version": one.version,
-        "matchedIndex": one.matched,
-        "active": one.active,
-        "diskFull": one.disk_full,
+        "id": member.member,
+        "role": member.role,
+        "address": member.address,
+        "version": member.version,
+        "matchedIndex": member.matched,
+        "active": member.active,
+        "diskFull": member.disk_full,
     })
 }

@@ -119,7 +119,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
     }
 }
 
-/// `muster rsh` with its arguments.
+/// Runs `muster rsh` with its arguments.
 pub(crate) fn rsh(words: Vec<String>) -> Result<ExitCode, Failure> {
     client(rsh::run(words))
 }

@@ -15,18 +15,18 @@ use crate::exit::Failure;
 /// The agent's part of the data directory.
 const AGENT_DIRECTORY: &str = "agent";
 
-/// The coordinator of an agent, and its access to it.
+/// How an agent reaches and authenticates to its coordinator.
 pub(super) struct Membership {
     pub(super) coordinator: String,
     pub(super) access: Access,
     pub(super) address: Option<IpAddr>,
 }
 
-/// An agent's configuration.
+/// Builds an agent's configuration from the flags.
 pub(super) fn agent_config(
     data: &Path,
     node: &Node,
-    target: Membership,
+    membership: Membership,
 ) -> Result<Config, Failure> {
     let node_name = match &node.node_name {
         Some(name) => NodeName::new(name.clone()),
@@ -41,10 +41,10 @@ pub(super) fn agent_config(
     };
     Ok(Config {
         data: data.join(AGENT_DIRECTORY),
-        coordinator: target.coordinator,
-        access: target.access,
+        coordinator: membership.coordinator,
+        access: membership.access,
         node_name,
-        address: target.address,
+        address: membership.address,
         overrides,
         environments: EnvironmentOptions {
             root: environments_root(data),
@@ -53,7 +53,7 @@ pub(super) fn agent_config(
         disk_budget: node.disk_budget,
         runtime: node.runtime,
         engine: node.engine.clone(),
-        registries: known_registries(&node.registries),
+        registries: registry_config(&node.registries),
         claims: node.claims_dir.as_deref().map(absolute).transpose()?,
         cgroups: CgroupOptions { disabled: node.no_cgroups, ..CgroupOptions::default() },
         shim: ShimCommand::own(),
@@ -63,7 +63,8 @@ pub(super) fn agent_config(
     })
 }
 
-/// The caches as the agent of this data directory last configured them, or else the defaults.
+/// Returns the caches as the agent of this data directory last configured them, or else the
+/// defaults.
 pub(super) fn node_caches(data: &Path) -> Result<NodeCaches, Failure> {
     let agent = data.join(AGENT_DIRECTORY);
     let saved = NodeCaches::load(&agent).map_err(|error| unreadable_data_dir(data, &error))?;
@@ -82,8 +83,8 @@ pub(super) fn unreadable_data_dir(data: &Path, error: &std::io::Error) -> Failur
     Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, message)
 }
 
-/// How registries are reached.
-pub(super) fn known_registries(args: &Registries) -> muster_images::Registries {
+/// Builds the registry configuration from the flags.
+pub(super) fn registry_config(args: &Registries) -> muster_images::Registries {
     muster_images::Registries {
         mirrors: args.mirrors.clone(),
         plain_http: args.insecure.clone(),
@@ -105,10 +106,10 @@ pub(super) fn environments_root(data: &Path) -> std::path::PathBuf {
         .unwrap_or_else(|| data.join("environments"))
 }
 
-/// The given image map, or the one in the data directory.
-pub(super) fn image_map(data: &Path, named: Option<&Path>) -> Option<std::path::PathBuf> {
-    let own = data.join("images.yaml");
-    named.map(Path::to_path_buf).or_else(|| own.is_file().then_some(own))
+/// Returns the path of the given image map, or else of the one in the data directory.
+pub(super) fn image_map(data: &Path, explicit: Option<&Path>) -> Option<std::path::PathBuf> {
+    let default_path = data.join("images.yaml");
+    explicit.map(Path::to_path_buf).or_else(|| default_path.is_file().then_some(default_path))
 }
 
 fn variables() -> Vec<(String, String)> {

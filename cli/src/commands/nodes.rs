@@ -40,19 +40,19 @@ pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failu
     }
 }
 
-/// Prints what was done to nodes, or the changed nodes in JSON and YAML.
-fn told(done: &[(api::Object, String)], format: Format) -> Result<(), Failure> {
-    match (format, done) {
+/// Prints what was done to each node, or the changed nodes themselves in JSON and YAML.
+fn print_changes(changes: &[(api::Object, String)], format: Format) -> Result<(), Failure> {
+    match (format, changes) {
         (Format::Table | Format::Wide, _) => {
-            for (node, what) in done {
+            for (node, action) in changes {
                 let name = node.r#ref.as_ref().map_or("", |reference| &reference.name);
-                line(format!("node/{name} {what}"));
+                line(format!("node/{name} {action}"));
             }
             Ok(())
         }
         (_, [(only, _)]) => print_one(only, format),
         _ => {
-            let nodes: Vec<api::Object> = done.iter().map(|(node, _)| node.clone()).collect();
+            let nodes: Vec<api::Object> = changes.iter().map(|(node, _)| node.clone()).collect();
             print_list(&nodes, TableOptions::of(format))
         }
     }

@@ -12,17 +12,17 @@ use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::submit::{How, refused, submit};
+use super::submit::{ApplyOptions, refused, submit};
 use super::{get, logs};
-use crate::args::{Get, Global, Logs, LogsOfPipeline, PipelineCommand, PipelineRun};
+use crate::args::{Get, Global, Logs, PipelineCommand, PipelineLogs, PipelineRun};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{line, say};
+use crate::output::{line, print_message};
 
-pub(super) use start::{is_one, run_file};
+pub(super) use start::{is_pipeline, run_file};
 
-/// What the API calls runs.
+/// The API's name for pipeline runs.
 const KIND: &str = "pipelineruns.muster.dev";
 
 pub(super) async fn run(global: &Global, command: PipelineCommand) -> Result<ExitCode, Failure> {
@@ -45,7 +45,7 @@ pub(super) async fn run(global: &Global, command: PipelineCommand) -> Result<Exi
     }
 }
 
-/// How a run is now.
+/// Fetches the current progress of a run.
 async fn progress(
     client: &Client,
     global: &Global,
@@ -55,25 +55,25 @@ async fn progress(
     Ok(progress.next().await?.unwrap_or_default())
 }
 
-async fn print_logs(global: &Global, args: &LogsOfPipeline) -> Result<ExitCode, Failure> {
+async fn print_logs(global: &Global, args: &PipelineLogs) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
     let mut tasks = progress(&client, global, &args.run).await?.tasks;
-    let is_meant = |task: &api::PipelineTask| {
-        let is_it = |wanted: &String| {
+    let is_selected = |task: &api::PipelineTask| {
+        let has_name = |wanted: &String| {
             let last = task.path.rsplit('/').next().unwrap_or_default();
             [&*task.path, &*task.name, last].contains(&&**wanted)
         };
-        args.tasks.is_empty() || args.tasks.iter().any(is_it)
+        args.tasks.is_empty() || args.tasks.iter().any(has_name)
     };
-    tasks.retain(|task| !task.job.is_empty() && is_meant(task));
+    tasks.retain(|task| !task.job.is_empty() && is_selected(task));
     if tasks.is_empty() {
-        say("no step of this name has begun");
+        print_message("no step of this name has begun");
     }
     for task in &tasks {
         if tasks.len() > 1 {
             line(format!("==> {} <==", task.path));
         }
-        let of_job = Logs {
+        let job_args = Logs {
             job: Some(task.job.clone()),
             replicas: Vec::new(),
             follow: false,
@@ -82,13 +82,13 @@ async fn print_logs(global: &Global, args: &LogsOfPipeline) -> Result<ExitCode, 
             generation: None,
             previous: false,
         };
-        logs::run(global, &of_job).await?;
+        logs::run(global, &job_args).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Changes the specification of a run.
-async fn change(
+async fn update_spec(
     client: &Client,
     global: &Global,
     run: &str,
@@ -108,8 +108,8 @@ async fn change(
         directory: std::env::current_dir()?,
         folder: None,
     };
-    let how = How { update_only: true, ..How::default() };
-    let reply = submit(client, &manifest, &global.namespace, how).await?;
+    let options = ApplyOptions { update_only: true, ..ApplyOptions::default() };
+    let reply = submit(client, &manifest, &global.namespace, options).await?;
     if reply.refused.is_empty() { Ok(()) } else { Err(refused(&manifest, &reply.refused)) }
 }
 
@@ -124,7 +124,7 @@ async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure>
         );
         return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
-    change(&client, global, &args.run, |spec| {
+    update_spec(&client, global, &args.run, |spec| {
         spec["retries"] = (spec["retries"].as_u64().unwrap_or(0) + 1).into();
         spec["terminate"] = false.into();
     })
@@ -139,7 +139,7 @@ async fn stop(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure> 
         let message = format!("{} has ended ({})", args.run, before.state.to_lowercase());
         return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
-    change(&client, global, &args.run, |spec| spec["terminate"] = true.into()).await?;
+    update_spec(&client, global, &args.run, |spec| spec["terminate"] = true.into()).await?;
     line(format!("{} stopped", args.run));
     Ok(ExitCode::SUCCESS)
 }

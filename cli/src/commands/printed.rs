@@ -7,16 +7,16 @@ use muster_proto::LogCursor;
 
 /// How far each log was printed, by replica and generation.
 #[derive(Debug, Default)]
-pub(super) struct Printed(BTreeMap<(String, u32), LogCursor>);
+pub(super) struct PrintedLines(BTreeMap<(String, u32), LogCursor>);
 
-impl Printed {
+impl PrintedLines {
     /// Call this before reading all logs from their beginning again.
-    pub(super) fn read_again(&mut self) {
+    pub(super) fn rewind(&mut self) {
         self.0.values_mut().for_each(LogCursor::rewind);
     }
 
     /// Removes lines that were already printed from a chunk, and marks the others as printed.
-    pub(super) fn take(&mut self, chunk: &mut api::LogChunk) {
+    pub(super) fn skip_printed(&mut self, chunk: &mut api::LogChunk) {
         let cursor = self.0.entry((chunk.replica.clone(), chunk.generation)).or_default();
         cursor.advance(&mut chunk.lines);
     }

@@ -11,16 +11,16 @@ use muster_agent::agent::AGENT_SOCKET;
 use muster_client::api;
 use uuid::Uuid;
 
-use super::exec::result;
+use super::exec::exit_code;
 use crate::exit::Failure;
 use crate::program::{self, Input, Signals, Transport};
 
-/// Options of ssh that have a value.
-const WITH_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
-/// Variables with the job's remote shell for Open MPI: before version 5, and since.
-const SHELLS: [&str; 2] = ["OMPI_MCA_plm_rsh_agent", "PRTE_MCA_plm_ssh_agent"];
+/// The options of ssh that take a value.
+const SSH_OPTIONS_WITH_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
+/// The variables that hold Open MPI's remote shell: before version 5, and since.
+const REMOTE_SHELL_VARIABLES: [&str; 2] = ["OMPI_MCA_plm_rsh_agent", "PRTE_MCA_plm_ssh_agent"];
 /// The exit code of ssh if it could not run the command.
-const NOT_RUN: u8 = 255;
+const SSH_FAILURE_EXIT: u8 = 255;
 
 /// The command and its target.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,11 +31,11 @@ struct Call {
 }
 
 pub(super) async fn run(words: Vec<String>) -> Result<ExitCode, Failure> {
-    let call = read(words).map_err(Failure::usage)?;
+    let call = parse_arguments(words).map_err(Failure::usage)?;
     let (agent, from) = rank_environment().ok_or_else(|| {
         Failure::usage("muster rsh only works in the ranks of a job; use `muster exec` elsewhere")
     })?;
-    let shells = SHELLS.iter().filter_map(|name| std::env::var(name).ok());
+    let shells = REMOTE_SHELL_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
     let open = api::ExecOpen {
         id: Uuid::new_v4().to_string(),
         target: Some(api::ExecTarget {
@@ -45,7 +45,7 @@ pub(super) async fn run(words: Vec<String>) -> Result<ExitCode, Failure> {
         }),
         container: call.container,
         // As with ssh, the command is a shell command line: mpirun quotes its arguments.
-        command: vec![login_shell(), "-c".into(), portable(call.command, shells)],
+        command: vec![login_shell(), "-c".into(), replace_shell_paths(call.command, shells)],
         stdin: true,
         // The program runs as long as its replica, whatever happens to the connection.
         linger_ms: u64::MAX,
@@ -54,10 +54,11 @@ pub(super) async fn run(words: Vec<String>) -> Result<ExitCode, Failure> {
     };
     let input = Input { stdin: program::standard_input(), signals: Signals::take(false)? };
     let ended = program::run(&Transport::Agent(agent), &open, input, None).await;
-    ended.and_then(result).map_err(|failure| failure.with_exit(NOT_RUN))
+    ended.and_then(exit_code).map_err(|failure| failure.with_exit(SSH_FAILURE_EXIT))
 }
 
-/// The shell that ssh would have run the command with. Open MPI writes csh's syntax for users of one, anything else for sh.
+/// Returns the shell to run the command with. Open MPI generates csh syntax if the user's login
+/// shell is csh, and sh syntax otherwise.
 fn login_shell() -> String {
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
     let shell = user.map(|user| user.shell).unwrap_or_default();
@@ -67,12 +68,12 @@ fn login_shell() -> String {
 
 /// Replaces the remote shell's path, which exists only in this replica. `mpirun` passes it to its daemons, which refuse to
 /// start if it does not exist, but never use it.
-fn portable(command: String, shells: impl Iterator<Item = String>) -> String {
-    let own = shells.filter(|shell| shell.starts_with('/'));
-    own.fold(command, |command, shell| command.replace(&shell, "/bin/sh"))
+fn replace_shell_paths(command: String, shells: impl Iterator<Item = String>) -> String {
+    let paths = shells.filter(|shell| shell.starts_with('/'));
+    paths.fold(command, |command, shell| command.replace(&shell, "/bin/sh"))
 }
 
-/// The agent's socket and this rank's identity, from the environment.
+/// Reads the agent's socket and this rank's identity from the environment.
 fn rank_environment() -> Option<(PathBuf, api::ExecSource)> {
     let text = |name: &str| std::env::var(name).ok();
     let number = |name: &str| text(name)?.parse().ok();
@@ -85,14 +86,14 @@ fn rank_environment() -> Option<(PathBuf, api::ExecSource)> {
     Some((std::env::var_os(AGENT_SOCKET)?.into(), from))
 }
 
-fn read(words: Vec<String>) -> Result<Call, String> {
+fn parse_arguments(words: Vec<String>) -> Result<Call, String> {
     let mut words = words.into_iter().peekable();
     let mut container = String::new();
     while let Some(option) = words.next_if(|word| word.starts_with('-')) {
         let flags = option.trim_start_matches('-');
         if option == "--container" {
             container = words.next().ok_or("--container needs a name")?;
-        } else if flags.len() == 1 && WITH_VALUE.contains(flags) {
+        } else if flags.len() == 1 && SSH_OPTIONS_WITH_VALUE.contains(flags) {
             words.next();
         }
     }
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     fn call(words: &[&str]) -> Result<Call, String> {
-        read(words.iter().map(ToString::to_string).collect())
+        parse_arguments(words.iter().map(ToString::to_string).collect())
     }
 
     #[test]
@@ -134,9 +135,9 @@ mod tests {
     #[test]
     fn the_path_of_the_remote_shell_is_replaced() {
         let shells = || ["/data/1/etc/mpi/kubexec.sh", "ssh"].map(str::to_owned).into_iter();
-        let told = "orted -mca plm_rsh_agent \"/data/1/etc/mpi/kubexec.sh\" -mca plm ssh";
+        let command = "orted -mca plm_rsh_agent \"/data/1/etc/mpi/kubexec.sh\" -mca plm ssh";
         let expected = "orted -mca plm_rsh_agent \"/bin/sh\" -mca plm ssh";
-        assert_eq!(portable(told.into(), shells()), expected);
+        assert_eq!(replace_shell_paths(command.into(), shells()), expected);
     }
 
     #[test]

@@ -1,10 +1,9 @@
 //! `muster run`: submit, follow, and exit with the jobs' result.
 
-mod again;
-mod earlier;
 mod environment;
 mod experiment;
 mod frozen;
+mod history;
 mod limits;
 mod manifest;
 mod node_files;
@@ -13,12 +12,13 @@ mod program;
 mod pty;
 mod record;
 mod refusals;
+mod rerun;
 mod script;
 mod size;
 mod uv;
 mod variables;
 
-pub(super) use earlier::{Earlier, Kept};
+pub(super) use history::{RunHistory, StoredRun};
 pub(super) use record::Record;
 
 use std::path::PathBuf;
@@ -32,18 +32,18 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::cp;
-use super::delete::{self, Deletion};
+use super::delete::{self, DeleteOptions};
 use super::folder;
 use super::follow::{Ended, Follower};
 use super::interrupts::Interrupts;
 use super::pipeline;
-use super::submit::{How, check_all, code_of, refused, show_warnings, submit};
+use super::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
 use super::training::{self, Aborted};
 use crate::args::{Format, Global, Run};
-use crate::connect::{connect_again, connect_or_start};
-use crate::exit::{Failure, INTERRUPTED, JOB_FAILED};
+use crate::connect::{connect_or_start, reconnect_or_restart};
+use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::files::{self, Manifest};
-use crate::output::{Board, line, print_value, say, talks_to_a_person};
+use crate::output::{StatusBar, line, print_message, print_value, stderr_is_terminal};
 use crate::target::{Target, is_job};
 
 /// Reconnects to the coordinator. Restarts it if it is the one on this machine.
@@ -55,15 +55,18 @@ pub(super) struct Reconnect {
 impl Reconnect {
     /// Connects to the coordinator.
     pub(super) async fn client(&self) -> Result<Client, Failure> {
-        self.by(connect_or_start).await
+        self.connect_with(connect_or_start).await
     }
 
     /// Connects after the connection broke.
-    pub(super) async fn again(&self) -> Result<Client, Failure> {
-        self.by(connect_again).await
+    pub(super) async fn reconnect(&self) -> Result<Client, Failure> {
+        self.connect_with(reconnect_or_restart).await
     }
 
-    async fn by(&self, connect: fn(&Global) -> Result<Client, Failure>) -> Result<Client, Failure> {
+    async fn connect_with(
+        &self,
+        connect: fn(&Global) -> Result<Client, Failure>,
+    ) -> Result<Client, Failure> {
         let global = self.global.clone();
         let connected = tokio::task::spawn_blocking(move || connect(&global)).await;
         connected.unwrap_or_else(|error| {
@@ -76,7 +79,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     let manifests = args.manifests()?;
     if !manifests.is_empty() {
         if args.detach && args.rm {
-            say(
+            print_message(
                 "warning: with --detach nobody waits for the end of the jobs to delete them; set ttlSecondsAfterFinished in the manifest",
             );
         }
@@ -88,11 +91,11 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     }
     let reconnect = Reconnect { global: global.clone() };
     let client = reconnect.client().await?;
-    let there = nodes::of(&client).await?;
-    let training = match script::sent(&client, global, args).await? {
-        None => script::training(args, &there, true)?,
+    let cluster_nodes = nodes::of(&client).await?;
+    let training = match script::directory_to_send(&client, global, args).await? {
+        None => script::training(args, &cluster_nodes, true)?,
         Some(directory) => {
-            let training = script::training(args, &there, false)?;
+            let training = script::training(args, &cluster_nodes, false)?;
             script::send(&client, global, training, &directory).await?
         }
     };
@@ -101,7 +104,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return pty::run(&client, global, training, name).await;
     }
     let submit =
-        async { again::create(&client, global, training, name).await.map(|job| vec![job]) };
+        async { rerun::create(&client, global, training, name).await.map(|job| vec![job]) };
     submit_and_follow(&reconnect, &client, args, submit).await
 }
 
@@ -114,13 +117,13 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     let reconnect = Reconnect { global: global.clone() };
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
-        && pipeline::is_one(manifest)
+        && pipeline::is_pipeline(manifest)
     {
         return pipeline::run_file(&client, global, manifest, args.detach, args.output).await;
     }
     check_all(&client, &global.namespace, &manifests).await?;
     folder::attach(&client, global, &mut manifests, true).await?;
-    if experiment::is_one(&manifests) {
+    if experiment::should_follow(&manifests) {
         return experiment::run(&client, global, args, &manifests).await;
     }
     let submit = async {
@@ -142,9 +145,9 @@ async fn submit_and_follow(
     let interrupts = Interrupts::listen()?;
     // Without --detach, the first interrupt suspends the jobs once they are submitted; the second one exits.
     let interrupted = interrupts.reached(if args.detach { 1 } else { 2 });
-    let heard = async {
+    let first_interrupt = async {
         interrupts.reached(1).await;
-        say(
+        print_message(
             "interrupted: the job is suspended once it is submitted; press Ctrl-C again to exit at once",
         );
         std::future::pending::<()>().await
@@ -153,14 +156,14 @@ async fn submit_and_follow(
         biased;
         jobs = submit => jobs?,
         () = interrupted => {
-            say("interrupted while submitting; `muster get` shows what was accepted");
-            return Ok(ExitCode::from(INTERRUPTED));
+            print_message("interrupted while submitting; `muster get` shows what was accepted");
+            return Ok(ExitCode::from(EXIT_INTERRUPTED));
         }
-        () = heard => return Ok(ExitCode::from(INTERRUPTED)),
+        () = first_interrupt => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
-    if let Some(job) = jobs.first().filter(|_| talks_to_a_person()) {
+    if let Some(job) = jobs.first().filter(|_| stderr_is_terminal()) {
         let namespace = node_files::namespace_option(job);
-        say(format!("in a browser: muster web {namespace}{}", job.name));
+        print_message(format!("in a browser: muster web {namespace}{}", job.name));
     }
     if args.detach {
         for job in &jobs {
@@ -190,12 +193,12 @@ async fn submit_and_follow(
     }
     if args.rm {
         for job in &jobs {
-            let earlier = Earlier::of(&reconnect.global, &job.namespace, &job.name)?;
-            if let Err(failure) = earlier.note(client, job).await {
-                say(format!("warning: `muster get` will not show this run: {failure}"));
+            let history = RunHistory::of(&reconnect.global, &job.namespace, &job.name)?;
+            if let Err(failure) = history.save_record(client, job).await {
+                print_message(format!("warning: `muster get` will not show this run: {failure}"));
             }
             let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-            match delete::delete(client, &job.namespace, &target, Deletion::default()).await {
+            match delete::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
                 Err(error) if !error.is_not_found() => return Err(error.into()),
                 _ => {}
             }
@@ -215,8 +218,8 @@ async fn create(
 ) -> Result<Vec<api::Ref>, Failure> {
     let namespace = &global.namespace;
     loop {
-        let only = How { create_only: true, ..How::default() };
-        let reply = submit(client, manifest, namespace, only).await?;
+        let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+        let reply = submit(client, manifest, namespace, options).await?;
         if reply.refused.is_empty() {
             reply.applied.iter().for_each(show_warnings);
             return Ok(jobs_of(reply.applied));
@@ -243,13 +246,13 @@ async fn create(
     }
 }
 
-/// How long a request may take that was just sent.
-const ON_ITS_WAY: Duration = Duration::from_secs(3);
+/// How long to wait, after the second interrupt, for the suspend request of the first one.
+const SUSPEND_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The jobs among the applied objects.
+/// Returns the jobs among the applied objects.
 fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
-    let all = applied.into_iter().filter_map(|applied| applied.r#ref);
-    all.filter(|reference| is_job(&reference.kind)).collect()
+    let references = applied.into_iter().filter_map(|applied| applied.r#ref);
+    references.filter(|reference| is_job(&reference.kind)).collect()
 }
 
 /// Whether a job of that name exists, or is being deleted.
@@ -257,15 +260,16 @@ fn is_name_taken(code: &str) -> bool {
     matches!(ErrorCode::parse(code), Some(ErrorCode::ALREADY_EXISTS | ErrorCode::BEING_DELETED))
 }
 
-/// What has become of a job whose name is taken.
+/// The state of an existing job whose name a new job needs.
 enum Existing {
     Gone,
     Suspended,
     Active,
 }
 
-/// A job whose name is taken; `None` if it is gone. One that is being deleted is waited for.
-async fn existing(client: &Client, job: &api::Ref) -> Result<Option<api::Object>, Failure> {
+/// Fetches the job that holds a name, or returns `None` if it is gone. If the job is being deleted,
+/// waits until it is gone.
+async fn fetch_existing(client: &Client, job: &api::Ref) -> Result<Option<api::Object>, Failure> {
     let request = api::GetRequest {
         kind: job.kind.clone(),
         namespace: job.namespace.clone(),
@@ -289,7 +293,7 @@ async fn delete_ended(
     global: &Global,
     job: &api::Ref,
 ) -> Result<Existing, Failure> {
-    let Some(object) = existing(client, job).await? else { return Ok(Existing::Gone) };
+    let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
     let phase = object.summary.unwrap_or_default().phase;
     match &*phase {
         "Succeeded" | "Failed" => {
@@ -302,9 +306,9 @@ async fn delete_ended(
 }
 
 async fn replace(client: &Client, job: &api::Ref, phase: &str) -> Result<Existing, Failure> {
-    say(format!("replacing {} from an earlier run ({phase})", job.name));
+    print_message(format!("replacing {} from an earlier run ({phase})", job.name));
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-    match delete::delete(client, &job.namespace, &target, Deletion::default()).await {
+    match delete::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
         // Someone else has deleted it.
         Err(error) if error.is_not_found() => return Ok(Existing::Gone),
         other => drop(other?),
@@ -313,15 +317,16 @@ async fn replace(client: &Client, job: &api::Ref, phase: &str) -> Result<Existin
     Ok(Existing::Gone)
 }
 
-/// The existing jobs, if they have the same manifest; suspended ones are resumed, or replaced if their manifest has changed.
-/// `None` if one of them is gone, so that it can be created.
+/// Returns the existing jobs if they have the same manifest. Suspended jobs are resumed, or
+/// replaced if their manifest has changed. Returns `None` if one of the jobs is gone, so that it
+/// can be created.
 async fn attach(
     client: &Client,
     global: &Global,
     manifest: &Manifest,
     suspended: &[api::Ref],
 ) -> Result<Option<Vec<api::Ref>>, Failure> {
-    let reply = submit(client, manifest, &global.namespace, How::default()).await?;
+    let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
     let has = |code| reply.refused.iter().any(|refusal| code_of(refusal) == code);
     if has(ErrorCode::BEING_DELETED) {
         return Ok(None);
@@ -339,8 +344,8 @@ async fn attach(
     let jobs = jobs_of(reply.applied);
     for job in &jobs {
         match suspended.contains(job) {
-            true => say(format!("resuming {}", job.name)),
-            false => say(format!("{} is already running; following it", job.name)),
+            true => print_message(format!("resuming {}", job.name)),
+            false => print_message(format!("{} is already running; following it", job.name)),
         }
     }
     Ok(Some(jobs))
@@ -352,12 +357,12 @@ async fn follow(
     args: &Run,
     interrupts: Interrupts,
 ) -> Result<Vec<Ended>, Failure> {
-    let board = Arc::new(Mutex::new(Board::new()));
+    let status_bar = Arc::new(Mutex::new(StatusBar::new()));
     let mut followers = JoinSet::new();
     for (position, job) in jobs.iter().enumerate() {
         let follower =
-            Follower::new(job.clone(), args.quiet, Arc::clone(&board), interrupts.clone());
-        let mut follower = follower.of_deleted(args.rm);
+            Follower::new(job.clone(), args.quiet, Arc::clone(&status_bar), interrupts.clone());
+        let mut follower = follower.with_deletion(args.rm);
         if jobs.len() > 1 {
             follower = follower.with_prefix();
         }
@@ -365,10 +370,11 @@ async fn follow(
         followers.spawn(async move { (position, follower.run(&reconnect).await) });
     }
     let mut ended = vec![Ended::Interrupted; jobs.len()];
-    // The second interrupt exits, even if the coordinator does not respond. What the first one asks for may be on its way.
+    // The second interrupt exits, even if the coordinator does not respond. The suspend request of
+    // the first one may still be in flight.
     let mut interrupted = std::pin::pin!(async {
         interrupts.reached(2).await;
-        tokio::time::sleep(ON_ITS_WAY).await;
+        tokio::time::sleep(SUSPEND_REQUEST_TIMEOUT).await;
     });
     loop {
         let joined = tokio::select! {
@@ -401,14 +407,14 @@ fn report(
         return print_value(&values.collect(), format);
     }
     for ((job, ended), aborted) in jobs.iter().zip(ended).zip(aborted) {
-        let mut sentence = ended.sentence(job);
+        let mut sentence = ended.describe(job);
         if let Some(Aborted { step, reason }) = aborted {
             // The reason for a failure may end with output of the program.
             let separator = if matches!(ended, Ended::Failed(_)) { "\n" } else { ", but " };
             sentence +=
                 &format!("{separator}its last checkpoint (step {step}) was aborted: {reason}");
         }
-        say(sentence);
+        print_message(sentence);
     }
     Ok(())
 }
@@ -417,8 +423,8 @@ impl Ended {
     fn exit_code(&self) -> u8 {
         match self {
             Self::Succeeded(_) => 0,
-            Self::Failed(_) | Self::Gone => JOB_FAILED,
-            Self::Interrupted => INTERRUPTED,
+            Self::Failed(_) | Self::Gone => EXIT_JOB_FAILED,
+            Self::Interrupted => EXIT_INTERRUPTED,
         }
     }
 }

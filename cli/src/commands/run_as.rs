@@ -11,11 +11,11 @@ use nix::unistd::{Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
 use crate::exit::Failure;
 
-/// The user that an agent must switch to, if any.
-pub(super) fn wanted(named: Option<&str>, is_shared: bool) -> Result<Option<User>, Failure> {
-    let own = geteuid();
+/// Returns the user that an agent must switch to, if any.
+pub(super) fn target_user(named: Option<&str>, is_shared: bool) -> Result<Option<User>, Failure> {
+    let current_uid = geteuid();
     let Some(name) = named else {
-        if own.is_root() && is_shared {
+        if current_uid.is_root() && is_shared {
             return Err(Failure::usage(
                 "an agent that is started by root would run all jobs as root; set another user with --run-as USER, or use \
                  --run-as root if that is what you want",
@@ -28,10 +28,10 @@ pub(super) fn wanted(named: Option<&str>, is_shared: bool) -> Result<Option<User
     let user = user.ok_or_else(|| {
         Failure::usage(format!("--run-as {name}: there is no such user on this machine"))
     })?;
-    if user.uid == own {
+    if user.uid == current_uid {
         return Ok(None);
     }
-    if !own.is_root() {
+    if !current_uid.is_root() {
         return Err(Failure::usage(format!(
             "--run-as {name}: only root can start an agent as another user"
         )));
@@ -72,12 +72,12 @@ pub(super) fn variables_of(user: &User, variables: Vec<(String, String)>) -> Vec
         matches!(name, "HOME" | "USER" | "LOGNAME" | "SHELL" | "MAIL" | "TMPDIR")
             || name.starts_with("XDG_")
     };
-    let own = [
+    let personal = [
         ("HOME", user.dir.to_string_lossy().into_owned()),
         ("USER", user.name.clone()),
         ("LOGNAME", user.name.clone()),
         ("SHELL", user.shell.to_string_lossy().into_owned()),
     ];
     let kept = variables.into_iter().filter(|(name, _)| !is_personal(name));
-    kept.chain(own.map(|(name, value)| (name.to_owned(), value))).collect()
+    kept.chain(personal.map(|(name, value)| (name.to_owned(), value))).collect()
 }

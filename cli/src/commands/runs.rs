@@ -7,28 +7,28 @@ use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
-use super::run::{Earlier, Kept, Record};
+use super::run::{Record, RunHistory, StoredRun};
 use crate::args::{Format, Global};
 use crate::exit::Failure;
 use crate::output::{
-    Rows, TableOptions, age, elapsed, line, print_list, print_rows, print_value, say,
+    TableOptions, TextTable, age, elapsed, line, print_list, print_message, print_rows, print_value,
 };
 
-/// What `muster get` calls them.
-pub(super) const TYPE: &str = "runs";
-/// How many of them stand below the jobs.
-const LAST: usize = 10;
-/// How much of a command a table shows.
-const COMMAND: usize = 60;
+/// The type name for runs in `muster get`.
+pub(super) const RESOURCE_TYPE: &str = "runs";
+/// How many runs `muster get` lists below the jobs.
+const MAX_RECENT_RUNS: usize = 10;
+/// The maximum width of a command in a table.
+const MAX_COMMAND_WIDTH: usize = 60;
 
 /// `muster get runs`
 pub(super) async fn print(client: &Client, global: &Global, format: Format) -> Result<(), Failure> {
     let jobs = jobs(client, global).await?;
-    let runs = all(global, &jobs)?;
+    let runs = all_runs(global, &jobs)?;
     match format {
-        Format::Table | Format::Wide if runs.is_empty() => say("nothing found"),
+        Format::Table | Format::Wide if runs.is_empty() => print_message("nothing found"),
         Format::Table | Format::Wide => print_rows(&table(&runs, format)),
-        Format::Name => runs.iter().for_each(|one| line(format!("run/{}", one.run.name))),
+        Format::Name => runs.iter().for_each(|stored| line(format!("run/{}", stored.run.name))),
         Format::Json | Format::Yaml => {
             let items = runs.iter().map(to_json).collect::<Result<Vec<_>, _>>()?;
             print_value(&json!({"kind": "List", "items": items}), format)?;
@@ -37,14 +37,14 @@ pub(super) async fn print(client: &Client, global: &Global, format: Format) -> R
     Ok(())
 }
 
-/// Prints jobs, and the last runs below them.
-pub(super) fn print_below(
+/// Prints jobs, and the most recent runs below them.
+pub(super) fn print_jobs_and_runs(
     global: &Global,
     jobs: &[api::Object],
     options: TableOptions,
 ) -> Result<(), Failure> {
-    let mut runs = all(global, jobs)?;
-    runs.truncate(LAST);
+    let mut runs = all_runs(global, jobs)?;
+    runs.truncate(MAX_RECENT_RUNS);
     if runs.is_empty() {
         return print_list(jobs, options);
     }
@@ -56,17 +56,17 @@ pub(super) fn print_below(
     Ok(())
 }
 
-/// What `muster logs` without a name shows.
-pub(super) enum Last {
+/// The source of the output that `muster logs` shows without a name.
+pub(super) enum LastRun {
     Job(api::Ref),
     /// The output of a run whose job is gone.
     File(PathBuf),
 }
 
-/// The last run: of a program, or of a manifest. Says which one it is.
-pub(super) async fn last(client: &Client, global: &Global) -> Result<Last, Failure> {
+/// Finds the most recent run of a program or a manifest, and tells the user which one it is.
+pub(super) async fn last(client: &Client, global: &Global) -> Result<LastRun, Failure> {
     let mut jobs = jobs(client, global).await?;
-    // What an experiment or a schedule has created is no run of the user.
+    // Ignore jobs that an experiment or a schedule created.
     let is_owned = |job: &api::Object| {
         let job: Value = serde_json::from_slice(&job.json).unwrap_or_default();
         job["metadata"]["ownerReferences"].is_array()
@@ -74,21 +74,30 @@ pub(super) async fn last(client: &Client, global: &Global) -> Result<Last, Failu
     jobs.retain(|job| !is_owned(job));
     let created = |job: &api::Object| job.summary.as_ref().map_or(0, |summary| summary.created_ms);
     let newest = jobs.iter().max_by_key(|job| created(job));
-    let kept = Earlier::all(global, &global.namespace)?.into_iter();
-    let kept = kept.filter_map(|kept| Some((kept.run, kept.log?)));
-    let kept = kept.max_by_key(|(run, _)| run.created_ms);
-    match (newest, kept) {
-        (Some(job), kept) if kept.as_ref().is_none_or(|(run, _)| run.created_ms < created(job)) => {
+    let stored = RunHistory::all(global, &global.namespace)?.into_iter();
+    let stored = stored.filter_map(|stored| Some((stored.run, stored.log?)));
+    let stored = stored.max_by_key(|(run, _)| run.created_ms);
+    match (newest, stored) {
+        (Some(job), stored)
+            if stored.as_ref().is_none_or(|(run, _)| run.created_ms < created(job)) =>
+        {
             let reference = job.r#ref.clone().unwrap_or_default();
             let command = Record::of(job).map(|run| format!(": {}", run.command_line()));
-            say(format!("the last run is {}{}", reference.name, command.unwrap_or_default()));
-            Ok(Last::Job(reference))
+            print_message(format!(
+                "the last run is {}{}",
+                reference.name,
+                command.unwrap_or_default()
+            ));
+            Ok(LastRun::Job(reference))
         }
         (_, Some((run, file))) => {
             let command = run.command_line();
             let ago = age(run.created_ms);
-            say(format!("the last run with output was {}, {ago} ago: {command}", run.name));
-            Ok(Last::File(file))
+            print_message(format!(
+                "the last run with output was {}, {ago} ago: {command}",
+                run.name
+            ));
+            Ok(LastRun::File(file))
         }
         _ => Err(Failure::refused(
             ErrorCode::NOT_FOUND,
@@ -103,26 +112,26 @@ async fn jobs(client: &Client, global: &Global) -> Result<Vec<api::Object>, Fail
     Ok(client.list(request).await?.items)
 }
 
-/// All runs, the newest first.
-fn all(global: &Global, jobs: &[api::Object]) -> Result<Vec<Kept>, Failure> {
-    let mut all = Earlier::all(global, &global.namespace)?;
-    all.extend(jobs.iter().filter_map(Record::of).map(|run| Kept { run, log: None }));
-    all.sort_by_key(|one| std::cmp::Reverse(one.run.created_ms));
-    Ok(all)
+/// Returns all runs, newest first.
+fn all_runs(global: &Global, jobs: &[api::Object]) -> Result<Vec<StoredRun>, Failure> {
+    let mut runs = RunHistory::all(global, &global.namespace)?;
+    runs.extend(jobs.iter().filter_map(Record::of).map(|run| StoredRun { run, log: None }));
+    runs.sort_by_key(|stored| std::cmp::Reverse(stored.run.created_ms));
+    Ok(runs)
 }
 
-fn table(runs: &[Kept], format: Format) -> Rows {
+fn table(runs: &[StoredRun], format: Format) -> TextTable {
     let is_wide = format == Format::Wide;
     let mut header = vec!["RUN", "RESULT", "DURATION", "AGE", "COMMAND"];
     if is_wide {
         header.extend(["DIRECTORY", "DETAIL"]);
     }
-    let row = |Kept { run, .. }: &Kept| {
+    let row = |StoredRun { run, .. }: &StoredRun| {
         let mut command = run.command_line();
-        if !is_wide && command.chars().count() > COMMAND {
-            command = command.chars().take(COMMAND - 3).chain("...".chars()).collect();
+        if !is_wide && command.chars().count() > MAX_COMMAND_WIDTH {
+            command = command.chars().take(MAX_COMMAND_WIDTH - 3).chain("...".chars()).collect();
         }
-        let duration = run.duration().map_or("-".to_owned(), took);
+        let duration = run.duration().map_or("-".to_owned(), format_duration);
         let mut row =
             vec![run.name.clone(), run.phase.clone(), duration, age(run.created_ms), command];
         if is_wide {
@@ -131,11 +140,11 @@ fn table(runs: &[Kept], format: Format) -> Rows {
         }
         row
     };
-    Rows { header, rows: runs.iter().map(row).collect() }
+    TextTable { header, rows: runs.iter().map(row).collect() }
 }
 
-/// A short run has a fraction.
-fn took(span: Duration) -> String {
+/// Formats a duration, with tenths of a second if it is short.
+fn format_duration(span: Duration) -> String {
     if span < Duration::from_secs(10) {
         format!("{:.1}s", span.as_secs_f64())
     } else {
@@ -143,11 +152,11 @@ fn took(span: Duration) -> String {
     }
 }
 
-fn to_json(kept: &Kept) -> Result<Value, Failure> {
-    let mut value = serde_json::to_value(&kept.run).map_err(std::io::Error::other)?;
-    let duration = kept.run.duration().and_then(|span| u64::try_from(span.as_millis()).ok());
+fn to_json(stored: &StoredRun) -> Result<Value, Failure> {
+    let mut value = serde_json::to_value(&stored.run).map_err(std::io::Error::other)?;
+    let duration = stored.run.duration().and_then(|span| u64::try_from(span.as_millis()).ok());
     value["durationMs"] = duration.into();
-    // `muster logs` has that of a job that still exists.
-    value["output"] = kept.log.as_ref().map(|file| file.to_string_lossy()).into();
+    // Null for a job that still exists, whose output `muster logs` shows.
+    value["output"] = stored.log.as_ref().map(|file| file.to_string_lossy()).into();
     Ok(value)
 }

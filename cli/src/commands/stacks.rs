@@ -6,7 +6,7 @@ use muster_model::ErrorCode;
 use serde::Deserialize;
 
 use super::training::{decode, request};
-use crate::args::{Format, Global, Named};
+use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{line, print_value};
@@ -14,25 +14,25 @@ use crate::output::{line, print_value};
 #[derive(Debug, Deserialize)]
 struct Stacks {
     groups: Vec<Group>,
-    missing: Vec<Place>,
+    missing: Vec<RankLocation>,
 }
 
 #[derive(Debug, Deserialize)]
 struct Group {
     count: usize,
-    ranks: Vec<Place>,
+    ranks: Vec<RankLocation>,
     frames: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Place {
+struct RankLocation {
     #[serde(default)]
     rank: u32,
     replica: String,
     node: String,
 }
 
-pub(super) async fn run(global: &Global, args: &Named) -> Result<ExitCode, Failure> {
+pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let job = request(global, args.target()?);
     let json = connect(global)?.stacks(job.clone()).await?.json;
     let Stacks { groups, missing } = decode(&json)?;
@@ -47,17 +47,17 @@ pub(super) async fn run(global: &Global, args: &Named) -> Result<ExitCode, Failu
         print_value(&decode(&json)?, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
-    for Place { replica, node, .. } in missing {
+    for RankLocation { replica, node, .. } in missing {
         line(format!(
             "{replica} on {node}: no process has called muster.init(), or the node does not answer"
         ));
     }
-    let all: usize = groups.iter().map(|group| group.count).sum();
+    let total: usize = groups.iter().map(|group| group.count).sum();
     for Group { count, ranks, frames } in groups {
         let named =
-            ranks.iter().map(|one| format!("{} ({} on {})", one.rank, one.replica, one.node));
+            ranks.iter().map(|rank| format!("{} ({} on {})", rank.rank, rank.replica, rank.node));
         let more = if count > ranks.len() { ", ..." } else { "" };
-        line(format!("{count} of {all} ranks: {}{more}", named.collect::<Vec<_>>().join(", ")));
+        line(format!("{count} of {total} ranks: {}{more}", named.collect::<Vec<_>>().join(", ")));
         if frames.is_empty() {
             line("    no answer: stopped, or in native code that holds the interpreter lock");
         }

@@ -6,11 +6,11 @@ use muster_model::ErrorCode;
 
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::say;
+use crate::output::print_message;
 
-/// How to apply a manifest.
+/// Options for applying a manifest.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct How {
+pub(crate) struct ApplyOptions {
     pub(crate) create_only: bool,
     pub(crate) update_only: bool,
     pub(crate) dry_run: bool,
@@ -21,21 +21,22 @@ pub(crate) async fn submit(
     client: &Client,
     manifest: &Manifest,
     namespace: &str,
-    how: How,
+    options: ApplyOptions,
 ) -> Result<api::ApplyReply, Failure> {
     let request = api::ApplyRequest {
         manifest: manifest.bytes.clone(),
         namespace: namespace.to_owned(),
-        create_only: how.create_only,
-        update_only: how.update_only,
-        dry_run: how.dry_run,
+        create_only: options.create_only,
+        update_only: options.update_only,
+        dry_run: options.dry_run,
         submit_dir: manifest.directory.to_string_lossy().into_owned(),
         virtual_environment: virtual_environment(),
         folder: manifest.folder.clone().unwrap_or_default(),
         ..api::ApplyRequest::default()
     };
     match client.apply(request).await {
-        // It cannot be read; the coordinator does not know the file's name.
+        // Turn the error into a refusal, so that the caller adds the file's name, which the
+        // coordinator does not know.
         Err(ClientError::Refused {
             code: Some(code @ ErrorCode::UNREADABLE_MANIFEST),
             message,
@@ -49,7 +50,7 @@ pub(crate) async fn submit(
     }
 }
 
-/// The virtual environment, or that of conda, that is active in the caller's shell.
+/// Returns the virtual or conda environment that is active in the caller's shell.
 pub(super) fn virtual_environment() -> String {
     let named = |name| std::env::var(name).ok().filter(|path| !path.is_empty());
     named("VIRTUAL_ENV").or_else(|| named("CONDA_PREFIX")).unwrap_or_default()
@@ -77,10 +78,10 @@ pub(crate) async fn check_all(
     if manifests.len() < 2 {
         return Ok(());
     }
-    let mut bad = Vec::new();
+    let mut invalid = Vec::new();
     let check = async |manifest: &Manifest| {
-        let how = How { dry_run: true, ..How::default() };
-        let mut refused = submit(client, manifest, namespace, how).await?.refused;
+        let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
+        let mut refused = submit(client, manifest, namespace, options).await?.refused;
         refused.retain(is_bad_manifest);
         Ok::<_, Failure>(refused)
     };
@@ -90,55 +91,60 @@ pub(crate) async fn check_all(
             continue;
         }
         match with_runtimes(manifest, &manifests[..index]) {
-            Some(together) if check(&together).await?.is_empty() => {}
-            _ => bad.push((manifest, refused)),
+            Some(combined) if check(&combined).await?.is_empty() => {}
+            _ => invalid.push((manifest, refused)),
         }
     }
-    let Some((_, first)) = bad.first() else { return Ok(()) };
+    let Some((_, first)) = invalid.first() else { return Ok(()) };
     let code = first.first().map_or(ErrorCode::INVALID_MANIFEST, code_of);
-    let texts: Vec<String> = bad.iter().map(|(manifest, all)| sentences(manifest, all)).collect();
+    let texts: Vec<String> =
+        invalid.iter().map(|(manifest, refusals)| describe_refusals(manifest, refusals)).collect();
     Err(Failure::refused(code, format!("{}\nnothing was applied", texts.join("\n"))))
 }
 
-/// A manifest behind the runtimes of earlier files, which are there by the time that it is applied.
+/// Returns a manifest with the runtimes of earlier files prepended, because those exist by the time
+/// it is applied.
 fn with_runtimes(manifest: &Manifest, earlier: &[Manifest]) -> Option<Manifest> {
-    let read = |one: &Manifest| parse_documents(&one.bytes).ok();
-    let mut all: Vec<_> = earlier.iter().filter_map(read).flatten().collect();
-    all.retain(|one| Runtimes::is_runtime(&one.value));
-    if all.is_empty() {
+    let read = |file: &Manifest| parse_documents(&file.bytes).ok();
+    let mut documents: Vec<_> = earlier.iter().filter_map(read).flatten().collect();
+    documents.retain(|document| Runtimes::is_runtime(&document.value));
+    if documents.is_empty() {
         return None;
     }
-    all.extend(read(manifest)?);
+    documents.extend(read(manifest)?);
     Some(Manifest {
         name: manifest.name.clone(),
-        bytes: all.iter().flat_map(|one| format!("{}\n", one.value).into_bytes()).collect(),
+        bytes: documents
+            .iter()
+            .flat_map(|document| format!("{}\n", document.value).into_bytes())
+            .collect(),
         directory: manifest.directory.clone(),
         folder: manifest.folder.clone(),
     })
 }
 
-/// Shows warnings.
+/// Prints the warnings for an applied object.
 pub(crate) fn show_warnings(applied: &api::Applied) {
     let name = applied.r#ref.as_ref().map_or("", |r| &*r.name);
     for warning in &applied.warnings {
-        say(format!("warning: {name}: {warning}"));
+        print_message(format!("warning: {name}: {warning}"));
     }
 }
 
-/// A failure with all refusals.
+/// Builds a failure that lists all refusals.
 pub(crate) fn refused(manifest: &Manifest, refused: &[api::Refused]) -> Failure {
     let code = refused.first().map_or(ErrorCode::INVALID_MANIFEST, code_of);
-    Failure::refused(code, format!("{}\nnothing was applied", sentences(manifest, refused)))
+    Failure::refused(code, format!("{}\nnothing was applied", describe_refusals(manifest, refused)))
 }
 
-fn sentences(manifest: &Manifest, refused: &[api::Refused]) -> String {
-    let one_code = refused.windows(2).all(|pair| pair[0].code == pair[1].code);
+fn describe_refusals(manifest: &Manifest, refused: &[api::Refused]) -> String {
+    let has_single_code = refused.windows(2).all(|pair| pair[0].code == pair[1].code);
     let mut text = String::new();
     for refusal in refused {
         if !text.is_empty() {
             text.push('\n');
         }
-        let code = if one_code { String::new() } else { format!("[{}] ", refusal.code) };
+        let code = if has_single_code { String::new() } else { format!("[{}] ", refusal.code) };
         let document = match &*refusal.document {
             "" => String::new(),
             document => format!(", {document}"),

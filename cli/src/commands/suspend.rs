@@ -8,23 +8,27 @@ use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::edit::edit;
-use crate::args::{Global, Named};
+use crate::args::{Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::line;
 use crate::target::Target;
 
-pub(super) async fn run(global: &Global, args: &Named, suspend: bool) -> Result<ExitCode, Failure> {
+pub(super) async fn run(
+    global: &Global,
+    args: &NamedObject,
+    suspend: bool,
+) -> Result<ExitCode, Failure> {
     let target = args.target()?;
     let client = connect(global)?;
     let changed = set(&client, &global.namespace, &target, suspend).await?;
-    let said = match (suspend, changed) {
+    let outcome = match (suspend, changed) {
         (true, true) => "suspended",
         (false, true) => "resumed",
         (true, false) => "is already suspended",
         (false, false) => "is not suspended",
     };
-    line(format!("{} {said}", target.name));
+    line(format!("{} {outcome}", target.name));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::args::{Format, Global, Token, TokenCommand, TokenCreate};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Rows, line, print_rows, print_value, say};
+use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 /// How long a join token is valid by default.
 const JOIN_TTL: Duration = Duration::from_secs(3600);
@@ -31,7 +31,7 @@ pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failu
             let api::RevokeReply { known, subject } = connect(global)?.revoke(subject).await?;
             line(format!("the certificates of {subject} are revoked"));
             if !known {
-                say(format!(
+                print_message(format!(
                     "there is no {subject} at the moment; `muster nodes`, `muster members` and `muster token list` show the \
                      names"
                 ));
@@ -61,18 +61,18 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
     };
     let client = connect(global)?;
     let request = api::CreateTokenRequest { ttl_s, purpose: Some(purpose), seed: Vec::new() };
-    let made = client.create_token(request).await?;
+    let created = client.create_token(request).await?;
     match create.output.output {
         format @ (Format::Json | Format::Yaml) => {
-            print_value(&json!({ "id": made.id, "token": made.token }), format)
+            print_value(&json!({ "id": created.id, "token": created.token }), format)
         }
         Format::Name => {
-            line(format!("token/{}", made.id));
+            line(format!("token/{}", created.id));
             Ok(())
         }
         Format::Table | Format::Wide => {
-            line(&made.token);
-            say(match (&create.user, create.role.as_deref()) {
+            line(&created.token);
+            print_message(match (&create.user, create.role.as_deref()) {
                 (Some(_), _) => {
                     let server = client.address();
                     format!(
@@ -112,7 +112,7 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
         }
         Format::Table | Format::Wide => {
             let rows = tokens.iter().map(|token| {
-                let (what, used) = if token.purpose == "join" {
+                let (roles, used) = if token.purpose == "join" {
                     (token.role.clone(), format!("{} of {}", token.used, token.uses))
                 } else {
                     (token.grants.iter().map(grant).collect::<Vec<_>>().join(", "), "-".into())
@@ -121,27 +121,27 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
                 vec![
                     token.id.clone(),
                     token.purpose.clone(),
-                    what,
+                    roles,
                     used,
                     timestamp(token.created),
                     expires,
                 ]
             });
             let header = vec!["ID", "PURPOSE", "ROLE", "USED", "CREATED", "EXPIRES"];
-            print_rows(&Rows { header, rows: rows.collect() });
+            print_rows(&TextTable { header, rows: rows.collect() });
             Ok(())
         }
     }
 }
 
-/// Unix milliseconds in RFC 3339.
+/// Formats Unix milliseconds as RFC 3339.
 fn timestamp(millis: u64) -> String {
     let millis = i64::try_from(millis).unwrap_or(i64::MAX);
     let seconds = jiff::Timestamp::from_second(millis / 1000);
     seconds.map_or_else(|_| "-".into(), |at| at.to_string())
 }
 
-/// A grant as on the command line.
+/// Formats a grant as on the command line.
 pub(super) fn grant(grant: &api::Grant) -> String {
     match &*grant.namespace {
         "" => grant.role.clone(),

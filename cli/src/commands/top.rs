@@ -1,7 +1,8 @@
-//! `muster top`: what nodes and jobs use, again and again on a terminal, once elsewhere.
+//! `muster top`: the resource usage of nodes and jobs. It refreshes continuously on a terminal, and
+//! prints once otherwise.
 
-mod picture;
 mod screen;
+mod snapshot;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -9,19 +10,19 @@ use std::time::Duration;
 
 use muster_client::Client;
 
-use self::picture::Picture;
 use self::screen::Screen;
+use self::snapshot::Snapshot;
 use super::interrupts::Interrupts;
 use crate::args::{Format, Global, Top};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{line, print_value, talks_to_a_person};
+use crate::output::{line, print_value, stderr_is_terminal};
 use crate::program;
 
-/// How long the processor time is measured for the first picture.
-const FIRST: Duration = Duration::from_millis(500);
-/// The time between two pictures.
-const PAUSE: Duration = Duration::from_secs(2);
+/// How long CPU time is sampled for the first snapshot.
+const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between two snapshots.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(global: &Global, args: &Top) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
@@ -31,36 +32,36 @@ pub(super) async fn run(global: &Global, args: &Top) -> Result<ExitCode, Failure
     let is_live = is_table
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal()
-        && talks_to_a_person();
+        && stderr_is_terminal();
     let first = client.usage(namespace).await?;
-    tokio::time::sleep(FIRST).await;
-    let picture = Picture::new(&first, client.usage(namespace).await?);
+    tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
+    let snapshot = Snapshot::new(&first, client.usage(namespace).await?);
     match format {
-        _ if is_live => live(&client, namespace, picture).await?,
-        Format::Json | Format::Yaml => print_value(&picture.to_json(), format)?,
-        Format::Name => picture.names().for_each(line),
-        Format::Table | Format::Wide => picture.lines(args.all_namespaces).iter().for_each(line),
+        _ if is_live => live(&client, namespace, snapshot).await?,
+        Format::Json | Format::Yaml => print_value(&snapshot.to_json(), format)?,
+        Format::Name => snapshot.names().for_each(line),
+        Format::Table | Format::Wide => snapshot.lines(args.all_namespaces).iter().for_each(line),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Draws until somebody presses q or Ctrl-C.
-async fn live(client: &Client, namespace: &str, mut picture: Picture) -> Result<(), Failure> {
+/// Redraws the screen until the user presses q or Ctrl-C.
+async fn live(client: &Client, namespace: &str, mut snapshot: Snapshot) -> Result<(), Failure> {
     let mut interrupts = Interrupts::listen()?;
     let screen = Screen::enter()?;
     let mut keys = program::standard_input();
     let draw = async {
-        let mut trouble = None;
+        let mut error_line = None;
         loop {
-            let mut lines = picture.lines(namespace.is_empty());
-            lines.extend(trouble.take());
+            let mut lines = snapshot.lines(namespace.is_empty());
+            lines.extend(error_line.take());
             screen.draw(&lines)?;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
             match client.usage(namespace).await {
-                Ok(usage) => picture = Picture::new(picture.usage(), usage),
-                // Such as a coordinator that is being replaced.
+                Ok(usage) => snapshot = Snapshot::new(snapshot.usage(), usage),
+                // For example, the coordinator is being replaced.
                 Err(error) if error.is_transient() => {
-                    trouble = Some(format!("{error}; this is how it was, retrying"));
+                    error_line = Some(format!("{error}; this is how it was, retrying"));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -68,7 +69,7 @@ async fn live(client: &Client, namespace: &str, mut picture: Picture) -> Result<
     };
     let quit = async {
         while let Some(typed) = keys.recv().await {
-            // In raw mode, Ctrl-C is a key. An empty piece says that the terminal is gone.
+            // In raw mode, Ctrl-C arrives as a key. Empty input means that the terminal was closed.
             if typed.is_empty() || typed.iter().any(|key| matches!(key, b'q' | b'Q' | 3 | 4)) {
                 return;
             }

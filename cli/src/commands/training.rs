@@ -1,4 +1,4 @@
-//! What the coordinator knows of a job's training, and how `muster describe` shows it.
+//! The coordinator's status of a job's training, and how `muster describe` shows it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,18 +13,18 @@ use serde_json::Value;
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::output::{Rows, elapsed, line, print_rows};
+use crate::output::{TextTable, elapsed, line, print_rows};
 use crate::target::Target;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Training {
+pub(super) struct TrainingStatus {
     pub(super) folder: PathBuf,
     pub(super) upload: Option<String>,
     pub(super) checkpoints: Vec<Checkpoint>,
     pub(super) latest: Option<String>,
     pub(super) requested: u64,
-    pub(super) answered: Option<Answered>,
+    pub(super) answered: Option<CheckpointReply>,
     last_aborted: Option<Aborted>,
     values: BTreeMap<String, String>,
     goodput: f64,
@@ -55,7 +55,7 @@ pub(super) struct Aborted {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Answered {
+pub(super) struct CheckpointReply {
     pub(super) request: u64,
     pub(super) checkpoint: Option<String>,
     pub(super) error: Option<String>,
@@ -92,7 +92,7 @@ fn invalid(error: serde_json::Error) -> Failure {
     )
 }
 
-/// The training of an object, if it is a job whose program reports its steps.
+/// Fetches the training status of an object, if it is a job whose program reports its steps.
 pub(super) async fn of(client: &Client, object: &api::Object) -> Result<Option<Value>, Failure> {
     let Some(job) = object.r#ref.clone().filter(|_| object.summary.is_some()) else {
         return Ok(None);
@@ -100,9 +100,8 @@ pub(super) async fn of(client: &Client, object: &api::Object) -> Result<Option<V
     let request = api::TrainingRequest { kind: job.kind, namespace: job.namespace, name: job.name };
     match client.training(request).await {
         Err(error) if error.is_unimplemented() => Ok(None),
-        reply => {
-            Ok(Some(decode::<Value>(&reply?.json)?).filter(|all| all["generations"][0].is_object()))
-        }
+        reply => Ok(Some(decode::<Value>(&reply?.json)?)
+            .filter(|status| status["generations"][0].is_object())),
     }
 }
 
@@ -110,11 +109,11 @@ pub(super) async fn of(client: &Client, object: &api::Object) -> Result<Option<V
 pub(super) async fn last_aborted(client: &Client, job: &api::Ref) -> Option<Aborted> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
     let reply = client.training(api::TrainingRequest { kind, namespace, name }).await.ok()?;
-    decode::<Training>(&reply.json).ok()?.last_aborted
+    decode::<TrainingStatus>(&reply.json).ok()?.last_aborted
 }
 
 pub(super) fn show(training: Value) -> Result<(), Failure> {
-    let training: Training = serde_json::from_value(training).map_err(invalid)?;
+    let training: TrainingStatus = serde_json::from_value(training).map_err(invalid)?;
     let span = |seconds| elapsed(Duration::try_from_secs_f64(seconds).unwrap_or_default());
     let step = |step: Option<u64>| step.map_or("-".into(), |step| step.to_string());
     let values: String =
@@ -124,22 +123,22 @@ pub(super) fn show(training: Value) -> Result<(), Failure> {
     line("\nTraining:");
     line(format!(
         "  Step:        {}{values}",
-        step(training.generations.iter().rev().find_map(|one| one.last_step))
+        step(training.generations.iter().rev().find_map(|generation| generation.last_step))
     ));
     line(format!("  Checkpoint:  {}", latest.display()));
     line(format!("  Goodput:     {:.1} % ({productive} of {held})\n", training.goodput * 100.0));
-    let row = |one: Generation| {
+    let row = |generation: Generation| {
         vec![
-            format!("  {}", one.generation),
-            span(one.seconds),
-            format!("{:.1}s", one.startup_seconds),
-            step(one.resumed_step),
-            step(one.saved_step),
-            step(one.last_step),
-            one.end.unwrap_or_default(),
+            format!("  {}", generation.generation),
+            span(generation.seconds),
+            format!("{:.1}s", generation.startup_seconds),
+            step(generation.resumed_step),
+            step(generation.saved_step),
+            step(generation.last_step),
+            generation.end.unwrap_or_default(),
         ]
     };
     let header = vec!["  GENERATION", "TIME", "STARTUP", "RESUMED", "SAVED", "REACHED", "END"];
-    print_rows(&Rows { header, rows: training.generations.into_iter().map(row).collect() });
+    print_rows(&TextTable { header, rows: training.generations.into_iter().map(row).collect() });
     Ok(())
 }

@@ -10,16 +10,16 @@ use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Stopped, Supervisor};
 use tracing::{error, info};
 
-use super::coordinator::{config, endpoint, failed, start_logging};
+use super::coordinator::{config, endpoint, start_failure, start_logging};
 use super::node_options::{Membership, agent_config};
 use crate::args::{Global, Up};
 use crate::connect::data_dir;
 use crate::daemon::{self, Endpoint, Locked};
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_message;
 
 /// How long a graceful shutdown may take.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
@@ -32,7 +32,8 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
     daemon::make_private(&data).map_err(|error| {
         Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, format!("{}: {error}", data.display()))
     })?;
-    // Until the end of the process: whoever waits for the lock may start the next daemon.
+    // Held until the process exits, because a process that waits for the lock may start the next
+    // daemon.
     let _lock = match daemon::lock(&data)? {
         Locked::Ours(lock) => lock,
         Locked::Other(endpoint) => return already_running(&endpoint, args),
@@ -44,12 +45,14 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         let readiness = Readiness::default();
         let coordinator = Coordinator::bind(config(data.clone(), &args.listeners))
             .await
-            .map_err(|e| failed(&e))?;
+            .map_err(|e| start_failure(&e))?;
         let addresses = coordinator.addresses()?;
-        let started =
-            coordinator.start(supervisor.tasks(), &readiness).await.map_err(|e| failed(&e))?;
+        let started = coordinator
+            .start(supervisor.tasks(), &readiness)
+            .await
+            .map_err(|e| start_failure(&e))?;
         let endpoint = Endpoint {
-            arguments: own_arguments(),
+            arguments: up_arguments(),
             ..endpoint(&addresses, args.listeners.advertise.as_deref())
         };
         let access = match (started.certifier(), addresses.token) {
@@ -59,21 +62,21 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
             (None, token) => Access::OwnersToken(token.unwrap_or_default()),
         };
         let address = Some(addresses.grpc.ip()).filter(|address| !address.is_unspecified());
-        let target = Membership { coordinator: endpoint.grpc.clone(), access, address };
-        let agent_config = agent_config(&data, &args.node, target)?;
+        let membership = Membership { coordinator: endpoint.grpc.clone(), access, address };
+        let agent_config = agent_config(&data, &args.node, membership)?;
         let agent = Agent::open(agent_config, supervisor.tasks().clone())
             .await
-            .map_err(|error| super::agent::failed(&error))?;
-        supervisor.tasks().spawn(super::agent::AGENT, async move {
+            .map_err(|error| super::agent::start_failure(&error))?;
+        supervisor.tasks().spawn(super::agent::AGENT_TASK, async move {
             agent.run().await.map(|never| match never {})
         });
         endpoint.publish(&data)?;
         if args.background {
-            daemon::say_ready()?;
+            daemon::notify_ready()?;
         } else {
             announce(&endpoint, &data, "Ctrl-C to stop");
         }
-        // From then on, clients must not find a daemon that is about to stop.
+        // Once shutdown begins, clients must no longer find this daemon.
         let withdraw = || Endpoint::withdraw(&data);
         let idle = started.idle(args.exit_when_idle);
         supervise_until(supervisor, signals, idle, withdraw).await
@@ -81,42 +84,48 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
 }
 
 fn announce(endpoint: &Endpoint, data: &std::path::Path, stop: &str) {
-    say(format!("muster is up (pid {}): coordinator and agent on this machine", endpoint.pid));
-    say(format!("  data     {}", data.display()));
-    say(format!("  gRPC     {}", endpoint.grpc));
-    say(format!("  HTTP     {}/healthz /readyz /metrics", endpoint.http));
-    say("  web      muster web");
-    say(format!("  next     muster run FILE, or {stop} (running jobs go on all the same)"));
+    print_message(format!(
+        "muster is up (pid {}): coordinator and agent on this machine",
+        endpoint.pid
+    ));
+    print_message(format!("  data     {}", data.display()));
+    print_message(format!("  gRPC     {}", endpoint.grpc));
+    print_message(format!("  HTTP     {}/healthz /readyz /metrics", endpoint.http));
+    print_message("  web      muster web");
+    print_message(format!(
+        "  next     muster run FILE, or {stop} (running jobs go on all the same)"
+    ));
 }
 
 fn already_running(endpoint: &Endpoint, args: &Up) -> Result<ExitCode, Failure> {
     if args.background {
-        daemon::say_ready()?;
+        daemon::notify_ready()?;
         return Ok(ExitCode::SUCCESS);
     }
-    say(format!("muster is already up (pid {}), gRPC {}", endpoint.pid, endpoint.grpc));
-    if own_arguments().iter().any(|argument| !endpoint.arguments.contains(argument)) {
-        say("it keeps its options; to change them, use `muster down` first");
+    print_message(format!("muster is already up (pid {}), gRPC {}", endpoint.pid, endpoint.grpc));
+    if up_arguments().iter().any(|argument| !endpoint.arguments.contains(argument)) {
+        print_message("it keeps its options; to change them, use `muster down` first");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// What follows `up` on the command line, but for how it runs.
-fn own_arguments() -> Vec<String> {
-    let all = std::env::args().skip_while(|argument| argument != "up").skip(1);
-    let mut own: Vec<String> = all.filter(|one| one != "--detach" && one != "-d").collect();
-    if own.first().is_some_and(|first| first == "--background") {
-        // `daemon::background` has added this, and the data directory.
-        own.drain(..3);
+/// Returns the arguments after `up`, without those that only choose foreground or background.
+fn up_arguments() -> Vec<String> {
+    let after_up = std::env::args().skip_while(|argument| argument != "up").skip(1);
+    let mut arguments: Vec<String> =
+        after_up.filter(|argument| argument != "--detach" && argument != "-d").collect();
+    if arguments.first().is_some_and(|first| first == "--background") {
+        // `daemon::background` added this flag and the data directory.
+        arguments.drain(..3);
     }
-    own
+    arguments
 }
 
 fn detach(global: &Global, args: &Up, data: &std::path::Path) -> Result<ExitCode, Failure> {
-    if let Some(endpoint) = Endpoint::of_answering(data) {
+    if let Some(endpoint) = Endpoint::find_responding(data) {
         return already_running(&endpoint, args);
     }
-    let endpoint = daemon::background(global, data, &own_arguments())?;
+    let endpoint = daemon::background(global, data, &up_arguments())?;
     announce(&endpoint, data, "`muster down` to stop");
     Ok(ExitCode::SUCCESS)
 }
@@ -130,7 +139,7 @@ pub(super) fn run_daemon<T>(
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build()?;
     let result = runtime.block_on(daemon);
-    // What still blocks ends with the process.
+    // Do not wait for blocking tasks; they end with the process.
     runtime.shutdown_background();
     result
 }
@@ -144,7 +153,7 @@ pub(super) async fn supervise(
     supervise_until(supervisor, signals, idle, || ()).await
 }
 
-/// As [`supervise`]; calls `stopping` before it shuts down.
+/// Like [`supervise`], but calls `stopping` before it shuts down.
 pub(super) async fn supervise_until(
     mut supervisor: Supervisor,
     mut signals: Signals,
@@ -164,7 +173,7 @@ pub(super) async fn supervise_until(
     };
     stopping();
     tokio::select! {
-        _ = supervisor.stop(GRACE) => {}
+        _ = supervisor.stop(SHUTDOWN_TIMEOUT) => {}
         signal = signals.next() => {
             info!(signal, "stopping at once");
             return Ok(ExitCode::FAILURE);

@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use crate::args::{Global, Wait};
 use crate::connect::connect;
-use crate::exit::{Failure, JOB_FAILED, TIMED_OUT};
+use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
 use crate::output::{Spinner, elapsed, line};
 use crate::target::Target;
 
-/// What is waited for.
+/// The state to wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Goal {
     Condition { name: String, value: String },
@@ -23,12 +23,12 @@ enum Goal {
     Gone,
 }
 
-/// What an object says about a goal.
+/// Whether an object has reached a goal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Reached,
     NotYet,
-    /// It will never be reached.
+    /// The object has ended, and will never reach the goal.
     Never,
 }
 
@@ -38,17 +38,17 @@ const PHASES: [&str; 7] =
 /// The conditions that a training job can have.
 const CONDITIONS: [&str; 7] =
     ["Created", "Running", "Restarting", "Suspended", "Succeeded", "Complete", "Failed"];
-/// Kinds have different words for the same condition.
-const SUCCESS: [&str; 2] = ["Succeeded", "Complete"];
+/// Different kinds use different names for the success condition.
+const SUCCESS_CONDITIONS: [&str; 2] = ["Succeeded", "Complete"];
 
-/// What would never come must not be waited for.
-fn one_of(what: &str, given: &str, known: &[&str]) -> Result<(), Failure> {
-    if known.iter().any(|one| one.eq_ignore_ascii_case(given)) {
+/// Refuses a value that is not in `known`, because waiting for it would never end.
+fn check_one_of(noun: &str, given: &str, known: &[&str]) -> Result<(), Failure> {
+    if known.iter().any(|candidate| candidate.eq_ignore_ascii_case(given)) {
         return Ok(());
     }
     let known = known.join(", ");
     Err(Failure::usage(format!(
-        "{given:?} is no {what} that could be waited for; there are: {known}"
+        "{given:?} is no {noun} that could be waited for; there are: {known}"
     )))
 }
 
@@ -62,10 +62,10 @@ pub(super) async fn run(global: &Global, args: &Wait) -> Result<ExitCode, Failur
     let deadline = tokio::time::Instant::now() + args.timeout;
     for target in &targets {
         let name = &target.name;
-        let one = wait(&client, &global.namespace, target, &goal);
-        match tokio::time::timeout_at(deadline, one).await {
+        let waiting = wait(&client, &global.namespace, target, &goal);
+        match tokio::time::timeout_at(deadline, waiting).await {
             Ok(result) => result?,
-            Err(_) => return Err(too_late(name, &args.what, args.timeout)),
+            Err(_) => return Err(timeout_failure(name, &args.what, args.timeout)),
         }
         line(format!("{name} condition met"));
     }
@@ -74,28 +74,33 @@ pub(super) async fn run(global: &Global, args: &Wait) -> Result<ExitCode, Failur
 
 /// Whether the conditions of a type are those of the training operators.
 fn has_known_conditions(kind: &str) -> bool {
-    let is_one = |one: &Resource| one.is_job() && one.info().group == "kubeflow.org";
-    kind.is_empty() || Resource::named(kind).first().is_some_and(is_one)
+    let is_training_job =
+        |resource: &Resource| resource.is_job() && resource.info().group == "kubeflow.org";
+    kind.is_empty() || Resource::named(kind).first().is_some_and(is_training_job)
 }
 
-/// How an object has ended that has no phases, such as an experiment: the condition, and what it says.
-fn end(object: &Value) -> Option<(String, String)> {
-    const ENDS: [&str; 5] = ["Succeeded", "Failed", "Killed", "EarlyStopped", "MetricsUnavailable"];
-    let is_own = object["apiVersion"] == "kubeflow.org/v1beta1";
-    let conditions = object["status"]["conditions"].as_array().filter(|_| is_own);
+/// Returns the type and message of the terminal condition of an object without phases, such as an
+/// experiment.
+fn terminal_condition(object: &Value) -> Option<(String, String)> {
+    const TERMINAL_CONDITIONS: [&str; 5] =
+        ["Succeeded", "Failed", "Killed", "EarlyStopped", "MetricsUnavailable"];
+    let is_katib_object = object["apiVersion"] == "kubeflow.org/v1beta1";
+    let conditions = object["status"]["conditions"].as_array().filter(|_| is_katib_object);
     let mut conditions = conditions.into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let end = conditions
-        .find(|one| ENDS.iter().any(|end| one["type"] == **end) && one["status"] == "True");
-    end.map(|one| (text(&one["type"]), text(&one["message"])))
+    let end = conditions.find(|condition| {
+        TERMINAL_CONDITIONS.iter().any(|end| condition["type"] == **end)
+            && condition["status"] == "True"
+    });
+    end.map(|condition| (text(&condition["type"]), text(&condition["message"])))
 }
 
-fn too_late(name: &str, what: &str, timeout: Duration) -> Failure {
-    let message = match what {
+fn timeout_failure(name: &str, goal: &str, timeout: Duration) -> Failure {
+    let message = match goal {
         "delete" => format!("{name} was not deleted within {}", elapsed(timeout)),
-        what => format!("{name} has not reached {what} within {}", elapsed(timeout)),
+        goal => format!("{name} has not reached {goal} within {}", elapsed(timeout)),
     };
-    Failure::refused(ErrorCode::TIMEOUT, message).with_exit(TIMED_OUT)
+    Failure::refused(ErrorCode::TIMEOUT, message).with_exit(EXIT_TIMED_OUT)
 }
 
 /// Waits until all ranks of a job run.
@@ -148,13 +153,13 @@ async fn wait(
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
             }
             (Type::Synced, _) => {
-                let what = format!("waiting for {}", target.name);
-                spinner.get_or_insert_with(|| Spinner::start(&what));
+                let message = format!("waiting for {}", target.name);
+                spinner.get_or_insert_with(|| Spinner::start(&message));
                 continue;
             }
             (_, Some(object)) => {
                 seen = true;
-                goal.judge(object)
+                goal.evaluate(object)
             }
             (_, None) => Verdict::NotYet,
         };
@@ -166,11 +171,11 @@ async fn wait(
                 let json = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
                 let (phase, detail) = match object.summary {
                     Some(summary) => (summary.phase, summary.detail),
-                    None => end(&json).unwrap_or_default(),
+                    None => terminal_condition(&json).unwrap_or_default(),
                 };
                 let message = format!("{} has ended as {phase}: {detail}", target.name);
                 return Err(Failure::refused(ErrorCode::CONDITION_UNREACHABLE, message)
-                    .with_exit(JOB_FAILED));
+                    .with_exit(EXIT_JOB_FAILED));
             }
         }
     }
@@ -186,7 +191,7 @@ impl Goal {
             ["phase", phase] => Ok(Self::Phase(phase.into())),
             ["condition", name] => Ok(Self::Condition { name: name.into(), value: "True".into() }),
             ["condition", name, value] => {
-                one_of("status of a condition", value, &["True", "False", "Unknown"])?;
+                check_one_of("status of a condition", value, &["True", "False", "Unknown"])?;
                 Ok(Self::Condition { name: name.into(), value: value.into() })
             }
             _ => Err(Failure::usage(format!(
@@ -195,16 +200,16 @@ impl Goal {
         }
     }
 
-    /// Refuses what no training job ever reaches.
+    /// Refuses a goal that no training job ever reaches.
     fn check(&self) -> Result<(), Failure> {
         match self {
             Self::Gone => Ok(()),
-            Self::Phase(phase) => one_of("phase", phase, &PHASES),
-            Self::Condition { name, .. } => one_of("condition", name, &CONDITIONS),
+            Self::Phase(phase) => check_one_of("phase", phase, &PHASES),
+            Self::Condition { name, .. } => check_one_of("condition", name, &CONDITIONS),
         }
     }
 
-    fn judge(&self, object: &api::Object) -> Verdict {
+    fn evaluate(&self, object: &api::Object) -> Verdict {
         let summary = object.summary.clone().unwrap_or_default();
         let json: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
         let reached = match self {
@@ -212,27 +217,30 @@ impl Goal {
             Self::Phase(phase) => [Some(&*summary.phase), json["status"]["phase"].as_str()]
                 .into_iter()
                 .flatten()
-                .any(|one| one.eq_ignore_ascii_case(phase)),
+                .any(|candidate| candidate.eq_ignore_ascii_case(phase)),
             Self::Condition { name, value } => {
                 let conditions =
                     json["status"]["conditions"].as_array().cloned().unwrap_or_default();
-                // A pod has no conditions for its end.
-                let ends: &[&str] = match &*summary.phase {
-                    "Succeeded" => &SUCCESS,
+                // A pod has no terminal conditions, so derive them from the phase.
+                let implied: &[&str] = match &*summary.phase {
+                    "Succeeded" => &SUCCESS_CONDITIONS,
                     "Failed" => &["Failed"],
                     _ => &[],
                 };
-                let is_its_end = value.eq_ignore_ascii_case("True")
-                    && ends.iter().any(|one| one.eq_ignore_ascii_case(name));
-                is_its_end
+                let is_implied_by_phase = value.eq_ignore_ascii_case("True")
+                    && implied.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
+                is_implied_by_phase
                     || conditions.iter().any(|condition| {
                         let is = |key: &str, wanted: &str| {
                             condition[key]
                                 .as_str()
                                 .is_some_and(|text| text.eq_ignore_ascii_case(wanted))
                         };
-                        let is_success =
-                            |text: &str| SUCCESS.iter().any(|one| one.eq_ignore_ascii_case(text));
+                        let is_success = |text: &str| {
+                            SUCCESS_CONDITIONS
+                                .iter()
+                                .any(|candidate| candidate.eq_ignore_ascii_case(text))
+                        };
                         let is_type = is("type", name)
                             || (is_success(name)
                                 && condition["type"].as_str().is_some_and(is_success));
@@ -240,8 +248,9 @@ impl Goal {
                     })
             }
         };
-        let over = matches!(&*summary.phase, "Succeeded" | "Failed") || end(&json).is_some();
-        match (reached, over, self) {
+        let has_ended = matches!(&*summary.phase, "Succeeded" | "Failed")
+            || terminal_condition(&json).is_some();
+        match (reached, has_ended, self) {
             (true, ..) => Verdict::Reached,
             (false, true, Self::Gone) => Verdict::NotYet,
             (false, true, _) => Verdict::Never,
@@ -275,11 +284,11 @@ mod tests {
         };
         let goal = Goal::parse("condition=Succeeded").unwrap();
         let holds = r#"{"status":{"conditions":[{"type":"Succeeded","status":"True"}]}}"#;
-        assert_eq!(goal.judge(&object("Succeeded", holds)), Verdict::Reached);
+        assert_eq!(goal.evaluate(&object("Succeeded", holds)), Verdict::Reached);
         let complete = Goal::parse("condition=complete").unwrap();
-        assert_eq!(complete.judge(&object("Succeeded", holds)), Verdict::Reached);
-        assert_eq!(goal.judge(&object("Failed", "{}")), Verdict::Never);
-        assert_eq!(goal.judge(&object("Running", "{}")), Verdict::NotYet);
-        assert_eq!(Goal::Gone.judge(&object("Failed", "{}")), Verdict::NotYet);
+        assert_eq!(complete.evaluate(&object("Succeeded", holds)), Verdict::Reached);
+        assert_eq!(goal.evaluate(&object("Failed", "{}")), Verdict::Never);
+        assert_eq!(goal.evaluate(&object("Running", "{}")), Verdict::NotYet);
+        assert_eq!(Goal::Gone.evaluate(&object("Failed", "{}")), Verdict::NotYet);
     }
 }

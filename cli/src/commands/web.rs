@@ -16,11 +16,11 @@ use crate::connect::{connect_or_start, data_dir};
 use crate::daemon::{Endpoint, make_private};
 use crate::exit::Failure;
 use crate::login::Login;
-use crate::output::{line, print_value, say};
+use crate::output::{line, print_message, print_value};
 use crate::target::Target;
 
-/// The same port each time keeps bookmarks and sessions.
-const PORT: u16 = 7452;
+/// A fixed port keeps bookmarks and browser sessions valid.
+const DEFAULT_PROXY_PORT: u16 = 7452;
 
 pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure> {
     let client = connect_or_start(global)?;
@@ -31,11 +31,12 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
         None => global.data_dir.is_none(),
     });
     let server = global.server.clone().or_else(|| Some(login.as_ref()?.server.clone()));
-    // The coordinator's own port gives the rights of its owner, and no others.
+    // The coordinator's own port always grants the rights of its owner, so other users need the
+    // proxy.
     let is_owner = login.is_none() && global.token_file.is_none();
     if is_owner
         && args.port.is_none()
-        && let Some(address) = own_port(&data, server.as_deref())
+        && let Some(address) = local_page_address(&data, server.as_deref())
     {
         show(&BrowserGuard::open(&data, address)?.link(&page), args)?;
         return Ok(ExitCode::SUCCESS);
@@ -47,7 +48,7 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
     let guard = BrowserGuard::open(&folder, listener.local_addr()?)?;
     let mut signals = Signals::listen()?;
     show(&guard.link(&page), args)?;
-    say(format!("serving the page of {server}; Ctrl-C to stop"));
+    print_message(format!("serving the page of {server}; Ctrl-C to stop"));
     tokio::select! {
         served = WebProxy::new(guard, &server, client.credentials()).serve(listener) => served?,
         _ = signals.next() => {}
@@ -55,7 +56,8 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
     Ok(ExitCode::SUCCESS)
 }
 
-/// The route of the first page. It asks the coordinator, so that a wrong name or token is reported in the terminal.
+/// Returns the route of the first page. Queries the coordinator, so that a wrong name or token is
+/// reported in the terminal.
 async fn page(client: &Client, global: &Global, args: &Web) -> Result<String, Failure> {
     let Some(job) = &args.job else {
         client.who_am_i().await?;
@@ -71,16 +73,17 @@ async fn page(client: &Client, global: &Global, args: &Web) -> Result<String, Fa
     })
 }
 
-/// Where the coordinator of a data directory serves the page, if it does and is the one that is meant.
-fn own_port(data: &Path, server: Option<&str>) -> Option<SocketAddr> {
-    let endpoint = Endpoint::of_running(data).filter(|_| BrowserGuard::has_key(data))?;
+/// Returns the address at which the data directory's coordinator serves the page, if it does and it
+/// matches `server`.
+fn local_page_address(data: &Path, server: Option<&str>) -> Option<SocketAddr> {
+    let endpoint = Endpoint::find_running(data).filter(|_| BrowserGuard::has_key(data))?;
     let address = endpoint.http.strip_prefix("http://")?.parse().ok();
     address.filter(|_| server.is_none_or(|server| server == endpoint.grpc))
 }
 
 async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    match (bind(port.unwrap_or(PORT)).await, port) {
+    match (bind(port.unwrap_or(DEFAULT_PROXY_PORT)).await, port) {
         (Ok(listener), _) => Ok(listener),
         (Err(_), None) => Ok(bind(0).await?),
         (Err(error), Some(port)) => Err(Failure::usage(format!(
@@ -95,7 +98,7 @@ fn show(link: &str, args: &Web) -> Result<(), Failure> {
         _ => line(link),
     }
     if args.no_open || !open(link) {
-        say(
+        print_message(
             "open the link within ten minutes; it works once. From another machine, forward its port with `ssh -L` first",
         );
     }

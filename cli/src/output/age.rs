@@ -1,8 +1,8 @@
-//! Spans of time as kubectl shows them.
+//! Formats durations as kubectl does.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How long ago a moment was, in milliseconds since 1970: `5s`, `3m12s`, `4h`, `12d`.
+/// Formats the time since a Unix timestamp in milliseconds: `5s`, `3m12s`, `4h`, `12d`.
 pub(crate) fn age(since_ms: u64) -> String {
     if since_ms == 0 {
         return "-".into();
@@ -11,7 +11,7 @@ pub(crate) fn age(since_ms: u64) -> String {
     elapsed(now.saturating_sub(Duration::from_millis(since_ms)))
 }
 
-/// A span in at most two units.
+/// Formats a duration with at most two units.
 pub(crate) fn elapsed(span: Duration) -> String {
     muster_apimachinery::age(span.as_secs())
 }

@@ -1,34 +1,34 @@
-//! What people and programs see. Data goes to stdout, talk to stderr.
+//! Output for users and scripts. Data goes to stdout, and messages go to stderr.
 
 mod age;
+mod live_view;
+mod log_lines;
 mod objects;
-mod picture;
 mod progress;
-mod ranks;
 mod shell;
 mod tables;
 
 pub(crate) use age::{age, elapsed};
+pub(crate) use live_view::LiveView;
+pub(crate) use log_lines::LogFormatter;
 pub(crate) use objects::{print_list, print_one, print_value};
-pub(crate) use picture::Picture;
-pub(crate) use progress::{Board, QUICK, Spinner};
-pub(crate) use ranks::Painter;
+pub(crate) use progress::{SPINNER_DELAY, Spinner, StatusBar};
 pub(crate) use shell::shell_line;
-pub(crate) use tables::{Rows, TableOptions, print_rows, print_table, table_lines, table_of};
+pub(crate) use tables::{TableOptions, TextTable, print_rows, print_table, table_lines, table_of};
 
 use std::io::{self, IsTerminal, Write};
 
 /// Whether stderr is a terminal, so that progress may be drawn.
-pub(crate) fn talks_to_a_person() -> bool {
+pub(crate) fn stderr_is_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Writes a line to stdout. A reader that has gone away (`muster get | head`) is no error.
+/// Writes a line to stdout. A closed pipe (`muster get | head`) is not an error.
 pub(crate) fn line(text: impl AsRef<str>) {
     let _ = writeln!(io::stdout().lock(), "{}", text.as_ref());
 }
 
-/// Says something on stderr.
-pub(crate) fn say(text: impl AsRef<str>) {
+/// Writes a message for the user to stderr.
+pub(crate) fn print_message(text: impl AsRef<str>) {
     let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
 }

@@ -1,4 +1,4 @@
-//! Objects in the form that was asked for.
+//! Prints objects in the requested output format.
 
 use muster_client::api;
 use muster_model::ErrorCode;
@@ -9,19 +9,19 @@ use crate::args::Format;
 use crate::exit::Failure;
 
 fn parse(item: &api::Object) -> Value {
-    // The coordinator sends JSON; something else would be shown as null.
+    // The coordinator sends JSON; anything else is shown as null.
     serde_json::from_slice(&item.json).unwrap_or(Value::Null)
 }
 
-/// Prints objects; those of one type stand together, each type in a table of its own.
+/// Prints objects. In table formats, each run of objects of one type gets its own table.
 pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result<(), Failure> {
     match options.format {
         Format::Table | Format::Wide => {
             if items.is_empty() {
-                super::say("nothing found");
+                super::print_message("nothing found");
             }
-            for (place, table) in items.chunk_by(are_in_one_table).enumerate() {
-                if place > 0 {
+            for (index, table) in items.chunk_by(are_in_one_table).enumerate() {
+                if index > 0 {
                     super::line("");
                 }
                 print_rows(&table_of(table, options));
@@ -50,7 +50,7 @@ pub(crate) fn print_one(item: &api::Object, format: Format) -> Result<(), Failur
     }
 }
 
-/// Prints a value for programs.
+/// Prints a value as YAML, or as JSON for any other format.
 pub(crate) fn print_value(value: &Value, format: Format) -> Result<(), Failure> {
     let text = match format {
         Format::Yaml => serde_saphyr::to_string(value).map_err(|error| {

@@ -1,16 +1,16 @@
-//! Progress: a line that moves on a terminal, plain lines where there is none.
+//! Progress output: an animated line on a terminal, and plain lines otherwise.
 
 use std::io::Write;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{say, talks_to_a_person};
+use super::{print_message, stderr_is_terminal};
 
-/// How often the line moves.
-const FRAME: Duration = Duration::from_millis(120);
+/// How often the spinner is redrawn.
+const TICK_INTERVAL: Duration = Duration::from_millis(120);
 
-/// Something that takes a moment.
+/// Shows that an operation is in progress.
 #[derive(Debug)]
 pub(crate) struct Spinner {
     bar: Option<ProgressBar>,
@@ -18,61 +18,61 @@ pub(crate) struct Spinner {
 
 /// A status line under the output of ranks.
 #[derive(Debug)]
-pub(crate) struct Board {
+pub(crate) struct StatusBar {
     bar: Option<ProgressBar>,
 }
 
-fn moving_line() -> ProgressBar {
+fn new_spinner_bar() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
     let style = ProgressStyle::with_template("{spinner:.cyan} {wide_msg} {elapsed:.dim}");
     if let Ok(style) = style {
         bar.set_style(style);
     }
-    bar.enable_steady_tick(FRAME);
+    bar.enable_steady_tick(TICK_INTERVAL);
     bar
 }
 
-/// What takes longer is shown.
-pub(crate) const QUICK: Duration = Duration::from_secs(1);
+/// A spinner is only shown for operations that take longer than this.
+pub(crate) const SPINNER_DELAY: Duration = Duration::from_secs(1);
 
 impl Spinner {
-    /// Waits for something, and says what is being done if it takes long.
-    pub(crate) async fn around<T>(what: &str, work: impl Future<Output = T>) -> T {
+    /// Waits for `work`, and shows a spinner with `message` if it takes long.
+    pub(crate) async fn show_during<T>(message: &str, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
-        match tokio::time::timeout(QUICK, &mut work).await {
-            Ok(done) => done,
+        match tokio::time::timeout(SPINNER_DELAY, &mut work).await {
+            Ok(output) => output,
             Err(_) => {
-                let _spinner = Self::start(what);
+                let _spinner = Self::start(message);
                 work.await
             }
         }
     }
 
-    /// Says what is being done.
-    pub(crate) fn start(what: &str) -> Self {
-        if !talks_to_a_person() {
-            say(format!("{what} ..."));
+    /// Starts a spinner with a message.
+    pub(crate) fn start(message: &str) -> Self {
+        if !stderr_is_terminal() {
+            print_message(format!("{message} ..."));
             return Self { bar: None };
         }
-        let bar = moving_line();
-        bar.set_message(format!("{what} ..."));
+        let bar = new_spinner_bar();
+        bar.set_message(format!("{message} ..."));
         Self { bar: Some(bar) }
     }
 
-    /// Says what goes on.
-    pub(crate) fn tell(&self, what: &str) {
+    /// Replaces the spinner's message.
+    pub(crate) fn set_message(&self, message: &str) {
         match &self.bar {
-            Some(bar) => bar.set_message(what.to_owned()),
-            None => say(what),
+            Some(bar) => bar.set_message(message.to_owned()),
+            None => print_message(message),
         }
     }
 
-    /// Says that it is done.
-    pub(crate) fn finish(self, done: &str) {
+    /// Stops the spinner and prints a final message.
+    pub(crate) fn finish(self, message: &str) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
-        say(done);
+        print_message(message);
     }
 }
 
@@ -84,18 +84,18 @@ impl Drop for Spinner {
     }
 }
 
-impl Board {
-    /// A board on a terminal, or plain lines.
+impl StatusBar {
+    /// Creates a status bar. Without a terminal, it prints plain lines.
     pub(crate) fn new() -> Self {
-        Self { bar: talks_to_a_person().then(moving_line) }
+        Self { bar: stderr_is_terminal().then(new_spinner_bar) }
     }
 
-    /// Shows a status. `lasting`: without a terminal only lasting news are printed, so that a log file is not filled with
-    /// percentages.
-    pub(crate) fn show(&self, status: &str, lasting: bool) {
+    /// Shows a status. Without a terminal, it is only printed if `is_important` is set, so that a
+    /// log file is not filled with percentages.
+    pub(crate) fn show(&self, status: &str, is_important: bool) {
         match &self.bar {
             Some(bar) => bar.set_message(status.to_owned()),
-            None if lasting => say(status),
+            None if is_important => print_message(status),
             None => {}
         }
     }
@@ -104,7 +104,7 @@ impl Board {
     pub(crate) fn print(&self, bytes: &[u8]) {
         let write = || {
             let mut out = std::io::stdout().lock();
-            // A reader that has gone away is no error.
+            // A closed pipe is not an error.
             let _ = out.write_all(bytes).and_then(|()| out.flush());
         };
         match &self.bar {
@@ -113,16 +113,16 @@ impl Board {
         }
     }
 
-    /// Says something that stays.
-    pub(crate) fn say(&self, text: &str) {
+    /// Prints a message above the status line.
+    pub(crate) fn print_message(&self, text: &str) {
         match &self.bar {
-            Some(bar) => bar.suspend(|| say(text)),
-            None => say(text),
+            Some(bar) => bar.suspend(|| print_message(text)),
+            None => print_message(text),
         }
     }
 }
 
-impl Drop for Board {
+impl Drop for StatusBar {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();

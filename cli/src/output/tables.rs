@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Formats objects as tables.
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use muster_apimachinery::Column;
@@ -12,42 +12,42 @@ use crate::args::Format;
 use crate::target::is_job;
 
 /// The spaces between two columns.
-const PADDING: u16 = 3;
+const COLUMN_PADDING: u16 = 3;
 
 /// A table: its header and its rows.
 #[derive(Debug, Default)]
-pub(crate) struct Rows {
+pub(crate) struct TextTable {
     /// Printed in capitals.
     pub(crate) header: Vec<&'static str>,
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-impl Rows {
-    /// The columns that change as time goes by.
+impl TextTable {
+    /// Returns the indexes of the columns that show an age or a duration.
     pub(crate) fn ages(&self) -> impl Iterator<Item = usize> + use<> {
         let is_age = |name: &str| ["AGE", "LAST SEEN", "DURATION"].contains(&&*name.to_uppercase());
         let ages = self.header.iter().enumerate().filter(|(_, name)| is_age(name));
-        ages.map(|(place, _)| place).collect::<Vec<_>>().into_iter()
+        ages.map(|(index, _)| index).collect::<Vec<_>>().into_iter()
     }
 }
 
 /// Prints a table as kubectl does: no lines, columns three spaces apart.
-pub(crate) fn print_rows(rows: &Rows) {
+pub(crate) fn print_rows(rows: &TextTable) {
     print_table(rows, &mut Vec::new());
 }
 
-/// Prints a table whose columns are at least this wide, and leaves their widths for what follows. The first part has the
-/// header.
-pub(crate) fn print_table(rows: &Rows, widths: &mut Vec<u16>) {
+/// Prints part of a table with columns at least as wide as `widths`, and updates `widths` for the
+/// next part. The header is printed if `widths` is empty.
+pub(crate) fn print_table(rows: &TextTable, widths: &mut Vec<u16>) {
     lines(rows, widths).iter().for_each(super::line);
 }
 
-/// The lines of a whole table.
-pub(crate) fn table_lines(rows: &Rows) -> Vec<String> {
+/// Formats a complete table as lines.
+pub(crate) fn table_lines(rows: &TextTable) -> Vec<String> {
     lines(rows, &mut Vec::new())
 }
 
-fn lines(rows: &Rows, widths: &mut Vec<u16>) -> Vec<String> {
+fn lines(rows: &TextTable, widths: &mut Vec<u16>) -> Vec<String> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     if widths.is_empty() {
@@ -60,66 +60,67 @@ fn lines(rows: &Rows, widths: &mut Vec<u16>) -> Vec<String> {
         column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(*width)));
     }
     for column in table.column_iter_mut() {
-        column.set_padding((0, PADDING));
+        column.set_padding((0, COLUMN_PADDING));
     }
     let lines = table.lines().map(|line| line.trim_end().to_owned()).collect();
     let mut used = table.column_max_content_widths();
-    used.iter_mut().for_each(|width| *width += PADDING);
-    for (place, width) in widths.iter().take(used.len()).enumerate() {
-        used[place] = used[place].max(*width);
+    used.iter_mut().for_each(|width| *width += COLUMN_PADDING);
+    for (index, width) in widths.iter().take(used.len()).enumerate() {
+        used[index] = used[index].max(*width);
     }
     *widths = used;
     lines
 }
 
-/// What a table shows.
+/// Options for formatting a table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TableOptions {
     /// Table or wide.
     pub(crate) format: Format,
-    /// Whether each row says in which namespace its object is.
+    /// Whether to add a namespace column.
     pub(crate) namespaces: bool,
-    /// Whether there are tables of other types beside it, so that names tell the type.
+    /// Whether tables of other types are printed too, in which case names are prefixed with their
+    /// type.
     pub(crate) is_mixed: bool,
 }
 
 impl TableOptions {
-    /// A table of one type in one namespace.
+    /// Returns the options for a table of one type in one namespace.
     pub(crate) fn of(format: Format) -> Self {
         Self { format, namespaces: false, is_mixed: false }
     }
 }
 
-/// Whether objects are shown in one table: jobs of all kinds are.
-pub(super) fn are_in_one_table(one: &api::Object, other: &api::Object) -> bool {
+/// Whether two objects belong in the same table. Jobs of all kinds do.
+pub(super) fn are_in_one_table(first: &api::Object, second: &api::Object) -> bool {
     let kind = |object: &api::Object| {
         let kind = object.r#ref.as_ref().map_or("", |reference| &*reference.kind);
         if kind != "Pod" && is_job(kind) { String::new() } else { kind.to_owned() }
     };
-    kind(one) == kind(other)
+    kind(first) == kind(second)
 }
 
-/// The table of objects of one type.
-pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> Rows {
+/// Builds the table for objects of one type.
+pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> TextTable {
     let reference = |item: &api::Object| item.r#ref.clone().unwrap_or_default();
     let kind = items.first().map(|item| reference(item).kind).unwrap_or_default();
     let parsed = |item: &api::Object| serde_json::from_slice(&item.json).unwrap_or(Value::Null);
     let is_wide = options.format == Format::Wide;
     let mut rows = match &*kind {
-        "Pod" => Rows {
+        "Pod" => TextTable {
             header: vec!["NAME", "STATUS", "RESTARTS", "NODE", "EXIT"],
             rows: items.iter().map(|item| pod_row(&parsed(item))).collect(),
         },
-        "Node" => Rows {
+        "Node" => TextTable {
             header: node_header(options.format),
             rows: items.iter().map(|item| node_row(&parsed(item), options.format)).collect(),
         },
-        "Event" => Rows {
+        "Event" => TextTable {
             header: vec!["LAST SEEN", "TYPE", "REASON", "OBJECT", "COUNT", "MESSAGE"],
             rows: items.iter().map(|item| event_row(&parsed(item))).collect(),
         },
         _ if is_job(&kind) => jobs(items, is_wide),
-        _ => registered(&items.iter().map(parsed).collect::<Vec<_>>(), is_wide),
+        _ => resource_table(&items.iter().map(parsed).collect::<Vec<_>>(), is_wide),
     };
     if options.is_mixed && rows.header.first().is_some_and(|name| name.eq_ignore_ascii_case("name"))
     {
@@ -137,28 +138,31 @@ pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> Rows {
     rows
 }
 
-/// The table of objects with the columns of their resource. What this version does not know has a name and an age.
-fn registered(objects: &[Value], is_wide: bool) -> Rows {
+/// Builds a table with the columns that the objects' resource defines. Unknown resources get a name
+/// and an age.
+fn resource_table(objects: &[Value], is_wide: bool) -> TextTable {
     let text =
-        |field: &str| objects.first().and_then(|one| one[field].as_str()).unwrap_or_default();
+        |field: &str| objects.first().and_then(|object| object[field].as_str()).unwrap_or_default();
     let resource = Resource::of_kind(text("apiVersion"), text("kind"));
     let columns = resource.map_or(&[Column::NAME, Column::AGE][..], Resource::columns);
-    let columns: Vec<&Column> = columns.iter().filter(|one| is_wide || !one.is_wide).collect();
+    let columns: Vec<&Column> =
+        columns.iter().filter(|column| is_wide || !column.is_wide).collect();
     let now = jiff::Timestamp::now().as_second().unsigned_abs();
     let cell = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let row = |object: &Value| columns.iter().map(|one| cell(one.cell(object, now))).collect();
-    Rows {
-        header: columns.iter().map(|one| one.name).collect(),
+    let row =
+        |object: &Value| columns.iter().map(|column| cell(column.cell(object, now))).collect();
+    TextTable {
+        header: columns.iter().map(|column| column.name).collect(),
         rows: objects.iter().map(row).collect(),
     }
 }
 
-fn jobs(items: &[api::Object], is_wide: bool) -> Rows {
+fn jobs(items: &[api::Object], is_wide: bool) -> TextTable {
     let mut header = vec!["NAME", "KIND", "STATE", "RUNNING", "RESTARTS", "AGE"];
     if is_wide {
         header.push("DETAIL");
     }
-    Rows { header, rows: items.iter().map(|item| job_row(item, is_wide)).collect() }
+    TextTable { header, rows: items.iter().map(|item| job_row(item, is_wide)).collect() }
 }
 
 fn job_row(item: &api::Object, is_wide: bool) -> Vec<String> {
@@ -239,15 +243,15 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
     let (capacity, free) = (&node["status"]["capacity"], &node["status"]["free"]);
     let share = |name: &str| match &capacity[name] {
         Value::Null => "-".to_owned(),
-        all if name == "memory" => {
+        total if name == "memory" => {
             let bytes =
                 |value: &Value| value.as_str().and_then(|t| t.parse::<u64>().ok()).unwrap_or(0);
             let gib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 30));
-            format!("{}/{}Gi", gib(bytes(&free[name])), gib(bytes(all)))
+            format!("{}/{}Gi", gib(bytes(&free[name])), gib(bytes(total)))
         }
-        all => {
-            let left = if free[name].is_null() { "0".into() } else { text(&free[name]) };
-            format!("{left}/{}", text(all))
+        total => {
+            let available = if free[name].is_null() { "0".into() } else { text(&free[name]) };
+            format!("{available}/{}", text(total))
         }
     };
     let mut row = vec![
@@ -301,7 +305,7 @@ fn event_row(event: &Value) -> Vec<String> {
     ]
 }
 
-/// An RFC 3339 time as milliseconds since 1970; 0 when it is none.
+/// Converts an RFC 3339 time to Unix milliseconds, or to 0 if it is invalid.
 fn milliseconds(value: &Value) -> u64 {
     let time = value.as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
     time.and_then(|time| u64::try_from(time.as_millisecond()).ok()).unwrap_or(0)

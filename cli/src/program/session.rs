@@ -6,17 +6,17 @@ use muster_client::api as wire;
 use muster_client::api::exec_input::Body;
 
 /// How much input may be unacknowledged, in bytes. The shim accepts more than that.
-const WINDOW: usize = 128 << 10;
+const INPUT_WINDOW_BYTES: usize = 128 << 10;
 /// Received output is acknowledged after this many bytes.
-const ACKNOWLEDGE_EVERY: u64 = 64 << 10;
-/// The size of an input message.
-const PIECE: usize = 16 << 10;
+const ACK_INTERVAL_BYTES: u64 = 64 << 10;
+/// The maximum size of an input message, in bytes.
+const MAX_MESSAGE_BYTES: usize = 16 << 10;
 
 /// The state of an exec session.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     received: wire::ExecReceived,
-    /// How much of that was acknowledged.
+    /// How many bytes of received output were acknowledged.
     acknowledged: u64,
     /// Input that the program may not have received.
     input: VecDeque<u8>,
@@ -60,16 +60,16 @@ impl Session {
         self.acknowledge()
     }
 
-    /// As [`Session::received_stdout`].
+    /// Like [`Session::received_stdout`], for stderr.
     pub(super) fn received_stderr(&mut self, bytes: usize) -> Option<wire::ExecInput> {
         self.received.stderr += bytes as u64;
         self.acknowledge()
     }
 
     fn acknowledge(&mut self) -> Option<wire::ExecInput> {
-        let all = self.received.stdout + self.received.stderr;
-        (all - self.acknowledged >= ACKNOWLEDGE_EVERY).then(|| {
-            self.acknowledged = all;
+        let total = self.received.stdout + self.received.stderr;
+        (total - self.acknowledged >= ACK_INTERVAL_BYTES).then(|| {
+            self.acknowledged = total;
             message(Body::Received(self.received))
         })
     }
@@ -81,10 +81,10 @@ impl Session {
 
     /// Whether more input can be added.
     pub(super) fn accepts_input(&self) -> bool {
-        !self.input_ended && self.input.len() < WINDOW
+        !self.input_ended && self.input.len() < INPUT_WINDOW_BYTES
     }
 
-    /// Adds input; an empty piece at its end.
+    /// Adds input. An empty slice marks the end of the input.
     pub(super) fn push_input(&mut self, input: &[u8]) {
         self.input.extend(input);
         self.input_ended |= input.is_empty();
@@ -95,7 +95,8 @@ impl Session {
         if !self.is_started {
             return None;
         }
-        let piece: Vec<u8> = self.input.iter().skip(self.sent).take(PIECE).copied().collect();
+        let piece: Vec<u8> =
+            self.input.iter().skip(self.sent).take(MAX_MESSAGE_BYTES).copied().collect();
         self.sent += piece.len();
         if !piece.is_empty() {
             return Some(message(Body::Stdin(piece.into())));

@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives signals of this process.
 pub(crate) struct Signals {
-    /// Forwarded signals.
+    /// The streams for [`FORWARDED`], in the same order.
     forwarded: [Signal; 3],
     /// Changes of the terminal's size.
     resizes: Option<Signal>,
@@ -19,7 +19,7 @@ const FORWARDED: [SignalKind; 3] =
     [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
 
 impl Signals {
-    /// From now on, these signals do not end this process.
+    /// Installs the handlers. From now on, these signals do not end this process.
     pub(crate) fn take(has_terminal: bool) -> io::Result<Self> {
         let [interrupt, terminate, hangup] = FORWARDED;
         let resizes = has_terminal.then(|| signal(SignalKind::window_change())).transpose()?;

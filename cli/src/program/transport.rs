@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::exit::Failure;
 
 /// How many messages may wait for the network.
-const QUEUE: usize = 8;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// How to reach the program.
 #[derive(Debug)]
@@ -30,13 +30,13 @@ pub(crate) enum Transport {
 
 /// Why a connection failed.
 pub(super) enum Error {
-    /// Retrying is pointless.
+    /// Retrying would not help.
     Permanent(Failure),
-    /// It can be retried.
+    /// The connection can be retried.
     Transient(Failure),
 }
 
-/// A connection.
+/// An open connection to the program.
 pub(super) struct Connection {
     sender: Sender,
     receiver: Receiver,
@@ -59,8 +59,8 @@ impl Transport {
     pub(super) async fn connect(&self, first: wire::ExecInput) -> Result<Connection, Error> {
         match self {
             Self::Coordinator(client) => {
-                let (inputs, stream) = mpsc::channel(QUEUE);
-                // The queue is empty.
+                let (inputs, stream) = mpsc::channel(CHANNEL_CAPACITY);
+                // This cannot fail, because the channel is empty.
                 let _ = inputs.try_send(first);
                 match client.exec(stream).await {
                     Ok(outputs) => Ok(Connection {
@@ -85,8 +85,9 @@ impl Transport {
                     UnixStream::from_std(stream)
                 });
                 let stream = stream.map_err(|error| {
-                    let why = format!("the agent does not respond at {}: {error}", path.display());
-                    let failure = Failure::unreachable(ErrorCode::NO_COORDINATOR, why);
+                    let reason =
+                        format!("the agent does not respond at {}: {error}", path.display());
+                    let failure = Failure::unreachable(ErrorCode::NO_COORDINATOR, reason);
                     match error.kind() {
                         std::io::ErrorKind::PermissionDenied => Error::Permanent(failure),
                         _ => Error::Transient(failure),

@@ -1,4 +1,4 @@
-//! The files of a checkpoint, as docs/training-protocol.md lays them out.
+//! Verifies and deletes the files of a checkpoint. See docs/training-protocol.md for their layout.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -22,16 +22,16 @@ struct File {
 /// Compares a checkpoint in a job's folder with what was committed.
 pub(super) fn verify(root: &Path, checkpoint: &Checkpoint) -> Result<(), String> {
     let folder = folder_of(root, checkpoint);
-    for file in listed(&folder, checkpoint)? {
+    for file in read_manifests(&folder, checkpoint)? {
         let (path, name) = (folder.join(&file.name), file.name.display());
-        let found = fs::metadata(&path).map_err(|error| format!("{name}: {error}"))?;
-        if !found.is_file()
+        let metadata = fs::metadata(&path).map_err(|error| format!("{name}: {error}"))?;
+        if !metadata.is_file()
             || !file.name.components().all(|part| matches!(part, Component::Normal(_)))
         {
             return Err(format!("{name} is no file of the checkpoint"));
         }
-        if found.len() != file.size {
-            return Err(format!("{name} has {} bytes instead of {}", found.len(), file.size));
+        if metadata.len() != file.size {
+            return Err(format!("{name} has {} bytes instead of {}", metadata.len(), file.size));
         }
         if sha256(&path)? != file.sha256 {
             return Err(format!("{name} has changed"));
@@ -40,20 +40,25 @@ pub(super) fn verify(root: &Path, checkpoint: &Checkpoint) -> Result<(), String>
     Ok(())
 }
 
-/// The same in the storage, with the keys of this process.
-pub(super) async fn damage_of_upload(
+/// Like [`verify`], for the uploaded copy, using this process's storage credentials. Returns a
+/// description of the damage, if any.
+pub(super) async fn verify_upload(
     upload: &str,
-    one: &Checkpoint,
+    checkpoint: &Checkpoint,
 ) -> Result<Option<String>, Failure> {
-    let read = CheckpointId::of_folder(&one.name).zip(u64::from_str_radix(&one.digest, 16).ok());
-    let (id, digest) = read.ok_or_else(|| {
+    let parsed = CheckpointId::of_folder(&checkpoint.name)
+        .zip(u64::from_str_radix(&checkpoint.digest, 16).ok());
+    let (id, digest) = parsed.ok_or_else(|| {
         Failure::refused(
             ErrorCode::UNEXPECTED_MESSAGE,
             "the coordinator sent an invalid checkpoint",
         )
     })?;
-    let what = Committed { id, shards: Shards { count: one.shards, bytes: one.bytes, digest } };
-    match muster_copier::verify(upload, what).await {
+    let committed = Committed {
+        id,
+        shards: Shards { count: checkpoint.shards, bytes: checkpoint.bytes, digest },
+    };
+    match muster_copier::verify(upload, committed).await {
         Ok(()) => Ok(None),
         Err(muster_copier::Error::Damaged(damage)) => Ok(Some(damage.to_string())),
         Err(error) => Err(Failure::refused(
@@ -63,30 +68,32 @@ pub(super) async fn damage_of_upload(
     }
 }
 
-/// Deletes a checkpoint. The job has named the folder, so its manifests must prove that it is this checkpoint.
+/// Deletes a checkpoint. The folder's path comes from the job, so its manifests must first prove
+/// that it holds this checkpoint.
 pub(super) fn delete(
     root: &Path,
     checkpoint: &Checkpoint,
     latest: Option<&str>,
 ) -> Result<(), String> {
     let (folder, link) = (folder_of(root, checkpoint), root.join("latest"));
-    listed(&folder, checkpoint)?;
-    let mut done = fs::remove_dir_all(&folder);
+    read_manifests(&folder, checkpoint)?;
+    let mut result = fs::remove_dir_all(&folder);
     if fs::read_link(&link).is_ok_and(|to| to == Path::new(&checkpoint.name)) {
-        done = done.and(fs::remove_file(&link));
-        done = done.and(latest.map_or(Ok(()), |name| std::os::unix::fs::symlink(name, &link)));
+        result = result.and(fs::remove_file(&link));
+        result = result.and(latest.map_or(Ok(()), |name| std::os::unix::fs::symlink(name, &link)));
     }
-    done.map_err(|error| format!("{}: {error}", folder.display()))
+    result.map_err(|error| format!("{}: {error}", folder.display()))
 }
 
-/// The ranks may have died between the commit and the renaming.
+/// Returns the folder of a checkpoint. It still has its staging name if the ranks died between the
+/// commit and the rename.
 fn folder_of(root: &Path, checkpoint: &Checkpoint) -> PathBuf {
     let staging = root.join(format!(".staging-{}", checkpoint.name));
     if staging.exists() { staging } else { root.join(&checkpoint.name) }
 }
 
-/// The files of all shards.
-fn listed(folder: &Path, checkpoint: &Checkpoint) -> Result<Vec<File>, String> {
+/// Reads the file lists of all shards, and checks them against the checkpoint's digest.
+fn read_manifests(folder: &Path, checkpoint: &Checkpoint) -> Result<Vec<File>, String> {
     let (mut files, mut sum) = (Vec::new(), 0_u64);
     for shard in 0..checkpoint.shards {
         let path = folder.join(format!(".muster/{shard}.json"));
@@ -95,8 +102,8 @@ fn listed(folder: &Path, checkpoint: &Checkpoint) -> Result<Vec<File>, String> {
         files.extend(
             serde_json::from_slice::<Vec<File>>(&text).map_err(|error| unreadable(&error))?,
         );
-        let first = u64::from_str_radix(&Digest::of(&text).digits()[..16], 16);
-        sum = sum.wrapping_add(first.expect("a digest is shown in hexadecimal"));
+        let digest_prefix = u64::from_str_radix(&Digest::of(&text).digits()[..16], 16);
+        sum = sum.wrapping_add(digest_prefix.expect("a digest is shown in hexadecimal"));
     }
     match checkpoint.shards > 0 && format!("{sum:016x}") == checkpoint.digest {
         true => Ok(files),

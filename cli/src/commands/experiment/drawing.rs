@@ -9,78 +9,79 @@ use plotters::prelude::*;
 
 use super::results::Results;
 
-type Drawn = Result<String, Box<dyn Error + Send + Sync>>;
+type SvgResult = Result<String, Box<dyn Error + Send + Sync>>;
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-const SIZE: (u32, u32) = (860, 420);
-const POINT: RGBColor = RGBColor(66, 105, 208);
-const BEST: RGBColor = RGBColor(239, 130, 43);
+const PLOT_SIZE: (u32, u32) = (860, 420);
+const POINT_COLOUR: RGBColor = RGBColor(66, 105, 208);
+const BEST_COLOUR: RGBColor = RGBColor(239, 130, 43);
 const GRAY: RGBColor = RGBColor(150, 150, 150);
-/// Numbers of which the greatest is so many times the least stand by their logarithms.
-const MANY_TIMES: f64 = 100.0;
-/// More values of a parameter have no labels of their own.
-const MOST_LABELS: usize = 12;
+/// An axis is logarithmic if its largest value is more than this many times its smallest.
+const LOG_SCALE_RATIO: f64 = 100.0;
+/// How many values of a categorical parameter get a label.
+const MAX_LABELS: usize = 12;
 
 fn draw(
     size: (u32, u32),
-    paint: impl FnOnce(&Area<'_>) -> Result<(), Box<dyn Error + Send + Sync>>,
-) -> Drawn {
+    render: impl FnOnce(&Area<'_>) -> Result<(), Box<dyn Error + Send + Sync>>,
+) -> SvgResult {
     let mut text = String::new();
     {
         let area = SVGBackend::with_string(&mut text, size).into_drawing_area();
-        paint(&area)?;
+        render(&area)?;
         area.present()?;
     }
     Ok(text)
 }
 
-/// From the least to the greatest.
+/// Returns the range from the smallest to the largest value.
 fn range(values: impl Iterator<Item = f64> + Clone) -> Range<f64> {
-    let least = values.clone().fold(f64::INFINITY, f64::min);
-    let greatest = values.fold(f64::NEG_INFINITY, f64::max);
-    least..greatest
+    let min = values.clone().fold(f64::INFINITY, f64::min);
+    let max = values.fold(f64::NEG_INFINITY, f64::max);
+    min..max
 }
 
-/// With some room at both ends.
-fn roomy(range: &Range<f64>) -> Range<f64> {
+/// Adds a margin at both ends of a range.
+fn with_margin(range: &Range<f64>) -> Range<f64> {
     let size = range.end - range.start;
-    let room = if size > 0.0 { size * 0.05 } else { range.start.abs().max(1.0) * 0.05 };
-    range.start - room..range.end + room
+    let margin = if size > 0.0 { size * 0.05 } else { range.start.abs().max(1.0) * 0.05 };
+    range.start - margin..range.end + margin
 }
 
-/// The values of a parameter on an axis: numbers, or texts at equal distances.
+/// The axis of a parameter: numeric, or categorical with evenly spaced values.
 struct Axis {
-    texts: Vec<String>,
-    /// The numbers stand by their logarithms, because they are of very different sizes.
+    categories: Vec<String>,
+    /// Whether the scale is logarithmic, because the values span orders of magnitude.
     is_logarithmic: bool,
     range: Range<f64>,
 }
 
 impl Axis {
     fn of(results: &Results, parameter: &str) -> Self {
-        let values = results.measured().filter_map(|one| one.trial.values.get(parameter));
+        let values = results.measured().filter_map(|measured| measured.trial.values.get(parameter));
         let numbers: Option<Vec<f64>> = values.clone().map(|value| value.parse().ok()).collect();
         match numbers {
             Some(numbers) => {
-                let plain = range(numbers.iter().copied());
-                let is_logarithmic = plain.start > 0.0 && plain.end / plain.start > MANY_TIMES;
+                let linear = range(numbers.iter().copied());
+                let is_logarithmic =
+                    linear.start > 0.0 && linear.end / linear.start > LOG_SCALE_RATIO;
                 let range =
-                    if is_logarithmic { plain.start.log10()..plain.end.log10() } else { plain };
-                Self { texts: Vec::new(), is_logarithmic, range }
+                    if is_logarithmic { linear.start.log10()..linear.end.log10() } else { linear };
+                Self { categories: Vec::new(), is_logarithmic, range }
             }
             None => {
-                let mut texts: Vec<String> = values.cloned().collect();
-                texts.sort();
-                texts.dedup();
-                let range = 0.0..texts.len() as f64 - 1.0;
-                Self { texts, is_logarithmic: false, range }
+                let mut categories: Vec<String> = values.cloned().collect();
+                categories.sort();
+                categories.dedup();
+                let range = 0.0..categories.len() as f64 - 1.0;
+                Self { categories, is_logarithmic: false, range }
             }
         }
     }
 
-    fn place(&self, one: &Measured<'_>, parameter: &str) -> Option<f64> {
-        let value = one.trial.values.get(parameter)?;
-        match self.texts.iter().position(|text| text == value) {
+    fn coordinate(&self, measured: &Measured<'_>, parameter: &str) -> Option<f64> {
+        let value = measured.trial.values.get(parameter)?;
+        match self.categories.iter().position(|text| text == value) {
             Some(index) => Some(index as f64),
             None if self.is_logarithmic => value.parse().ok().map(f64::log10),
             None => value.parse().ok(),
@@ -88,16 +89,16 @@ impl Axis {
     }
 
     fn label(&self, at: f64) -> String {
-        if self.texts.is_empty() {
-            return short(if self.is_logarithmic { 10_f64.powf(at) } else { at });
+        if self.categories.is_empty() {
+            return format_number(if self.is_logarithmic { 10_f64.powf(at) } else { at });
         }
         let index = at.round();
-        let text = self.texts.get(index as usize).filter(|_| (at - index).abs() < 0.01);
+        let text = self.categories.get(index as usize).filter(|_| (at - index).abs() < 0.01);
         text.cloned().unwrap_or_default()
     }
 }
 
-fn short(number: f64) -> String {
+fn format_number(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(0.001..100_000.0).contains(&size) {
         return format!("{number:.1e}");
@@ -106,9 +107,9 @@ fn short(number: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// What each trial has reached, and the best until then.
-pub(super) fn history(results: &Results) -> Drawn {
-    draw(SIZE, |area| {
+/// Plots the result of each trial, and the best result so far.
+pub(super) fn history(results: &Results) -> SvgResult {
+    draw(PLOT_SIZE, |area| {
         let last = results.trials.len() as f64 + 0.5;
         let mut chart = ChartBuilder::on(area)
             .margin(12)
@@ -116,38 +117,45 @@ pub(super) fn history(results: &Results) -> Drawn {
             .y_label_area_size(70)
             .build_cartesian_2d(
                 0.5..last,
-                roomy(&range(results.measured().map(|one| one.result))),
+                with_margin(&range(results.measured().map(|measured| measured.result))),
             )?;
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
             .x_desc("trial")
             .y_desc(&*results.metric)
-            .x_label_formatter(&|at| short(*at))
-            .y_label_formatter(&|at| short(*at))
+            .x_label_formatter(&|at| format_number(*at))
+            .y_label_formatter(&|at| format_number(*at))
             .draw()?;
-        let point = |one: Measured<'_>| {
-            Circle::new((one.number as f64, one.result), 3, POINT.mix(0.6).filled())
+        let point = |measured: Measured<'_>| {
+            Circle::new(
+                (measured.number as f64, measured.result),
+                3,
+                POINT_COLOUR.mix(0.6).filled(),
+            )
         };
         chart.draw_series(results.measured().map(point))?;
         let best = results.best_so_far().into_iter().map(|(number, best)| (number as f64, best));
-        chart.draw_series(LineSeries::new(best, BEST.stroke_width(2)))?;
+        chart.draw_series(LineSeries::new(best, BEST_COLOUR.stroke_width(2)))?;
         Ok(())
     })
 }
 
-/// The result by the value of one parameter.
-pub(super) fn slice(results: &Results, parameter: &str) -> Drawn {
+/// Plots the result against the value of one parameter.
+pub(super) fn slice(results: &Results, parameter: &str) -> SvgResult {
     draw((425, 300), |area| {
         let axis = Axis::of(results, parameter);
-        let reached = roomy(&range(results.measured().map(|one| one.result)));
+        let result_range = with_margin(&range(results.measured().map(|measured| measured.result)));
         let mut chart = ChartBuilder::on(area)
             .margin(10)
             .x_label_area_size(40)
             .y_label_area_size(64)
-            .build_cartesian_2d(roomy(&axis.range), reached)?;
-        let labels =
-            if axis.texts.is_empty() { 6 } else { axis.texts.len().min(MOST_LABELS) * 2 + 1 };
+            .build_cartesian_2d(with_margin(&axis.range), result_range)?;
+        let labels = if axis.categories.is_empty() {
+            6
+        } else {
+            axis.categories.len().min(MAX_LABELS) * 2 + 1
+        };
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
@@ -155,48 +163,54 @@ pub(super) fn slice(results: &Results, parameter: &str) -> Drawn {
             .x_desc(parameter)
             .y_desc(&*results.metric)
             .x_label_formatter(&|at| axis.label(*at))
-            .y_label_formatter(&|at| short(*at))
+            .y_label_formatter(&|at| format_number(*at))
             .draw()?;
-        let point = |one: Measured<'_>| {
-            let at = axis.place(&one, parameter)?;
-            Some(Circle::new((at, one.result), 3, POINT.mix(0.6).filled()))
+        let point = |measured: Measured<'_>| {
+            let at = axis.coordinate(&measured, parameter)?;
+            Some(Circle::new((at, measured.result), 3, POINT_COLOUR.mix(0.6).filled()))
         };
         chart.draw_series(results.measured().filter_map(point))?;
         Ok(())
     })
 }
 
-/// A line for each trial through all of its values, the best ones in colour.
-pub(super) fn parallel(results: &Results) -> Drawn {
-    draw(SIZE, |area| {
+/// Plots parallel coordinates: one line per trial through its values, with the best trials in
+/// colour.
+pub(super) fn parallel(results: &Results) -> SvgResult {
+    draw(PLOT_SIZE, |area| {
         let mut axes: Vec<(&str, Axis)> =
             results.parameters.iter().map(|name| (&**name, Axis::of(results, name))).collect();
-        let reached = range(results.measured().map(|one| one.result));
+        let result_range = range(results.measured().map(|measured| measured.result));
         axes.push((
             &results.metric,
-            Axis { texts: Vec::new(), is_logarithmic: false, range: reached },
+            Axis { categories: Vec::new(), is_logarithmic: false, range: result_range },
         ));
         let right = axes.len() as f64 - 0.5;
         let mut chart =
             ChartBuilder::on(area).margin(12).build_cartesian_2d(-0.5..right, -0.12..1.1)?;
         let mut order: Vec<Measured<'_>> = results.measured().collect();
-        order.sort_by(|one, other| one.result.total_cmp(&other.result));
+        order.sort_by(|a, b| a.result.total_cmp(&b.result));
         if !results.maximizes {
             order.reverse();
         }
         // The best tenth is drawn last, over the others.
-        let plain = order.len() - order.len().div_ceil(10);
-        for (index, one) in order.iter().enumerate() {
+        let first_highlighted = order.len() - order.len().div_ceil(10);
+        for (index, measured) in order.iter().enumerate() {
             let height = |(column, (name, axis)): (usize, &(&str, Axis))| {
                 let is_result = column + 1 == axes.len();
-                let at = if is_result { Some(one.result) } else { axis.place(one, name) }?;
+                let at = if is_result {
+                    Some(measured.result)
+                } else {
+                    axis.coordinate(measured, name)
+                }?;
                 let size = axis.range.end - axis.range.start;
-                // All may have the same value.
-                let part = if size > 0.0 { (at - axis.range.start) / size } else { 0.5 };
-                Some((column as f64, part))
+                // The range is empty if all trials have the same value.
+                let fraction = if size > 0.0 { (at - axis.range.start) / size } else { 0.5 };
+                Some((column as f64, fraction))
             };
             let line: Vec<(f64, f64)> = axes.iter().enumerate().filter_map(height).collect();
-            let colour = if index < plain { GRAY.mix(0.35) } else { BEST.mix(0.9) };
+            let colour =
+                if index < first_highlighted { GRAY.mix(0.35) } else { BEST_COLOUR.mix(0.9) };
             chart.draw_series(LineSeries::new(line, colour.stroke_width(1)))?;
         }
         for (column, (name, axis)) in axes.iter().enumerate() {
@@ -207,13 +221,14 @@ pub(super) fn parallel(results: &Results) -> Drawn {
                 chart.draw_series([text]).map(drop)
             };
             write((*name).to_owned(), at - 0.08, 1.09)?;
-            if axis.texts.is_empty() {
+            if axis.categories.is_empty() {
                 write(axis.label(axis.range.start), at - 0.08, -0.02)?;
                 write(axis.label(axis.range.end), at - 0.08, 1.04)?;
             }
-            for (index, text) in axis.texts.iter().enumerate().take(MOST_LABELS) {
-                let most = (axis.texts.len() - 1).max(1) as f64;
-                let height = if axis.texts.len() == 1 { 0.5 } else { index as f64 / most };
+            for (index, text) in axis.categories.iter().enumerate().take(MAX_LABELS) {
+                let last_index = (axis.categories.len() - 1).max(1) as f64;
+                let height =
+                    if axis.categories.len() == 1 { 0.5 } else { index as f64 / last_index };
                 write(text.clone(), at + 0.02, height)?;
             }
         }
@@ -221,8 +236,8 @@ pub(super) fn parallel(results: &Results) -> Drawn {
     })
 }
 
-/// A bar for each parameter.
-pub(super) fn importance(results: &Results) -> Drawn {
+/// Plots the importance of each parameter as a bar.
+pub(super) fn importance(results: &Results) -> SvgResult {
     let shares = results.importance();
     draw((860, 60 + 32 * shares.len() as u32), |area| {
         let count = shares.len() as f64;
@@ -240,11 +255,13 @@ pub(super) fn importance(results: &Results) -> Drawn {
             .draw()?;
         for (index, (name, share)) in shares.iter().enumerate() {
             let top = -(index as f64);
-            let bar =
-                Rectangle::new([(0.0, top - 0.8), (share * 100.0, top - 0.2)], POINT.filled());
+            let bar = Rectangle::new(
+                [(0.0, top - 0.8), (share * 100.0, top - 0.2)],
+                POINT_COLOUR.filled(),
+            );
             chart.draw_series([bar])?;
-            let place = (10, 22 + 32 * index as i32);
-            area.draw(&Text::new(name.clone(), place, ("sans-serif", 13)))?;
+            let origin = (10, 22 + 32 * index as i32);
+            area.draw(&Text::new(name.clone(), origin, ("sans-serif", 13)))?;
         }
         Ok(())
     })

@@ -1,11 +1,11 @@
-//! What a trial has measured, in a terminal.
+//! Shows the metrics of a trial in a terminal.
 
 use muster_client::{Client, api};
 use serde_json::Value;
 
-use super::summary::plot;
+use super::summary::sparkline;
 use crate::exit::Failure;
-use crate::output::{Rows, line, print_rows};
+use crate::output::{TextTable, line, print_rows};
 
 /// Prints the metrics of a trial, each with its curve.
 pub(crate) async fn show(client: &Client, trial: &Value) -> Result<(), Failure> {
@@ -16,7 +16,7 @@ pub(crate) async fn show(client: &Client, trial: &Value) -> Result<(), Failure> 
     }
     line("\nMetrics:");
     let header = vec!["  NAME", "VALUES", "LATEST", "CURVE"];
-    print_rows(&Rows { header, rows: measured.iter().map(row).collect() });
+    print_rows(&TextTable { header, rows: measured.iter().map(row).collect() });
     Ok(())
 }
 
@@ -24,5 +24,5 @@ fn row(metric: &api::MeasuredMetric) -> Vec<String> {
     let numbers = metric.values.iter().filter_map(|value| value.value.trim().parse().ok());
     let numbers: Vec<f64> = numbers.filter(|number: &f64| number.is_finite()).collect();
     let last = metric.values.last().cloned().unwrap_or_default();
-    vec![format!("  {}", metric.name), last.number.to_string(), last.value, plot(&numbers)]
+    vec![format!("  {}", metric.name), last.number.to_string(), last.value, sparkline(&numbers)]
 }

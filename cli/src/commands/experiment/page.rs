@@ -1,4 +1,4 @@
-//! All plots of an experiment on one page that needs nothing else.
+//! Renders all plots of an experiment as one self-contained HTML page.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -11,10 +11,10 @@ const STYLE: &str = "body{font:15px system-ui,sans-serif;max-width:880px;margin:
 
 pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send + Sync>> {
     let (name, metric) = (escape(&results.experiment), escape(&results.metric));
-    let way = if results.maximizes { "greatest" } else { "least" };
+    let extreme = if results.maximizes { "greatest" } else { "least" };
     let mut page = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{name}</title><style>{STYLE}</style>\
-         <h1>{name}: the {way} {metric} of {} trials</h1>",
+         <h1>{name}: the {extreme} {metric} of {} trials</h1>",
         results.trials.len()
     );
     let mut add = |title: &str, class: &str, drawings: &str| {

@@ -1,4 +1,4 @@
-//! Fetches what the trials of an experiment have tried and reached.
+//! Fetches the parameters and results of an experiment's trials.
 
 use std::ops::Deref;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::exit::Failure;
 
-/// The same results as the web page shows.
+/// The results of an experiment, computed as for the web page.
 pub(crate) struct Results(ExperimentResults);
 
 impl Deref for Results {
@@ -20,7 +20,7 @@ impl Deref for Results {
 }
 
 impl Results {
-    /// Of this experiment.
+    /// Fetches the trials of an experiment.
     pub(crate) async fn fetch(client: &Client, experiment: &Value) -> Result<Self, Failure> {
         let text = |name: &str| experiment["metadata"][name].as_str().unwrap_or_default();
         let request = api::ListRequest {

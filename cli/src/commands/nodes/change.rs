@@ -7,29 +7,30 @@ use std::str::FromStr;
 use muster_client::{Client, api};
 use muster_model::{LabelChange, TaintChange};
 
-use super::told;
-use crate::args::{Changes, Format, Global, SomeNodes};
+use super::print_changes;
+use crate::args::{Format, Global, NodeChanges, NodeNames};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_message;
 
 pub(super) async fn cordon(
     client: &Client,
-    nodes: &SomeNodes,
+    nodes: &NodeNames,
     cordon: bool,
 ) -> Result<ExitCode, Failure> {
-    let mut done = Vec::new();
-    let refused = cordon_all(client, &nodes.names, cordon, &mut done).await?;
-    told(&done, nodes.output.output)?;
+    let mut changed_nodes = Vec::new();
+    let refused = cordon_all(client, &nodes.names, cordon, &mut changed_nodes).await?;
+    print_changes(&changed_nodes, nodes.output.output)?;
     refused.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-/// Cordons or uncordons nodes. Reports nodes that do not exist; the last one is the result.
+/// Cordons or uncordons nodes. Of the errors for nodes that do not exist, the last is returned and
+/// the others are printed.
 pub(super) async fn cordon_all(
     client: &Client,
     names: &[String],
     cordon: bool,
-    done: &mut Vec<(api::Object, String)>,
+    changed_nodes: &mut Vec<(api::Object, String)>,
 ) -> Result<Option<Failure>, Failure> {
     let word = if cordon { "cordoned" } else { "uncordoned" };
     let mut missing: Option<Failure> = None;
@@ -37,11 +38,11 @@ pub(super) async fn cordon_all(
         match client.cordon_node(name, cordon).await {
             Ok(reply) => {
                 let already = if reply.changed { "" } else { "already " };
-                done.push((reply.node.unwrap_or_default(), format!("{already}{word}")));
+                changed_nodes.push((reply.node.unwrap_or_default(), format!("{already}{word}")));
             }
             Err(error) if error.is_not_found() => {
                 if let Some(earlier) = missing.replace(error.into()) {
-                    say(earlier.to_string());
+                    print_message(earlier.to_string());
                 }
             }
             Err(error) => return Err(error.into()),
@@ -50,7 +51,7 @@ pub(super) async fn cordon_all(
     Ok(missing)
 }
 
-pub(super) async fn label(global: &Global, args: &Changes) -> Result<ExitCode, Failure> {
+pub(super) async fn label(global: &Global, args: &NodeChanges) -> Result<ExitCode, Failure> {
     let changes: Vec<LabelChange> = parse(&args.changes)?;
     let removes = changes.iter().all(|change| change.value.is_none());
     let changes = changes.into_iter();
@@ -62,34 +63,34 @@ pub(super) async fn label(global: &Global, args: &Changes) -> Result<ExitCode, F
         ..api::LabelNodeRequest::default()
     };
     let reply = connect(global)?.label_node(request).await?;
-    let what = match (reply.changed, removes) {
+    let action = match (reply.changed, removes) {
         (false, _) => "not labeled",
         (true, true) => "unlabeled",
         (true, false) => "labeled",
     };
-    finish(reply, what, args)
+    finish(reply, action, args)
 }
 
-pub(super) async fn taint(global: &Global, args: &Changes) -> Result<ExitCode, Failure> {
+pub(super) async fn taint(global: &Global, args: &NodeChanges) -> Result<ExitCode, Failure> {
     let changes: Vec<TaintChange> = parse(&args.changes)?;
     let removes = changes.iter().all(|change| matches!(change, TaintChange::Remove { .. }));
     let request = api::TaintNodeRequest {
         name: args.name.clone(),
-        changes: changes.into_iter().map(wire).collect(),
+        changes: changes.into_iter().map(to_wire).collect(),
         overwrite: args.overwrite,
         brief: is_brief(args),
         ..api::TaintNodeRequest::default()
     };
     let reply = connect(global)?.taint_node(request).await?;
-    let what = match (reply.changed, removes) {
+    let action = match (reply.changed, removes) {
         (false, _) => "not tainted",
         (true, true) => "untainted",
         (true, false) => "tainted",
     };
-    finish(reply, what, args)
+    finish(reply, action, args)
 }
 
-fn wire(change: TaintChange) -> api::TaintChange {
+fn to_wire(change: TaintChange) -> api::TaintChange {
     match change {
         TaintChange::Set(taint) => api::TaintChange {
             key: taint.key,
@@ -107,13 +108,13 @@ fn wire(change: TaintChange) -> api::TaintChange {
 }
 
 /// Whether only the name of the node is printed.
-fn is_brief(args: &Changes) -> bool {
+fn is_brief(args: &NodeChanges) -> bool {
     matches!(args.output.output, Format::Table | Format::Wide)
 }
 
-fn finish(reply: api::NodeReply, what: &str, args: &Changes) -> Result<ExitCode, Failure> {
-    let done = [(reply.node.unwrap_or_default(), what.to_owned())];
-    told(&done, args.output.output)?;
+fn finish(reply: api::NodeReply, action: &str, args: &NodeChanges) -> Result<ExitCode, Failure> {
+    let changed_nodes = [(reply.node.unwrap_or_default(), action.to_owned())];
+    print_changes(&changed_nodes, args.output.output)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -122,15 +123,15 @@ fn parse<T: FromStr>(texts: &[String]) -> Result<Vec<T>, Failure>
 where
     T::Err: Display,
 {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     let mut changes = Vec::new();
     for text in texts {
         match text.parse::<T>() {
             Ok(change) => changes.push(change),
-            Err(error) => wrong.push(error.to_string()),
+            Err(error) => problems.push(error.to_string()),
         }
     }
-    if wrong.is_empty() { Ok(changes) } else { Err(Failure::usage(wrong.join("\n  "))) }
+    if problems.is_empty() { Ok(changes) } else { Err(Failure::usage(problems.join("\n  "))) }
 }
 
 #[cfg(test)]

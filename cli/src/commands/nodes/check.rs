@@ -7,8 +7,8 @@ use muster_model::{ErrorCode, Millis};
 use serde_json::json;
 
 use crate::args::{CheckNodes, Format};
-use crate::exit::{Failure, JOB_FAILED};
-use crate::output::{Spinner, line, print_value, say};
+use crate::exit::{EXIT_JOB_FAILED, Failure};
+use crate::output::{Spinner, line, print_message, print_value};
 
 pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, Failure> {
     let request = api::CheckNodesRequest {
@@ -17,21 +17,21 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
         min_bandwidth: args.min_bandwidth.unwrap_or_default(),
     };
     let mut replies = client.check_nodes(request).await?;
-    let reply = Spinner::around("running an all-reduce", replies.next()).await?;
+    let reply = Spinner::show_during("running an all-reduce", replies.next()).await?;
     let api::CheckNodesReply { nodes, bandwidth, bad, findings } = reply.ok_or_else(|| {
         Failure::unreachable(ErrorCode::NO_COORDINATOR, "the coordinator has stopped")
     })?;
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
-            let all = json!({"nodes": nodes, "passed": bandwidth.is_some(), "bandwidth": bandwidth, "bad": bad, "findings": findings});
-            print_value(&all, format)?;
+            let report = json!({"nodes": nodes, "passed": bandwidth.is_some(), "bandwidth": bandwidth, "bad": bad, "findings": findings});
+            print_value(&report, format)?;
         }
         Format::Name => bad.iter().for_each(line),
         Format::Table | Format::Wide => findings.iter().for_each(line),
     }
     for name in bad.iter().filter(|_| args.cordon) {
         client.cordon_node(name, true).await?;
-        say(format!("node/{name} cordoned"));
+        print_message(format!("node/{name} cordoned"));
     }
-    Ok(if bandwidth.is_some() { ExitCode::SUCCESS } else { ExitCode::from(JOB_FAILED) })
+    Ok(if bandwidth.is_some() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_JOB_FAILED) })
 }

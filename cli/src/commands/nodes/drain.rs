@@ -12,10 +12,10 @@ use muster_client::{Client, api};
 use muster_model::ErrorCode;
 
 use super::change::cordon_all;
-use super::told;
+use super::print_changes;
 use crate::args::Drain;
-use crate::exit::{Failure, TIMED_OUT};
-use crate::output::{Board, elapsed};
+use crate::exit::{EXIT_TIMED_OUT, Failure};
+use crate::output::{StatusBar, elapsed};
 
 /// How often to check the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ struct Gang {
     /// The first of these nodes with running ranks.
     node: String,
     /// How many ranks are running on these nodes.
-    here: u32,
+    local_ranks: u32,
     replicas: u32,
     never_restarts: bool,
 }
@@ -46,12 +46,12 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     if let Some(missing) = cordon_all(client, &args.names, true, &mut cordoned).await? {
         return Err(missing);
     }
-    let mut board = Board::new();
+    let mut status_bar = StatusBar::new();
     for name in &args.names {
-        board.say(&format!("node/{name} cordoned"));
+        status_bar.print_message(&format!("node/{name} cordoned"));
     }
     let mut evicted = BTreeMap::new();
-    let work = evict_all(client, args, &mut board, &mut evicted);
+    let work = evict_all(client, args, &mut status_bar, &mut evicted);
     let ended = match args.timeout.filter(|timeout| !timeout.is_zero()) {
         None => work.await,
         Some(timeout) => match tokio::time::timeout(timeout, work).await {
@@ -61,16 +61,16 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     };
     ended?;
     for reference in evicted.values() {
-        report_evicted(client, reference, &board).await;
+        report_evicted(client, reference, &status_bar).await;
     }
-    drop(board);
-    let mut done = Vec::new();
+    drop(status_bar);
+    let mut drained = Vec::new();
     for name in &args.names {
         let request =
             api::GetRequest { kind: "node".into(), name: name.clone(), ..Default::default() };
-        done.push((client.get(request).await?, "drained".to_owned()));
+        drained.push((client.get(request).await?, "drained".to_owned()));
     }
-    told(&done, args.output.output)?;
+    print_changes(&drained, args.output.output)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -78,41 +78,41 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
 async fn evict_all(
     client: &Client,
     args: &Drain,
-    board: &mut Board,
+    status_bar: &mut StatusBar,
     evicted: &mut BTreeMap<String, api::Ref>,
 ) -> Result<(), Failure> {
     let mut warned = Vec::new();
     loop {
-        let seen = remaining(client, &args.names).await?;
-        if seen.gangs.is_empty() {
+        let remaining = fetch_remaining(client, &args.names).await?;
+        if remaining.gangs.is_empty() {
             return Ok(());
         }
-        for name in seen.unreachable.iter().filter(|name| !warned.contains(*name)) {
-            board.say(&format!(
+        for name in remaining.unreachable.iter().filter(|name| !warned.contains(*name)) {
+            status_bar.print_message(&format!(
                 "node {name} is unreachable, and its ranks may still be running: start its agent, or, if the machine is \
                  gone for good, use `muster nodes remove {name}`"
             ));
         }
-        warned = seen.unreachable.clone();
-        check_restart_policies(&seen, args)?;
-        for (uid, gang) in next(&seen, args, evicted) {
-            let Gang { reference, here, replicas, .. } = gang;
+        warned = remaining.unreachable.clone();
+        check_restart_policies(&remaining, args)?;
+        for (uid, gang) in gangs_to_evict(&remaining, args, evicted) {
+            let Gang { reference, local_ranks, replicas, .. } = gang;
             let kind = reference.kind.to_lowercase();
             if evicted.insert(uid.clone(), reference.clone()).is_none() {
-                board.say(&format!(
-                    "evicting {kind}/{} in {} ({here} of {replicas} ranks on these nodes)",
+                status_bar.print_message(&format!(
+                    "evicting {kind}/{} in {} ({local_ranks} of {replicas} ranks on these nodes)",
                     reference.name, reference.namespace
                 ));
             }
             evict(client, args, uid, &gang.node).await?;
         }
-        board.show(&waiting(&seen), false);
+        status_bar.show(&progress_line(&remaining), false);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn remaining(client: &Client, names: &[String]) -> Result<Remaining, Failure> {
-    let mut seen = Remaining::default();
+async fn fetch_remaining(client: &Client, names: &[String]) -> Result<Remaining, Failure> {
+    let mut remaining = Remaining::default();
     for name in names {
         let reply = match client.gangs_on(name).await {
             Ok(reply) => reply,
@@ -121,34 +121,34 @@ async fn remaining(client: &Client, names: &[String]) -> Result<Remaining, Failu
             Err(error) => return Err(error.into()),
         };
         if !reply.reachable && !reply.gangs.is_empty() {
-            seen.unreachable.push(name.clone());
+            remaining.unreachable.push(name.clone());
         }
         for gang in reply.gangs {
             let reference = gang.r#ref.unwrap_or_default();
-            let known = seen.gangs.entry(reference.uid.clone()).or_insert_with(|| Gang {
+            let entry = remaining.gangs.entry(reference.uid.clone()).or_insert_with(|| Gang {
                 reference,
                 phase: gang.gang_phase,
                 node: name.clone(),
-                here: 0,
+                local_ranks: 0,
                 replicas: gang.replicas,
                 never_restarts: gang.never_restarts,
             });
-            known.here += gang.here;
+            entry.local_ranks += gang.here;
         }
     }
-    Ok(seen)
+    Ok(remaining)
 }
 
-/// The gangs to evict now: all of them, or one at a time. Gangs that were already stopping before this drain are included
-/// if there is a new grace period.
-fn next<'s>(
-    seen: &'s Remaining,
+/// Returns the gangs to evict now: all of them, or one at a time. Gangs that were already stopping
+/// before this drain are included if there is a new grace period.
+fn gangs_to_evict<'s>(
+    remaining: &'s Remaining,
     args: &Drain,
     evicted: &BTreeMap<String, api::Ref>,
 ) -> Vec<(&'s String, &'s Gang)> {
     let (stopping, running): (Vec<_>, Vec<_>) =
-        seen.gangs.iter().partition(|(_, gang)| is_stopping(gang));
-    let at_once = match (args.parallel, stopping.is_empty()) {
+        remaining.gangs.iter().partition(|(_, gang)| is_stopping(gang));
+    let batch_size = match (args.parallel, stopping.is_empty()) {
         (true, _) => running.len(),
         (false, true) => 1,
         (false, false) => 0,
@@ -156,7 +156,7 @@ fn next<'s>(
     let with_new_grace_period = stopping
         .into_iter()
         .filter(|(uid, _)| args.grace_period.is_some() && !evicted.contains_key(*uid));
-    with_new_grace_period.chain(running.into_iter().take(at_once)).collect()
+    with_new_grace_period.chain(running.into_iter().take(batch_size)).collect()
 }
 
 fn is_stopping(gang: &Gang) -> bool {
@@ -164,10 +164,10 @@ fn is_stopping(gang: &Gang) -> bool {
 }
 
 /// Reports all jobs that must not restart, before any gang is evicted.
-fn check_restart_policies(seen: &Remaining, args: &Drain) -> Result<(), Failure> {
+fn check_restart_policies(remaining: &Remaining, args: &Drain) -> Result<(), Failure> {
     // A gang in the phase Draining has succeeded, so it does not restart.
     let would_restart = |gang: &&Gang| !is_stopping(gang) && gang.phase != "Draining";
-    let refused = seen.gangs.values().filter(|gang| gang.never_restarts).filter(would_restart);
+    let refused = remaining.gangs.values().filter(|gang| gang.never_restarts).filter(would_restart);
     let names: Vec<String> = refused
         .map(|gang| format!("{}/{}", gang.reference.kind.to_lowercase(), gang.reference.name))
         .collect();
@@ -196,27 +196,28 @@ async fn evict(
     client.evict_gang(api::EvictGangRequest { job_uid, node, grace_ms, force: args.force }).await
 }
 
-fn waiting(seen: &Remaining) -> String {
-    let ranks: u32 = seen.gangs.values().map(|gang| gang.here).sum();
+fn progress_line(remaining: &Remaining) -> String {
+    let ranks: u32 = remaining.gangs.values().map(|gang| gang.local_ranks).sum();
     let mut names: Vec<&str> =
-        seen.gangs.values().take(4).map(|gang| &*gang.reference.name).collect();
-    if seen.gangs.len() > names.len() {
+        remaining.gangs.values().take(4).map(|gang| &*gang.reference.name).collect();
+    if remaining.gangs.len() > names.len() {
         names.push("...");
     }
-    format!("{ranks} ranks of {} jobs left: {}", seen.gangs.len(), names.join(", "))
+    format!("{ranks} ranks of {} jobs left: {}", remaining.gangs.len(), names.join(", "))
 }
 
 async fn timed_out(client: &Client, args: &Drain, timeout: Duration) -> Failure {
     let mut message = format!("{} not drained within {}", args.names.join(", "), elapsed(timeout));
-    if let Ok(seen) = remaining(client, &args.names).await {
+    if let Ok(remaining) = fetch_remaining(client, &args.names).await {
         // Writing to a string cannot fail.
-        let _ = write!(message, "; {}", waiting(&seen));
+        let _ = write!(message, "; {}", progress_line(&remaining));
     }
-    Failure::refused(ErrorCode::TIMEOUT, message + "; the nodes stay cordoned").with_exit(TIMED_OUT)
+    Failure::refused(ErrorCode::TIMEOUT, message + "; the nodes stay cordoned")
+        .with_exit(EXIT_TIMED_OUT)
 }
 
 /// Prints the state of an evicted job.
-async fn report_evicted(client: &Client, reference: &api::Ref, board: &Board) {
+async fn report_evicted(client: &Client, reference: &api::Ref, status_bar: &StatusBar) {
     let (kind, name) = (reference.kind.to_lowercase(), &reference.name);
     let request = api::ExplainRequest {
         kind: reference.kind.clone(),
@@ -226,7 +227,7 @@ async fn report_evicted(client: &Client, reference: &api::Ref, board: &Board) {
     // The drain has succeeded, whatever happened to the job.
     let Ok(reply) = client.explain(request).await else { return };
     let summary = reply.summary.unwrap_or_default();
-    let why =
+    let reason =
         if summary.detail.is_empty() { String::new() } else { format!(": {}", summary.detail) };
-    board.say(&format!("{kind}/{name} evicted, now {}{why}", summary.phase));
+    status_bar.print_message(&format!("{kind}/{name} evicted, now {}{reason}", summary.phase));
 }

@@ -6,10 +6,10 @@ use muster_pipelines::{Artifact, ArtifactHistory, Lineage, TaskArtifacts};
 use serde_json::{Value, json};
 
 use super::progress;
-use crate::args::{ArtifactsOfPipeline, Format, Global};
+use crate::args::{Format, Global, PipelineArtifacts};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Rows, line, print_rows, print_value, say};
+use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 async fn fetch_lineage(global: &Global, run: &str) -> Result<Lineage, Failure> {
     let progress = progress(&connect(global)?, global, run).await?;
@@ -38,14 +38,14 @@ fn artifact_row(history: &ArtifactHistory<'_>) -> Vec<String> {
     ]
 }
 
-pub(super) async fn list(global: &Global, args: &ArtifactsOfPipeline) -> Result<ExitCode, Failure> {
+pub(super) async fn list(global: &Global, args: &PipelineArtifacts) -> Result<ExitCode, Failure> {
     let lineage = fetch_lineage(global, &args.run).await?;
     let artifacts = lineage.artifacts();
     match args.output.output {
-        Format::Table | Format::Wide if artifacts.is_empty() => say("no artifacts"),
+        Format::Table | Format::Wide if artifacts.is_empty() => print_message("no artifacts"),
         Format::Table | Format::Wide => {
             let header = vec!["artifact", "type", "metrics", "place"];
-            print_rows(&Rows { header, rows: sorted(artifacts.values().map(artifact_row)) });
+            print_rows(&TextTable { header, rows: sorted(artifacts.values().map(artifact_row)) });
         }
         Format::Name => artifacts.keys().for_each(line),
         format => {
@@ -58,7 +58,7 @@ pub(super) async fn list(global: &Global, args: &ArtifactsOfPipeline) -> Result<
 
 pub(super) async fn lineage(
     global: &Global,
-    args: &ArtifactsOfPipeline,
+    args: &PipelineArtifacts,
 ) -> Result<ExitCode, Failure> {
     let lineage = fetch_lineage(global, &args.run).await?;
     let artifacts = lineage.artifacts();
@@ -76,7 +76,7 @@ pub(super) async fn lineage(
             let items: Vec<Value> = artifacts.values().map(item).collect();
             print_value(&json!({"kind": "List", "items": items}), args.output.output)?;
         }
-        _ if artifacts.is_empty() => say("no artifacts"),
+        _ if artifacts.is_empty() => print_message("no artifacts"),
         _ => {
             let label = |artifact: &Artifact| {
                 artifacts
@@ -89,7 +89,7 @@ pub(super) async fn lineage(
                 vec![label(history.artifact), sources.join(", "), history.consumers.join(", ")]
             };
             let header = vec!["artifact", "made from", "used by"];
-            print_rows(&Rows { header, rows: sorted(artifacts.values().map(row)) });
+            print_rows(&TextTable { header, rows: sorted(artifacts.values().map(row)) });
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -1,4 +1,5 @@
-//! Follows a run of a pipeline: its graph on a terminal, a line for each change elsewhere.
+//! Follows a pipeline run. Shows its graph on a terminal, and otherwise prints a line for each
+//! change.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -8,53 +9,57 @@ use serde_json::{Value, json};
 
 use super::graph;
 use crate::args::{Format, Global};
-use crate::exit::{Failure, INTERRUPTED, JOB_FAILED};
-use crate::output::{Picture, line, print_value, say};
+use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
+use crate::output::{LiveView, line, print_message, print_value};
 
-/// Shows how a run goes on, and at its end what it gives.
+/// Shows the progress of a run, and its outputs when it ends.
 pub(super) async fn follow(
     client: &Client,
     global: &Global,
     run: &str,
     format: Format,
 ) -> Result<ExitCode, Failure> {
-    let picture = Picture::new();
-    let mut told: BTreeMap<String, String> = BTreeMap::new();
+    let view = LiveView::new();
+    let mut printed_states: BTreeMap<String, String> = BTreeMap::new();
     let mut last = api::PipelineRunProgress::default();
     let mut progress = client.follow_pipeline_run(&global.namespace, run, false).await?;
     loop {
         let next = tokio::select! {
             next = progress.next() => next,
             _ = tokio::signal::ctrl_c() => {
-                drop(picture);
-                say(format!("{run} goes on; muster pipeline follow {run} shows it, muster pipeline stop {run} stops it"));
-                return Ok(ExitCode::from(INTERRUPTED));
+                drop(view);
+                print_message(format!("{run} goes on; muster pipeline follow {run} shows it, muster pipeline stop {run} stops it"));
+                return Ok(ExitCode::from(EXIT_INTERRUPTED));
             }
         };
         match next {
             Ok(Some(next)) => last = next,
             Ok(None) if is_over(&last) => break,
             Err(error) if !error.is_transient() => return Err(error.into()),
-            // The coordinator has another leader, or begins again.
+            // The coordinator has a new leader or is restarting.
             _ => {
                 progress = client.follow_pipeline_run(&global.namespace, run, false).await?;
                 continue;
             }
         }
-        if !picture.show(|height| graph::lines(run, &last, height)) {
-            graph::changes(&last, &mut told).iter().for_each(say);
+        if !view.show(|height| graph::lines(run, &last, height)) {
+            graph::changes(&last, &mut printed_states).iter().for_each(print_message);
         }
     }
-    drop(picture);
-    end(run, &last, format)
+    drop(view);
+    report_outcome(run, &last, format)
 }
 
 pub(super) fn is_over(progress: &api::PipelineRunProgress) -> bool {
     ["SUCCEEDED", "FAILED", "CANCELED"].contains(&&*progress.state)
 }
 
-/// What has come of a run: data for programs, and values for people.
-fn end(run: &str, last: &api::PipelineRunProgress, format: Format) -> Result<ExitCode, Failure> {
+/// Prints the outcome and outputs of a run, and returns the exit code.
+fn report_outcome(
+    run: &str,
+    last: &api::PipelineRunProgress,
+    format: Format,
+) -> Result<ExitCode, Failure> {
     let outputs: Value = serde_json::from_slice(&last.outputs).unwrap_or_default();
     match format {
         Format::Json | Format::Yaml => {
@@ -75,19 +80,19 @@ fn end(run: &str, last: &api::PipelineRunProgress, format: Format) -> Result<Exi
     }
     match &*last.state {
         "SUCCEEDED" => {
-            say(format!("{run} succeeded"));
+            print_message(format!("{run} succeeded"));
             Ok(ExitCode::SUCCESS)
         }
         "CANCELED" => {
-            say(format!("{run} was stopped"));
-            Ok(ExitCode::from(JOB_FAILED))
+            print_message(format!("{run} was stopped"));
+            Ok(ExitCode::from(EXIT_JOB_FAILED))
         }
         _ => {
-            say(format!(
+            print_message(format!(
                 "{run} failed: {}\nmuster pipeline retry {run} runs again what has failed",
                 last.error
             ));
-            Ok(ExitCode::from(JOB_FAILED))
+            Ok(ExitCode::from(EXIT_JOB_FAILED))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The tasks of a run as text.
+//! Formats the tasks of a pipeline run as text.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,12 +7,13 @@ use muster_client::api;
 
 use crate::output::elapsed;
 
-/// The whole run in at most so many lines: of more, those that have ended are counted.
+/// Formats a run in at most `height` lines. If the tasks do not fit, only the running ones are
+/// listed.
 pub(super) fn lines(run: &str, progress: &api::PipelineRunProgress, height: usize) -> Vec<String> {
     let tasks = &progress.tasks;
-    let room = height.saturating_sub(2);
-    let is_shown = |task: &&api::PipelineTask| tasks.len() <= room || is_active(task);
-    let shown: Vec<&api::PipelineTask> = tasks.iter().filter(is_shown).take(room).collect();
+    let max_rows = height.saturating_sub(2);
+    let is_shown = |task: &&api::PipelineTask| tasks.len() <= max_rows || is_active(task);
+    let shown: Vec<&api::PipelineTask> = tasks.iter().filter(is_shown).take(max_rows).collect();
     let widest = shown.iter().map(|task| indent(task) + label(task).chars().count()).max();
     let widest = widest.unwrap_or_default();
     let ended = tasks.iter().filter(|task| !is_active(task) && task.state != "PENDING").count();
@@ -24,31 +25,32 @@ pub(super) fn lines(run: &str, progress: &api::PipelineRunProgress, height: usiz
     let rows = shown.iter().map(|task| {
         let left = format!("{}{}", " ".repeat(indent(task)), label(task));
         let gap = " ".repeat(widest.saturating_sub(left.chars().count()));
-        format!("  {} {left}{gap}  {}", sign(&task.state), said(task))
+        format!("  {} {left}{gap}  {}", state_symbol(&task.state), describe_state(task))
     });
     [head].into_iter().chain(rows).collect()
 }
 
-/// A line for each task that has gone on since the last time.
+/// Returns a line for each task whose state has changed since the last call.
 pub(super) fn changes(
     progress: &api::PipelineRunProgress,
-    told: &mut BTreeMap<String, String>,
+    printed_states: &mut BTreeMap<String, String>,
 ) -> Vec<String> {
-    let news = progress.tasks.iter().filter(|task| {
-        // Amounts that have come of a download are no news.
-        let why = task.error.split('(').next().unwrap_or_default().replace(char::is_numeric, "");
-        let now = format!("{} {why}", task.state);
-        let is_new = told.insert(task.path.clone(), now.clone()) != Some(now);
+    let changed = progress.tasks.iter().filter(|task| {
+        // Ignore numbers, so that the progress of a download does not count as a change.
+        let reason = task.error.split('(').next().unwrap_or_default().replace(char::is_numeric, "");
+        let state = format!("{} {reason}", task.state);
+        let is_new = printed_states.insert(task.path.clone(), state.clone()) != Some(state);
         is_new && task.state != "PENDING"
     });
-    news.map(|task| format!("{}: {}", task.path, said(task))).collect()
+    changed.map(|task| format!("{}: {}", task.path, describe_state(task))).collect()
 }
 
 fn is_active(task: &api::PipelineTask) -> bool {
     task.state == "RUNNING"
 }
 
-/// Iterations stand below their loop, and steps below theirs: `loop.3/train`.
+/// Returns the indentation of a task. Iterations are nested under their loop, and steps under their
+/// iteration: `loop.3/train`.
 fn indent(task: &api::PipelineTask) -> usize {
     let is_iteration =
         |part: &&str| part.rsplit_once('.').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
@@ -56,12 +58,12 @@ fn indent(task: &api::PipelineTask) -> usize {
     2 * (parts.clone().count() - 1 + parts.filter(is_iteration).count())
 }
 
-/// Iterations have no names of their own.
+/// Returns the name of a task. Iterations have none, and use the end of their path.
 fn label(task: &api::PipelineTask) -> &str {
     if task.name.is_empty() { task.path.rsplit('/').next().unwrap_or_default() } else { &task.name }
 }
 
-fn sign(state: &str) -> char {
+fn state_symbol(state: &str) -> char {
     match state {
         "SUCCEEDED" | "CACHED" => '✓',
         "FAILED" | "CANCELED" => '✗',
@@ -71,14 +73,14 @@ fn sign(state: &str) -> char {
     }
 }
 
-/// How a task is, with its time or why.
-fn said(task: &api::PipelineTask) -> String {
+/// Describes the state of a task, with its duration or the reason for the state.
+fn describe_state(task: &api::PipelineTask) -> String {
     let state = task.state.to_lowercase();
-    let first = task.error.lines().next().unwrap_or_default();
+    let first_line = task.error.lines().next().unwrap_or_default();
     match (&*task.state, task.started_ms) {
         ("CACHED", _) => "taken from an earlier run".into(),
-        ("FAILED" | "SKIPPED", _) if !first.is_empty() => format!("{state}: {first}"),
-        ("RUNNING", _) if !first.is_empty() => format!("waits: {first}"),
+        ("FAILED" | "SKIPPED", _) if !first_line.is_empty() => format!("{state}: {first_line}"),
+        ("RUNNING", _) if !first_line.is_empty() => format!("waits: {first_line}"),
         (_, 0) => state,
         (_, started) => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -137,10 +139,10 @@ mod tests {
     fn each_change_is_said_once() {
         let tasks = vec![task("a", "RUNNING"), task("b", "PENDING")];
         let mut progress = api::PipelineRunProgress { tasks, ..Default::default() };
-        let mut told = BTreeMap::new();
-        assert_eq!(changes(&progress, &mut told), ["a: running, 2.5s"]);
-        assert!(changes(&progress, &mut told).is_empty());
+        let mut printed_states = BTreeMap::new();
+        assert_eq!(changes(&progress, &mut printed_states), ["a: running, 2.5s"]);
+        assert!(changes(&progress, &mut printed_states).is_empty());
         progress.tasks[0].state = "SUCCEEDED".into();
-        assert_eq!(changes(&progress, &mut told), ["a: succeeded, 2.5s"]);
+        assert_eq!(changes(&progress, &mut printed_states), ["a: succeeded, 2.5s"]);
     }
 }

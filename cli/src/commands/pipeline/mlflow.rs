@@ -1,4 +1,5 @@
-//! `muster pipeline mlflow`: a tracking server as a job, and its address for all steps.
+//! `muster pipeline mlflow`: runs a tracking server as a job, and publishes its address to all
+//! steps.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
@@ -11,34 +12,36 @@ use serde_json::json;
 use tokio::net::TcpStream;
 
 use crate::args::{Global, Mlflow};
-use crate::commands::submit::{How, refused, submit};
+use crate::commands::submit::{ApplyOptions, refused, submit};
 use crate::commands::wait;
 use crate::connect::{connect_or_start, data_dir};
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{Spinner, line, say};
+use crate::output::{Spinner, line, print_message};
 use crate::target::Target;
 
-/// The name of its job and of the ConfigMap.
+/// The name of the server's job and of the ConfigMap.
 const NAME: &str = "mlflow";
-/// How often to look whether it listens.
-const AGAIN: Duration = Duration::from_millis(100);
-/// How long it may take to listen once it runs.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// How often to check whether the server accepts connections.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the server may take to accept connections once its job is running.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Failure> {
-    let own = global.clone();
-    let connected = tokio::task::spawn_blocking(move || connect_or_start(&own)).await;
+    let owned_global = global.clone();
+    let connected = tokio::task::spawn_blocking(move || connect_or_start(&owned_global)).await;
     let client = connected
         .map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))??;
-    let at = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
-    let ours = api::GetRequest {
+    let socket = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
+    let get_job = api::GetRequest {
         kind: "jobs.batch".into(),
         namespace: global.namespace.clone(),
         name: NAME.into(),
     };
-    if TcpStream::connect(at).await.is_ok() && client.get(ours).await.is_err() {
-        return Err(Failure::usage(format!("another program listens at {at}; choose a --port")));
+    if TcpStream::connect(socket).await.is_ok() && client.get(get_job).await.is_err() {
+        return Err(Failure::usage(format!(
+            "another program listens at {socket}; choose a --port"
+        )));
     }
     let folder = data_dir(global)?.join(NAME).to_string_lossy().into_owned();
     let address = format!("http://127.0.0.1:{}", args.port);
@@ -92,25 +95,28 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         directory: std::env::current_dir()?,
         folder: None,
     };
-    let reply = submit(&client, &manifest, &global.namespace, How::default()).await?;
+    let reply = submit(&client, &manifest, &global.namespace, ApplyOptions::default()).await?;
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &reply.refused));
     }
     let job = Target { kind: "jobs.batch".into(), name: NAME.into() };
     wait::until_running(&client, &global.namespace, &job).await?;
     let listens = async {
-        while TcpStream::connect(at).await.is_err() {
-            tokio::time::sleep(AGAIN).await;
+        while TcpStream::connect(socket).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    if Spinner::around("MLflow starts", tokio::time::timeout(PATIENCE, listens)).await.is_err() {
+    if Spinner::show_during("MLflow starts", tokio::time::timeout(START_TIMEOUT, listens))
+        .await
+        .is_err()
+    {
         return Err(std::io::Error::other(format!(
-            "MLflow does not listen at {at}; see muster logs {NAME}. On a cluster, run a server that all nodes reach, and \
+            "MLflow does not listen at {socket}; see muster logs {NAME}. On a cluster, run a server that all nodes reach, and \
              name it as MLFLOW_TRACKING_URI in the ConfigMap {NAME}"
         )).into());
     }
     line(&address);
-    say(
+    print_message(
         "steps that start from now on log there; muster delete job mlflow stops it, and its data stay",
     );
     Ok(ExitCode::SUCCESS)

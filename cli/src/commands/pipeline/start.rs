@@ -12,36 +12,36 @@ use serde_json::{Map, Value, json};
 
 use super::follow;
 use crate::args::{Format, Global, RunPipeline};
-use crate::commands::submit::{How, refused, show_warnings, submit};
+use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect_or_start;
 use crate::exit::Failure;
 use crate::files::{self, Manifest};
 use crate::output::line;
 
 /// Whether a manifest is a compiled pipeline.
-pub(in crate::commands) fn is_one(manifest: &Manifest) -> bool {
+pub(in crate::commands) fn is_pipeline(manifest: &Manifest) -> bool {
     let documents = parse_documents(&manifest.bytes).unwrap_or_default();
     documents.iter().any(|document| Package::is_pipeline(&document.value))
 }
 
 pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode, Failure> {
     let manifest = read(&args.file)?;
-    let own = global.clone();
-    let connected = tokio::task::spawn_blocking(move || connect_or_start(&own)).await;
+    let owned_global = global.clone();
+    let connected = tokio::task::spawn_blocking(move || connect_or_start(&owned_global)).await;
     let client = connected
         .map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))??;
     start(&client, global, args, &manifest).await
 }
 
 fn read(file: &Path) -> Result<Manifest, Failure> {
-    let mut all = files::read_all(&[file.to_owned()])?;
-    match all.len() {
-        1 => Ok(all.remove(0)),
+    let mut manifests = files::read_all(&[file.to_owned()])?;
+    match manifests.len() {
+        1 => Ok(manifests.remove(0)),
         _ => Err(Failure::usage(format!("{} is no file with a pipeline", file.display()))),
     }
 }
 
-/// Runs a pipeline that `muster run` was given.
+/// Runs a pipeline that was passed to `muster run`.
 pub(in crate::commands) async fn run_file(
     client: &Client,
     global: &Global,
@@ -67,21 +67,21 @@ async fn start(
     args: &RunPipeline,
     manifest: &Manifest,
 ) -> Result<ExitCode, Failure> {
-    let bad = |why: String| {
-        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {why}", manifest.name))
+    let invalid = |reason: String| {
+        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", manifest.name))
     };
     let Package { pipeline: mut spec, platform } =
-        Package::read(&manifest.bytes).map_err(|error| bad(error.to_string()))?;
-    let pipeline = Pipeline::read(&spec).map_err(|problems| bad(problems.to_string()))?;
+        Package::read(&manifest.bytes).map_err(|error| invalid(error.to_string()))?;
+    let pipeline = Pipeline::read(&spec).map_err(|problems| invalid(problems.to_string()))?;
     let parameters = parameters(&pipeline, &args.parameters)?;
     if args.no_cache {
-        forget_results(&mut spec);
+        disable_caching(&mut spec);
     }
-    let called = &pipeline.spec().pipeline_info.name;
+    let pipeline_name = &pipeline.spec().pipeline_info.name;
     let mut object = json!({
         "apiVersion": "muster.dev/v1",
         "kind": "PipelineRun",
-        "metadata": {"generateName": prefix(called)},
+        "metadata": {"generateName": prefix(pipeline_name)},
         "spec": {"pipelineSpec": spec, "parameters": parameters},
     });
     if let Some(name) = &args.name {
@@ -99,12 +99,12 @@ async fn start(
     let manifest = Manifest {
         name: manifest.name.clone(),
         bytes: object.to_string().into_bytes(),
-        // Steps start in folders of their own, wherever they run.
+        // Steps run in their own directories, so no submit directory is needed.
         directory: PathBuf::new(),
         folder: None,
     };
-    let only = How { create_only: true, ..How::default() };
-    let reply = submit(client, &manifest, &global.namespace, only).await?;
+    let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+    let reply = submit(client, &manifest, &global.namespace, options).await?;
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &reply.refused));
     }
@@ -123,25 +123,26 @@ async fn start(
     follow::follow(client, global, &run, args.output.output).await
 }
 
-/// What the name of a run begins with.
-fn prefix(called: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = called.chars().map(plain).take(40).collect();
+/// Returns the prefix for the generated names of a pipeline's runs.
+fn prefix(pipeline_name: &str) -> String {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let name: String = pipeline_name.chars().map(sanitize).take(40).collect();
     format!("{}-", name.trim_matches('-'))
 }
 
-/// Reads NAME=VALUE by the types of the pipeline. All that is wrong is said at once.
+/// Parses NAME=VALUE arguments with the types of the pipeline's inputs. Reports all mistakes at
+/// once.
 fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value>, Failure> {
-    let known = pipeline.inputs();
-    let (mut parameters, mut wrong) = (Map::new(), Vec::new());
-    for one in given {
-        let Some((name, text)) = one.split_once('=') else {
-            wrong.push(format!("-p {one}: write it as NAME=VALUE"));
+    let inputs = pipeline.inputs();
+    let (mut parameters, mut problems) = (Map::new(), Vec::new());
+    for argument in given {
+        let Some((name, text)) = argument.split_once('=') else {
+            problems.push(format!("-p {argument}: write it as NAME=VALUE"));
             continue;
         };
-        let Some(spec) = known.get(name) else {
-            let names: Vec<&str> = known.keys().map(String::as_str).collect();
-            wrong.push(format!(
+        let Some(spec) = inputs.get(name) else {
+            let names: Vec<&str> = inputs.keys().map(String::as_str).collect();
+            problems.push(format!(
                 "-p {name}: the pipeline has no such parameter; it has {}",
                 names.join(", ")
             ));
@@ -149,14 +150,14 @@ fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value
         };
         match read_value(text, spec.kind()) {
             Ok(value) => drop(parameters.insert(name.to_owned(), value)),
-            Err(why) => wrong.push(format!("-p {name}: {why}")),
+            Err(reason) => problems.push(format!("-p {name}: {reason}")),
         }
     }
-    if wrong.is_empty() { Ok(parameters) } else { Err(Failure::usage(wrong.join("\n"))) }
+    if problems.is_empty() { Ok(parameters) } else { Err(Failure::usage(problems.join("\n"))) }
 }
 
-/// Lets no task take the result of an earlier one.
-fn forget_results(spec: &mut Value) {
+/// Disables caching for every task, so that none reuses an earlier result.
+fn disable_caching(spec: &mut Value) {
     match spec {
         Value::Object(fields) => {
             for name in ["cachingOptions", "caching_options"] {
@@ -164,9 +165,9 @@ fn forget_results(spec: &mut Value) {
                     fields.insert(name.into(), json!({}));
                 }
             }
-            fields.values_mut().for_each(forget_results);
+            fields.values_mut().for_each(disable_caching);
         }
-        Value::Array(items) => items.iter_mut().for_each(forget_results),
+        Value::Array(items) => items.iter_mut().for_each(disable_caching),
         _ => {}
     }
 }

@@ -1,4 +1,4 @@
-//! `muster run` of an experiment: followed until its end, which is its best trial.
+//! `muster run` for experiments: follows each one until it ends, and prints its best trial.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,18 +11,18 @@ use muster_model::ErrorCode;
 use serde_json::Value;
 
 use crate::args::{Format, Global, Run};
-use crate::commands::submit::{How, refused, show_warnings, submit};
-use crate::exit::{Failure, JOB_FAILED};
+use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
-use crate::output::{Spinner, line, print_value, say, talks_to_a_person};
+use crate::output::{Spinner, line, print_message, print_value, stderr_is_terminal};
 use crate::target::is_job;
 
 /// Without a terminal, progress is printed at most this often.
-const PAUSE: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whether manifests have experiments in them and no jobs that could be followed.
-pub(super) fn is_one(manifests: &[Manifest]) -> bool {
-    let documents = |one: &Manifest| parse_documents(&one.bytes).unwrap_or_default();
+/// Returns whether the manifests contain experiments, and no jobs that could be followed.
+pub(super) fn should_follow(manifests: &[Manifest]) -> bool {
+    let documents = |manifest: &Manifest| parse_documents(&manifest.bytes).unwrap_or_default();
     let kinds = manifests.iter().flat_map(documents);
     let kinds: Vec<Value> = kinds.map(|document| document.value["kind"].clone()).collect();
     let is_job = |kind: &Value| kind.as_str().is_some_and(is_job);
@@ -38,13 +38,13 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let mut experiments = Vec::new();
     for manifest in manifests {
-        let reply = submit(client, manifest, &global.namespace, How::default()).await?;
+        let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
         if !reply.refused.is_empty() {
             return Err(refused(manifest, &reply.refused));
         }
         reply.applied.iter().for_each(show_warnings);
         let applied = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
-        experiments.extend(applied.filter(|one| one.kind == "Experiment"));
+        experiments.extend(applied.filter(|reference| reference.kind == "Experiment"));
     }
     let mut results = Vec::new();
     let mut exit = ExitCode::SUCCESS;
@@ -55,16 +55,16 @@ pub(super) async fn run(
         }
         let ended = follow(client, experiment).await?;
         let failed = condition(&ended, "Failed");
-        if let Some(why) = &failed {
-            say(format!("{}: {why}", experiment.name));
-            exit = ExitCode::from(JOB_FAILED);
+        if let Some(reason) = &failed {
+            print_message(format!("{}: {reason}", experiment.name));
+            exit = ExitCode::from(EXIT_JOB_FAILED);
         }
         if matches!(args.output.output, Format::Json | Format::Yaml) {
             results.push(ended);
         } else if let Some(best) = best(&ended) {
             line(best);
         } else if failed.is_none() {
-            say(format!("{}: no trial has told the objective", experiment.name));
+            print_message(format!("{}: no trial has told the objective", experiment.name));
         }
     }
     if !results.is_empty() {
@@ -73,14 +73,15 @@ pub(super) async fn run(
     Ok(exit)
 }
 
-/// What a condition says, if it holds.
+/// Returns the message of a condition, if the condition is true.
 fn condition(experiment: &Value, kind: &str) -> Option<String> {
     let conditions = experiment["status"]["conditions"].as_array()?;
-    let found = conditions.iter().find(|one| one["type"] == kind && one["status"] == "True")?;
+    let found =
+        conditions.iter().find(|entry| entry["type"] == kind && entry["status"] == "True")?;
     Some(found["message"].as_str().unwrap_or_default().to_owned())
 }
 
-/// The experiment as it is at its end.
+/// Shows the progress of an experiment until it ends, and returns the final object.
 async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure> {
     let request = api::WatchRequest {
         kind: EXPERIMENTS.into(),
@@ -89,7 +90,7 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         ..api::WatchRequest::default()
     };
     let spinner = Spinner::start(&format!("{}: Ctrl-C leaves it running", experiment.name));
-    let (mut told, mut at) = (String::new(), None::<Instant>);
+    let (mut last_progress, mut last_printed) = (String::new(), None::<Instant>);
     let mut events = client.watch(request.clone()).await?;
     loop {
         let event = match events.next().await {
@@ -109,46 +110,48 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         if ["Succeeded", "Failed"].iter().any(|kind| condition(&object, kind).is_some()) {
             return Ok(object);
         }
-        let now = progress(&object);
-        // A log need not have a line for each trial.
-        let is_time = talks_to_a_person() || at.is_none_or(|at| at.elapsed() >= PAUSE);
-        if now != told && is_time {
-            at = Some(Instant::now());
-            spinner.tell(&format!("{}: {now}", experiment.name));
-            told = now;
+        let current = progress(&object);
+        // Without a terminal, avoid printing a line for every trial.
+        let is_due = stderr_is_terminal()
+            || last_printed.is_none_or(|last_printed| last_printed.elapsed() >= PROGRESS_INTERVAL);
+        if current != last_progress && is_due {
+            last_printed = Some(Instant::now());
+            spinner.set_message(&format!("{}: {current}", experiment.name));
+            last_progress = current;
         }
     }
 }
 
-/// How far it is, by whole trials.
+/// Describes the progress of an experiment in finished trials.
 fn progress(experiment: &Value) -> String {
     let status = &experiment["status"];
     let count = |name: &str| status[name].as_u64().unwrap_or(0);
     let active = count("trialsRunning") + count("trialsPending");
     let ended = count("trials").saturating_sub(active);
-    let most = experiment["spec"]["maxTrialCount"].as_u64();
-    let most = most.map_or_else(String::new, |most| format!(" of {most}"));
-    let mut text = format!("{ended}{most} trials have ended");
+    let max_trials = experiment["spec"]["maxTrialCount"].as_u64();
+    let max_trials = max_trials.map_or_else(String::new, |max_trials| format!(" of {max_trials}"));
+    let mut text = format!("{ended}{max_trials} trials have ended");
     if let Some(best) = best(experiment) {
         text += &format!("; best so far: {best}");
     }
-    if let Some(why) = status["waitingFor"].as_str() {
-        text += &format!("; waits: {why}");
+    if let Some(reason) = status["waitingFor"].as_str() {
+        text += &format!("; waits: {reason}");
     }
     text
 }
 
-/// The best trial in a line: `NAME: loss=0.1 with lr=0.03`.
+/// Describes the best trial in one line: `NAME: loss=0.1 with lr=0.03`.
 fn best(experiment: &Value) -> Option<String> {
     let (best, objective) =
         (&experiment["status"]["currentOptimalTrial"], &experiment["spec"]["objective"]);
     let name = best["bestTrialName"].as_str()?;
     let metric = objective["objectiveMetricName"].as_str()?;
     let observed = best["observation"]["metrics"].as_array()?;
-    let value = counted(objective, observed.iter().find(|one| one["name"] == metric)?)?;
+    let value = counted(objective, observed.iter().find(|entry| entry["name"] == metric)?)?;
     let assigned = best["parameterAssignments"].as_array()?.iter();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let assigned = assigned.map(|one| format!("{}={}", text(&one["name"]), text(&one["value"])));
+    let assigned =
+        assigned.map(|entry| format!("{}={}", text(&entry["name"]), text(&entry["value"])));
     let assigned = assigned.collect::<Vec<_>>().join(", ");
     Some(format!("{name}: {metric}={value} with {assigned}"))
 }

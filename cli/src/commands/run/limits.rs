@@ -10,53 +10,55 @@ pub(super) struct Limits {
     pub(super) seconds: Option<u64>,
     pub(super) signal: Option<EarlySignal>,
     pub(super) restarts: Option<u32>,
-    /// How long the job is kept after its end, if it deletes itself: nobody else does who has detached.
-    pub(super) kept_seconds: Option<u64>,
+    /// How long the job is kept after it ends, if it must delete itself because the client has
+    /// detached.
+    pub(super) ttl_seconds: Option<u64>,
 }
 
-/// So that whoever follows it reads its last lines.
-const KEPT_SECONDS: u64 = 10;
+/// How long a self-deleting job is kept, so that a client that follows it can read its last lines.
+const SELF_DELETE_TTL_SECONDS: u64 = 10;
 
 impl Limits {
-    pub(super) fn read(asked: &Program, wrong: &mut Vec<String>) -> Self {
-        let seconds = asked.time.as_deref().and_then(|text| {
+    pub(super) fn read(flags: &Program, problems: &mut Vec<String>) -> Self {
+        let seconds = flags.time.as_deref().and_then(|text| {
             let seconds = seconds(text).filter(|seconds| *seconds > 0);
             if seconds.is_none() {
-                wrong.push(format!(
+                problems.push(format!(
                     "--time {text}: write minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS as for Slurm, or a unit, such as 90s or 2h"
                 ));
             }
             seconds
         });
-        let signal = asked.signal.as_deref().and_then(|text| match text.parse::<EarlySignal>() {
+        let signal = flags.signal.as_deref().and_then(|text| match text.parse::<EarlySignal>() {
             Ok(signal) => Some(signal),
             Err(error) => {
-                wrong.push(format!("--signal {text}: {error}"));
+                problems.push(format!("--signal {text}: {error}"));
                 None
             }
         });
-        match (&asked.time, seconds, &signal) {
-            (None, _, Some(signal)) => wrong.push(format!(
+        match (&flags.time, seconds, &signal) {
+            (None, _, Some(signal)) => problems.push(format!(
                 "--signal {signal} is sent before the time is up; set that with --time"
             )),
             (_, Some(seconds), Some(signal)) if signal.before.0 / 1000 >= seconds => {
-                wrong.push(format!(
+                problems.push(format!(
                     "--signal {signal}: the whole --time is {seconds} seconds; send it later or set a longer time"
                 ));
             }
             _ => {}
         }
-        Self { seconds, signal, restarts: asked.max_restarts, kept_seconds: None }
+        Self { seconds, signal, restarts: flags.max_restarts, ttl_seconds: None }
     }
 
-    /// `--detach --rm`
-    pub(super) fn deleting_itself(self, deletes: bool) -> Self {
-        Self { kept_seconds: deletes.then_some(KEPT_SECONDS), ..self }
+    /// Makes the job delete itself when it ends, for `--detach --rm`.
+    pub(super) fn with_self_deletion(self, deletes: bool) -> Self {
+        Self { ttl_seconds: deletes.then_some(SELF_DELETE_TTL_SECONDS), ..self }
     }
 }
 
-/// A time as Slurm reads it: MINUTES, MINUTES:SECONDS, HOURS:MINUTES:SECONDS, DAYS-HOURS, DAYS-HOURS:MINUTES or
-/// DAYS-HOURS:MINUTES:SECONDS. A unit may follow a number: 90s, 30m, 2h, 1d.
+/// Parses a time as Slurm does: MINUTES, MINUTES:SECONDS, HOURS:MINUTES:SECONDS, DAYS-HOURS,
+/// DAYS-HOURS:MINUTES or DAYS-HOURS:MINUTES:SECONDS. A number may also have a unit: 90s, 30m, 2h,
+/// 1d.
 fn seconds(text: &str) -> Option<u64> {
     const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
     if let Some((unit, factor)) = UNITS.into_iter().find(|(unit, _)| text.ends_with(*unit)) {
@@ -108,9 +110,10 @@ mod tests {
     fn a_signal_needs_a_longer_time() {
         let read = |time: Option<&str>, signal: &str| {
             let (time, signal) = (time.map(str::to_owned), Some(signal.to_owned()));
-            let mut wrong = Vec::new();
-            let limits = Limits::read(&Program { time, signal, ..Program::default() }, &mut wrong);
-            limits.signal.filter(|_| wrong.is_empty()).ok_or(wrong)
+            let mut problems = Vec::new();
+            let limits =
+                Limits::read(&Program { time, signal, ..Program::default() }, &mut problems);
+            limits.signal.filter(|_| problems.is_empty()).ok_or(problems)
         };
         assert!(read(Some("2"), "USR1@60").is_ok());
         for (time, signal) in [(None, "USR1"), (Some("1"), "USR1@60"), (Some("5"), "USR9@60")] {

@@ -1,5 +1,5 @@
-//! The manifest that a command line stands for: a PyTorchJob with one replica for each node, in which the agent starts the
-//! processes.
+//! Generates the manifest for `muster run -- PROGRAM`: a PyTorchJob with one replica per node, in
+//! which the agent starts the processes.
 
 use muster_model::JobOrigin;
 use muster_model::annotations::{FOLDER, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR};
@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::limits::Limits;
 
-/// What the program runs in.
+/// The image and annotations that select the program's environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Environment {
     pub(super) image: String,
@@ -15,23 +15,23 @@ pub(super) struct Environment {
     pub(super) annotations: Vec<(&'static str, String)>,
 }
 
-/// Everything that the manifest says.
+/// The settings from which the manifest is generated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Training {
+pub(super) struct TrainingSpec {
     pub(super) name: String,
     /// See [`RUN`].
     pub(super) run: String,
     /// The working directory.
     pub(super) directory: String,
-    /// What was sent of it, where nodes do not see it.
+    /// The digest of the uploaded working directory, if the nodes do not share it.
     pub(super) folder: Option<String>,
     pub(super) command: Vec<String>,
     /// Whether the command starts the processes of a node itself, as torchrun does.
     pub(super) is_launcher: bool,
     pub(super) nodes: u32,
-    /// The fewest nodes that it runs on.
-    pub(super) least_nodes: u32,
-    /// On each node, like all that follows.
+    /// The minimum number of nodes.
+    pub(super) min_nodes: u32,
+    /// The number of processes per node. GPUs, cores and memory are also per node.
     pub(super) processes: u32,
     pub(super) gpus: u64,
     pub(super) cpus: Option<String>,
@@ -42,7 +42,7 @@ pub(super) struct Training {
     pub(super) origin: JobOrigin,
 }
 
-impl Training {
+impl TrainingSpec {
     pub(super) fn manifest(&self) -> Value {
         let mut annotations = Map::new();
         annotations.insert(RUN.to_owned(), self.run.as_str().into());
@@ -53,13 +53,15 @@ impl Training {
         if !self.is_launcher {
             annotations.insert(LAUNCHER.to_owned(), "agent".into());
         }
-        // As a number it would count for the world size of what runs without further processes.
+        // A number would be multiplied into the world size, even for a launcher that starts no
+        // further processes.
         let processes = match self.is_launcher && self.gpus > 0 {
             true => "gpu".to_owned(),
             false => self.processes.to_string(),
         };
         let restart = match self.limits.restarts {
-            // An error of the program ends the job. What was killed, or lost with its node, is started again.
+            // An error in the program ends the job. A rank that was killed, or lost with its node,
+            // is restarted.
             None => "ExitCode",
             Some(0) => "Never",
             Some(_) => "OnFailure",
@@ -78,9 +80,9 @@ impl Training {
                 "pytorchReplicaSpecs": {"Worker": worker},
             },
         });
-        if self.least_nodes < self.nodes {
+        if self.min_nodes < self.nodes {
             manifest["spec"]["elasticPolicy"] =
-                json!({"minReplicas": self.least_nodes, "maxReplicas": self.nodes});
+                json!({"minReplicas": self.min_nodes, "maxReplicas": self.nodes});
         }
         if let Some(restarts) = self.limits.restarts {
             manifest["spec"]["runPolicy"]["backoffLimit"] = restarts.into();
@@ -88,21 +90,21 @@ impl Training {
         if let Some(seconds) = self.limits.seconds {
             manifest["spec"]["runPolicy"]["activeDeadlineSeconds"] = seconds.into();
         }
-        if let Some(seconds) = self.limits.kept_seconds {
+        if let Some(seconds) = self.limits.ttl_seconds {
             manifest["spec"]["runPolicy"]["ttlSecondsAfterFinished"] = seconds.into();
         }
         manifest
     }
 
     fn template(&self) -> Value {
-        let command: Vec<String> = self.command.iter().map(|word| literal(word)).collect();
+        let command: Vec<String> = self.command.iter().map(|word| escape(word)).collect();
         let mut container = json!({
             "name": "pytorch",
             "image": self.environment.image,
             "command": command,
         });
         let variable =
-            |(name, value): &(String, String)| json!({"name": name, "value": literal(value)});
+            |(name, value): &(String, String)| json!({"name": name, "value": escape(value)});
         if !self.env.is_empty() {
             container["env"] = self.env.iter().map(variable).collect();
         }
@@ -137,8 +139,8 @@ impl Training {
     }
 }
 
-/// A word that a manifest leaves as it is, where `$(NAME)` would be replaced and `$$` would be one `$`.
-fn literal(word: &str) -> String {
-    let is_changed = word.contains("$(") || word.contains("$$");
-    if is_changed { word.replace('$', "$$") } else { word.to_owned() }
+/// Escapes a word for a manifest, in which `$(NAME)` would be expanded and `$$` would become `$`.
+fn escape(word: &str) -> String {
+    let needs_escaping = word.contains("$(") || word.contains("$$");
+    if needs_escaping { word.replace('$', "$$") } else { word.to_owned() }
 }

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
 
-use super::earlier::Earlier;
+use super::history::RunHistory;
 use crate::args::Global;
-use crate::commands::cp::Written;
+use crate::commands::cp::WrittenFiles;
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_message;
 
 /// How much the replaced runs of one name may take in the data directory. Muster never deletes their files, so it
 /// stops replacing jobs at this limit.
@@ -30,7 +30,7 @@ const MAX_NAMES_SHOWN: usize = 5;
 pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Result<(), Failure> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     let written = loop {
-        let Some(written) = Written::of(client, job).await? else { return Ok(()) };
+        let Some(written) = WrittenFiles::of(client, job).await? else { return Ok(()) };
         if !written.is_active {
             break written;
         }
@@ -41,22 +41,24 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    let earlier = Earlier::of(global, &job.namespace, &job.name)?;
-    let (all, folder) = (earlier.files_folder(), earlier.new_files_folder());
+    let history = RunHistory::of(global, &job.namespace, &job.name)?;
+    let (saved_root, folder) = (history.files_folder(), history.new_files_folder());
     // Programs may write secrets.
-    DirBuilder::new().recursive(true).mode(0o700).create(&all)?;
-    let max_bytes = MAX_SAVED_BYTES.saturating_sub(size_of_tree(&all)?);
+    DirBuilder::new().recursive(true).mode(0o700).create(&saved_root)?;
+    let max_bytes = MAX_SAVED_BYTES.saturating_sub(size_of_tree(&saved_root)?);
     let fetched = written.fetch(&folder, max_bytes).await;
     if fetched.as_ref().is_ok_and(|fetched| fetched.files > 0) {
         let (name, folder) = (&job.name, folder.display());
-        say(format!("the files that the earlier run of {name} wrote are now in {folder}"));
+        print_message(format!(
+            "the files that the earlier run of {name} wrote are now in {folder}"
+        ));
         return Ok(());
     }
     let _ = fs::remove_dir_all(&folder);
     fetched.map(drop).map_err(|failure| {
-        let (name, option, all) = (&job.name, namespace_option(job), all.display());
+        let (name, option, saved_root) = (&job.name, namespace_option(job), saved_root.display());
         let message = format!(
-            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in {all}: \
+            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in {saved_root}: \
              {failure}. Copy them with `muster cp {option}{name}:PATH .`, then run `muster delete {option}{name}`"
         );
         Failure::refused(ErrorCode::ALREADY_EXISTS, message)
@@ -65,24 +67,26 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
 
 /// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm` was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
-    let Ok(Some(written)) = Written::of(client, job).await else { return };
+    let Ok(Some(written)) = WrittenFiles::of(client, job).await else { return };
     let (name, option) = (&job.name, namespace_option(job));
     let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list()).await {
         Ok(Ok(listing)) => {
             let Some((entry, replica)) = listing.entries.first_key_value() else { return };
             let shown: Vec<&str> =
                 listing.entries.keys().take(MAX_NAMES_SHOWN).map(String::as_str).collect();
-            let is_cut = listing.is_partial || listing.entries.len() > shown.len();
-            let more = if is_cut { ", ..." } else { "" };
+            let is_truncated = listing.is_partial || listing.entries.len() > shown.len();
+            let more = if is_truncated { ", ..." } else { "" };
             let files = format!("the files that {name} wrote ({}{more})", shown.join(", "));
             (files, format!("{name}/{replica}:{entry}"))
         }
         _ => (format!("any files that {name} wrote"), format!("{name}:PATH")),
     };
     if is_deleted {
-        say(format!("warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"));
+        print_message(format!(
+            "warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"
+        ));
     } else {
-        say(format!(
+        print_message(format!(
             "{files} are only on its nodes; copy them with `muster cp {option}{example} .`"
         ));
     }

@@ -1,4 +1,4 @@
-//! What the nodes have that a training could use.
+//! The resources of the nodes that a training could use.
 
 use std::time::Duration;
 
@@ -7,22 +7,23 @@ use muster_client::{Client, Error, api};
 use muster_model::{Quantity, ResourceName};
 use serde_json::Value;
 
-/// How long to wait for the agent of a Muster that has just started.
+/// How long to wait for the first agent to join after Muster has started.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one node has.
+/// The capacity of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::commands) struct Node {
     pub(super) gpus: u64,
     pub(super) cores: u64,
 }
 
-/// The nodes that take jobs, those with most GPUs first. Empty if there are none, or if the user may not see them.
+/// Returns the schedulable nodes, those with the most GPUs first. The list is empty if there are
+/// none, or if the user may not list them.
 pub(in crate::commands) async fn of(client: &Client) -> Result<Vec<Node>, Error> {
     match list(client).await {
         Ok(nodes) if nodes.is_empty() => {
-            // Without a node, the job will say that it waits for one.
-            let joined = tokio::time::timeout(JOIN_TIMEOUT, first(client)).await;
+            // Without a node, the job's status will say that it is waiting for one.
+            let joined = tokio::time::timeout(JOIN_TIMEOUT, wait_for_node(client)).await;
             joined.map_or(Ok(Vec::new()), |joined| joined)
         }
         Err(error @ Error::Refused { .. }) if !error.is_transient() => Ok(Vec::new()),
@@ -30,7 +31,7 @@ pub(in crate::commands) async fn of(client: &Client) -> Result<Vec<Node>, Error>
     }
 }
 
-/// This machine, as an agent would offer it.
+/// Returns the capacity of this machine, as an agent would report it.
 pub(super) fn this_machine() -> Vec<Node> {
     let machine = machine::detect(&std::env::temp_dir(), &Overrides::default());
     let node = machine.map(|machine| Node {
@@ -41,7 +42,7 @@ pub(super) fn this_machine() -> Vec<Node> {
 }
 
 /// Waits for a node that is ready.
-async fn first(client: &Client) -> Result<Vec<Node>, Error> {
+async fn wait_for_node(client: &Client) -> Result<Vec<Node>, Error> {
     let request = api::WatchRequest { kind: "nodes".into(), ..api::WatchRequest::default() };
     let mut events = client.watch(request).await?;
     while events.next().await?.is_some() {
@@ -71,6 +72,6 @@ async fn list(client: &Client) -> Result<Vec<Node>, Error> {
             Node { gpus: amount("nvidia.com/gpu"), cores: amount("cpu") }
         })
         .collect();
-    nodes.sort_by(|one, other| other.cmp(one));
+    nodes.sort_by(|a, b| b.cmp(a));
     Ok(nodes)
 }

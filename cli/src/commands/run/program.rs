@@ -1,4 +1,4 @@
-//! The program on the command line: what is started, and what it is called.
+//! The program on the command line: its command, and the job name derived from it.
 
 use std::path::{Path, PathBuf};
 
@@ -6,39 +6,40 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Program {
     pub(super) command: Vec<String>,
-    /// The Python file that it runs, as it was named.
+    /// The Python file that the command runs, as it was given.
     script: Option<String>,
-    /// The Python module that it runs.
+    /// The Python module that the command runs.
     module: Option<String>,
 }
 
-/// Options of Python whose value is the next word.
-const WITH_VALUE: [&str; 3] = ["-W", "-X", "--check-hash-based-pycs"];
+/// The options of Python whose value is the next word.
+const PYTHON_OPTIONS_WITH_VALUE: [&str; 3] = ["-W", "-X", "--check-hash-based-pycs"];
 
-/// The longest name that is taken from a script.
-const LONGEST: usize = 40;
+/// The maximum length of a job name that is derived from a script.
+const MAX_NAME_LENGTH: usize = 40;
 
 impl Program {
     /// Reads the words after `--`, and the module of `-m`.
     pub(super) fn new(words: &[String], module: Option<&str>) -> Self {
-        // Every environment has it under this name.
+        // Every environment has an interpreter named python3.
         let python = |rest: &[String]| [&["python3".to_owned()], rest].concat();
         let command = match (module, words.first()) {
             (Some(module), _) => python(&[&["-m".to_owned(), module.to_owned()], words].concat()),
-            // As torchrun takes it.
+            // Like torchrun, run a bare script with Python.
             (None, Some(first)) if first.ends_with(".py") => python(words),
             _ => words.to_vec(),
         };
-        let (script, module) = of_python(&command);
+        let (script, module) = script_or_module(&command);
         Self { command, script, module }
     }
 
-    /// The Python that it names, if it is a program for it.
+    /// Returns the interpreter, if the command starts with one.
     pub(super) fn python(&self) -> Option<&str> {
         self.command.first().filter(|_| is_python(&self.command)).map(String::as_str)
     }
 
-    /// The Python that it would use: its own, or any if it may call one. Other programs bring what they need.
+    /// Returns the interpreter that the program would use: the one it names, or `python3` for
+    /// shells and launchers. Other programs need none.
     pub(super) fn interpreter(&self) -> Option<&str> {
         let first = Path::new(self.command.first()?);
         let is_shell = ["sh", "bash", "zsh"].iter().any(|shell| {
@@ -48,25 +49,25 @@ impl Program {
         self.python().or(calls_python.then_some("python3"))
     }
 
-    /// The script's file, seen from a directory.
+    /// Returns the path of the script, resolved against a directory.
     pub(super) fn script(&self, directory: &Path) -> Option<PathBuf> {
         self.script.as_ref().map(|script| directory.join(script))
     }
 
-    /// A job's name for it: that of the script, the module, or the program.
+    /// Derives a job name from the module, the script or the program.
     pub(super) fn name(&self) -> String {
         let module = self.module.as_deref().map(|module| {
             let module = module.strip_suffix(".__main__").unwrap_or(module);
             module.rsplit('.').next().unwrap_or(module)
         });
-        // Behind launchers and shells, too.
+        // Also find a script that is an argument of a launcher or a shell.
         let is_script = |word: &&String| word.ends_with(".py") || word.ends_with(".sh");
         let file = self.script.as_ref().or_else(|| self.command.iter().find(is_script));
         let file = file.or(self.command.first()).map(String::as_str);
         let stem = file.and_then(|file| Path::new(file).file_stem()?.to_str());
         let name = module.or(stem).unwrap_or_default().to_ascii_lowercase();
-        let fits = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-        let name: String = name.chars().map(fits).take(LONGEST).collect();
+        let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+        let name: String = name.chars().map(sanitize).take(MAX_NAME_LENGTH).collect();
         match name.trim_matches('-') {
             "" => "run".to_owned(),
             name if name.starts_with(|c: char| c.is_ascii_digit()) => format!("run-{name}"),
@@ -81,8 +82,8 @@ fn is_python(command: &[String]) -> bool {
         .is_some_and(|version| version.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'))
 }
 
-/// The script or the module that a command of Python runs.
-fn of_python(command: &[String]) -> (Option<String>, Option<String>) {
+/// Returns the script or the module that a Python command runs.
+fn script_or_module(command: &[String]) -> (Option<String>, Option<String>) {
     if !is_python(command) {
         return (None, None);
     }
@@ -91,7 +92,7 @@ fn of_python(command: &[String]) -> (Option<String>, Option<String>) {
         match &**word {
             "-m" => return (None, words.next().cloned()),
             "-c" | "-" => return (None, None),
-            flag if WITH_VALUE.contains(&flag) => drop(words.next()),
+            flag if PYTHON_OPTIONS_WITH_VALUE.contains(&flag) => drop(words.next()),
             flag if flag.starts_with('-') => {}
             script => return (Some(script.to_owned()), None),
         }

@@ -1,35 +1,39 @@
-//! `muster run --pty -- PROGRAM`: an interactive program on a node, as `srun --pty`.
+//! `muster run --pty -- PROGRAM`: runs an interactive program on a node, like `srun --pty`.
 //!
-//! The job only holds the place; the program runs in its replica, as with `muster exec -it`.
+//! The job only reserves the resources; the program runs in its replica, as with `muster exec -it`.
 
 use std::process::ExitCode;
 
 use muster_client::Client;
 
-use super::again;
-use super::manifest::Training;
+use super::manifest::TrainingSpec;
+use super::rerun;
 use crate::args::{Exec, Global};
-use crate::commands::delete::{self, Deletion};
+use crate::commands::delete::{self, DeleteOptions};
 use crate::commands::interrupts::Interrupts;
 use crate::commands::{exec, wait};
-use crate::exit::{Failure, INTERRUPTED};
+use crate::exit::{EXIT_INTERRUPTED, Failure};
 use crate::target::Target;
 
-/// What the job does meanwhile.
-pub(super) const HOLD: [&str; 2] = ["sleep", "infinity"];
+/// The command that keeps the job's replica running.
+pub(super) const PLACEHOLDER_COMMAND: [&str; 2] = ["sleep", "infinity"];
 
-/// Runs the program and exits with its exit code. The job goes with it.
+/// Runs the program, deletes the job, and returns the program's exit code.
 pub(super) async fn run(
     client: &Client,
     global: &Global,
-    training: Training,
-    chosen: Option<&str>,
+    training: TrainingSpec,
+    explicit_name: Option<&str>,
 ) -> Result<ExitCode, Failure> {
     let command = training.command.clone();
-    let holder = Training { command: HOLD.map(str::to_owned).into(), processes: 1, ..training };
-    // Before the program runs, Ctrl-C gives the place back.
+    let placeholder = TrainingSpec {
+        command: PLACEHOLDER_COMMAND.map(str::to_owned).into(),
+        processes: 1,
+        ..training
+    };
+    // Before the program starts, Ctrl-C deletes the job to release its resources.
     let interrupts = Interrupts::listen()?;
-    let job = again::create(client, global, holder, chosen).await?;
+    let job = rerun::create(client, global, placeholder, explicit_name).await?;
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
     let program = Exec {
         job: format!("{}/{}", job.kind, job.name),
@@ -44,8 +48,8 @@ pub(super) async fn run(
             Ok(()) => exec::run(global, &program).await,
             Err(failure) => Err(failure),
         },
-        () = interrupts.reached(1) => Ok(ExitCode::from(INTERRUPTED)),
+        () = interrupts.reached(1) => Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
-    delete::delete(client, &job.namespace, &target, Deletion::AT_ONCE).await?;
+    delete::delete(client, &job.namespace, &target, DeleteOptions::IMMEDIATE).await?;
     ended
 }

@@ -1,4 +1,4 @@
-//! What is known of a run, also when its job is gone: the command, when it ran, and its result.
+//! The record of a run, which outlives its job: the command, when it ran, and its result.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use muster_model::annotations::JobOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::pty::HOLD;
+use super::pty::PLACEHOLDER_COMMAND;
 
 /// One run of `muster run -- PROGRAM`. Stored, so fields are only ever added, with defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,19 +16,19 @@ pub(in crate::commands) struct Record {
     pub(in crate::commands) name: String,
     pub(in crate::commands) command: Vec<String>,
     pub(in crate::commands) directory: String,
-    /// As in the summary of jobs, but `Interrupted`, not `Suspended`.
+    /// The job's phase, with `Interrupted` in place of `Suspended`.
     pub(in crate::commands) phase: String,
-    /// Why it failed.
+    /// The reason for a failure.
     pub(in crate::commands) detail: String,
     pub(in crate::commands) created_ms: u64,
-    /// `None` if it has never run.
+    /// `None` if the run never started.
     pub(in crate::commands) started_ms: Option<u64>,
-    /// `None` as long as it goes on.
+    /// `None` while the run is active.
     pub(in crate::commands) ended_ms: Option<u64>,
 }
 
 impl Record {
-    /// That of a job; `None` if it was made from a manifest.
+    /// Returns the record of a job, or `None` if the job was created from a manifest.
     pub(in crate::commands) fn of(object: &api::Object) -> Option<Self> {
         let summary = object.summary.as_ref()?;
         let job: Value = serde_json::from_slice(&object.json).ok()?;
@@ -36,19 +36,20 @@ impl Record {
         let program = options.run?;
         let worker = &job["spec"]["pytorchReplicaSpecs"]["Worker"];
         let words = worker["template"]["spec"]["containers"][0]["command"].as_array()?;
-        let mut command: Vec<String> = words.iter().filter_map(Value::as_str).map(typed).collect();
-        // An interactive program only has its name there.
-        if command == HOLD {
+        let mut command: Vec<String> =
+            words.iter().filter_map(Value::as_str).map(unescape).collect();
+        // The job of an interactive program only stores the program's name.
+        if command == PLACEHOLDER_COMMAND {
             command = vec![program.to_owned()];
         }
         let is_interrupted = summary.phase == "Suspended";
-        let since = |kind: &str| {
-            let mut all = job["status"]["conditions"].as_array()?.iter();
-            let condition = all.find(|condition| condition["type"] == kind)?;
+        let transition_time = |kind: &str| {
+            let mut conditions = job["status"]["conditions"].as_array()?.iter();
+            let condition = conditions.find(|condition| condition["type"] == kind)?;
             let at = condition["lastTransitionTime"].as_str()?.parse::<jiff::Timestamp>().ok()?;
             u64::try_from(at.as_millisecond()).ok()
         };
-        // A suspended job has lost its times.
+        // The summary of a suspended job has no start or end time.
         let started = Some(summary.started_ms).filter(|at| *at > 0).unwrap_or(summary.created_ms);
         let ended = Some(summary.completed_ms).filter(|at| *at > 0);
         Some(Self {
@@ -58,27 +59,27 @@ impl Record {
             phase: if is_interrupted { "Interrupted".to_owned() } else { summary.phase.clone() },
             detail: if summary.phase == "Failed" { summary.detail.clone() } else { String::new() },
             created_ms: summary.created_ms,
-            // It has had this condition since its ranks ran for the first time.
-            started_ms: since("Running").map(|_| started),
-            ended_ms: if is_interrupted { since("Suspended") } else { ended },
+            // The job has the Running condition from the first time that its ranks ran.
+            started_ms: transition_time("Running").map(|_| started),
+            ended_ms: if is_interrupted { transition_time("Suspended") } else { ended },
         })
     }
 
-    /// How long it has run.
+    /// Returns how long the run took, or has taken so far.
     pub(in crate::commands) fn duration(&self) -> Option<Duration> {
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let end = self.ended_ms.map_or_else(now, Duration::from_millis);
         Some(end.saturating_sub(Duration::from_millis(self.started_ms?)))
     }
 
-    /// The command as a shell takes it, on one line.
+    /// Returns the command, quoted for a shell on one line.
     pub(in crate::commands) fn command_line(&self) -> String {
         crate::output::shell_line(&self.command)
     }
 }
 
-/// A word as it was typed, where a manifest has `$$` for `$`.
-fn typed(word: &str) -> String {
+/// Restores a word as it was typed; a manifest has `$$` for `$`.
+fn unescape(word: &str) -> String {
     if word.contains("$$") { word.replace("$$", "$") } else { word.to_owned() }
 }
 

@@ -23,7 +23,8 @@ const JOB_FLAGS: [(&str, &str); 4] = [
     ("spec.runPolicy.activeDeadlineSeconds", "--time"),
 ];
 
-/// The refusals with flags in place of fields, and without a place in a document that the user has never seen.
+/// Rewrites refusals to name flags instead of fields, and drops their position in a document that
+/// the user has never seen.
 pub(super) fn with_flags(mut refused: Vec<api::Refused>) -> Vec<api::Refused> {
     for refusal in &mut refused {
         refusal.document.clear();

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::environment;
 use super::frozen;
 use super::limits::Limits;
-use super::manifest::Training;
+use super::manifest::TrainingSpec;
 use super::nodes::{self, Node};
 use super::program::Program;
 use super::refusals::with_flags;
@@ -18,47 +18,48 @@ use super::size::Size;
 use super::variables;
 use crate::args::{Format, Global, Run};
 use crate::commands::folder;
-use crate::commands::submit::{How, is_bad_manifest, refused, show_warnings, submit};
+use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{print_value, say};
+use crate::output::{print_message, print_value};
 
-/// The directory that the program runs in, if nodes do not see it.
-pub(super) async fn sent(
+/// Returns the program's working directory if it must be uploaded, because the nodes do not share
+/// it.
+pub(super) async fn directory_to_send(
     client: &Client,
     global: &Global,
     args: &Run,
 ) -> Result<Option<PathBuf>, Failure> {
     let directory = std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")));
-    // One that does not exist is told with everything else that is wrong.
+    // A missing directory is reported later, together with all other problems.
     let Ok(directory) = directory else { return Ok(None) };
-    let is_seen = folder::is_seen(client, &global.namespace, &directory).await?;
-    Ok((!is_seen).then_some(directory))
+    let is_shared = folder::is_shared(client, &global.namespace, &directory).await?;
+    Ok((!is_shared).then_some(directory))
 }
 
-/// Sends the program's directory along.
+/// Uploads the program's working directory, and adapts the training to it.
 pub(super) async fn send(
     client: &Client,
     global: &Global,
-    mut training: Training,
+    mut training: TrainingSpec,
     directory: &Path,
-) -> Result<Training, Failure> {
-    // Elsewhere the folder has another path.
+) -> Result<TrainingSpec, Failure> {
+    // The folder has a different path on the nodes.
     let values = training.env.iter_mut().map(|(_, value)| value);
     for word in training.command.iter_mut().chain(values) {
-        *word = relative(word, &directory.to_string_lossy());
+        *word = make_relative(word, &directory.to_string_lossy());
     }
-    if folder::has_home(directory) && !names_file_in(directory, &training.command) {
-        say("the program starts in an empty directory: a home directory is not sent");
+    if folder::contains_home(directory) && !names_file_in(directory, &training.command) {
+        print_message("the program starts in an empty directory: a home directory is not sent");
         return Ok(training);
     }
     training.folder = Some(folder::send(client, global, directory).await?);
     Ok(training)
 }
 
-/// A word in which paths below a directory start there.
-fn relative(word: &str, directory: &str) -> String {
+/// Makes the paths under `directory` in a word relative to that directory.
+fn make_relative(word: &str, directory: &str) -> String {
     let mut text = String::new();
     let mut rest = word;
     while let Some(at) = rest.find(directory) {
@@ -72,74 +73,81 @@ fn relative(word: &str, directory: &str) -> String {
     text + rest
 }
 
-/// What the options stand for. All that is wrong with them is told at once. `is_seen`: whether nodes have this machine's files.
-pub(super) fn training(args: &Run, there: &[Node], is_seen: bool) -> Result<Training, Failure> {
-    let asked = &args.program;
-    let mut wrong = Vec::new();
+/// Builds the training from the flags, and reports all problems at once. `is_shared` is whether the
+/// nodes share this machine's files.
+pub(super) fn training(
+    args: &Run,
+    cluster_nodes: &[Node],
+    is_shared: bool,
+) -> Result<TrainingSpec, Failure> {
+    let flags = &args.program;
+    let mut problems = Vec::new();
     let directory = args.workdir.as_deref().unwrap_or(Path::new("."));
     let directory = std::fs::canonicalize(directory).unwrap_or_else(|error| {
-        wrong.push(format!("--workdir {}: {error}", directory.display()));
+        problems.push(format!("--workdir {}: {error}", directory.display()));
         directory.to_owned()
     });
-    let mut program = Program::new(&asked.command, asked.module.as_deref());
-    // An image may have files of its own.
-    let is_here = asked.image.is_none() && directory.is_dir();
-    let script = program.script(&directory).filter(|script| is_here && !script.exists());
+    let mut program = Program::new(&flags.command, flags.module.as_deref());
+    // With an image, the script may be one of the image's files.
+    let is_local = flags.image.is_none() && directory.is_dir();
+    let script = program.script(&directory).filter(|script| is_local && !script.exists());
     if let Some(script) = script {
-        wrong.push(format!(
+        problems.push(format!(
             "{} does not exist; --workdir names another directory",
             script.display()
         ));
     }
     let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
-    if let Some(script) = outside.filter(|script| !is_seen && !script.starts_with(&directory)) {
-        wrong.push(format!(
+    if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
+        problems.push(format!(
             "{} lies outside of {}, and the nodes get no other folder; name one around it with --workdir",
             script.display(),
             directory.display()
         ));
     }
     let is_launcher = muster_kinds::is_launcher(&program.command);
-    if let Some(number) = asked.nproc_per_node.as_ref().filter(|_| is_launcher) {
+    if let Some(number) = flags.nproc_per_node.as_ref().filter(|_| is_launcher) {
         let program = &program.command[0];
-        wrong.push(format!(
+        problems.push(format!(
             "--nproc-per-node {number}: {program} starts the processes itself; name their number there"
         ));
     }
-    if let Some(number) = asked.nproc_per_node.as_ref().filter(|_| asked.pty) {
-        wrong.push(format!(
+    if let Some(number) = flags.nproc_per_node.as_ref().filter(|_| flags.pty) {
+        problems.push(format!(
             "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus says how many GPUs it has, \
              and torchrun starts processes there"
         ));
     }
     let per_gpu = program.python().is_some() && !is_launcher;
-    let Size { nodes, least_nodes, processes, gpus, cpus, memory } =
-        Size::read(asked, there, per_gpu, &mut wrong);
-    let env = variables::read(&asked.env, &asked.env_file, &mut wrong);
-    if let Some(name) = asked.name.as_ref().filter(|name| !is_dns1035_label(name)) {
-        wrong.push(format!("--name: {}", NameError::Label(name.clone())));
+    let Size { nodes, min_nodes, processes, gpus, cpus, memory } =
+        Size::read(flags, cluster_nodes, per_gpu, &mut problems);
+    let env = variables::read(&flags.env, &flags.env_file, &mut problems);
+    if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
+        problems.push(format!("--name: {}", NameError::Label(name.clone())));
     }
-    let limits = Limits::read(asked, &mut wrong).deleting_itself(args.detach && args.rm);
-    let found = environment::find(asked, program.interpreter(), &directory, is_seen, &mut wrong);
-    if !wrong.is_empty() {
-        return Err(Failure::usage(wrong.join("\n")));
+    let limits = Limits::read(flags, &mut problems).with_self_deletion(args.detach && args.rm);
+    let resolved =
+        environment::find(flags, program.interpreter(), &directory, is_shared, &mut problems);
+    if !problems.is_empty() {
+        return Err(Failure::usage(problems.join("\n")));
     }
-    match &found.project {
-        Some(project) if !asked.dry_run => project.sync()?,
-        Some(project) if !project.is_installed() => say("`uv sync` installs it"),
+    match &resolved.project {
+        Some(project) if !flags.dry_run => project.sync()?,
+        Some(project) if !project.is_installed() => print_message("`uv sync` installs it"),
         _ => {}
     }
-    let found = match found.prefix.as_deref().filter(|_| !is_seen) {
-        Some(prefix) => frozen::copy_of(prefix, &found.said)?,
-        None => found,
+    let resolved = match resolved.prefix.as_deref().filter(|_| !is_shared) {
+        Some(prefix) => frozen::freeze(prefix, &resolved.description)?,
+        None => resolved,
     };
-    say(format!("environment: {}", found.said));
-    if !is_seen && program.python().is_some_and(|python| python.contains('/')) {
-        // The one of that environment.
+    print_message(format!("environment: {}", resolved.description));
+    if !is_shared && program.python().is_some_and(|python| python.contains('/')) {
+        // The local path does not exist on the nodes; use the interpreter of the environment that
+        // they build.
         "python3".clone_into(&mut program.command[0]);
     }
-    let name = asked.name.clone().unwrap_or_else(|| program.name());
-    Ok(Training {
+    let name = flags.name.clone().unwrap_or_else(|| program.name());
+    Ok(TrainingSpec {
         run: name.clone(),
         name,
         directory: directory.to_string_lossy().into_owned(),
@@ -147,27 +155,28 @@ pub(super) fn training(args: &Run, there: &[Node], is_seen: bool) -> Result<Trai
         command: program.command,
         is_launcher,
         nodes,
-        least_nodes,
+        min_nodes,
         processes,
         gpus,
         cpus,
         memory,
         env,
-        environment: found.environment,
+        environment: resolved.environment,
         limits,
-        // Whoever saves the printed manifest goes on with its fields.
-        origin: if asked.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
+        // A user who saves the printed manifest works with its fields from then on, and not with
+        // flags.
+        origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
     })
 }
 
-/// `--dry-run`: prints the manifest. A coordinator that runs checks it.
+/// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.
 pub(super) async fn print(global: &Global, args: &Run) -> Result<(), Failure> {
     let client = connect(global).ok();
-    let there = match &client {
+    let cluster_nodes = match &client {
         Some(client) => nodes::of(client).await?,
         None => nodes::this_machine(),
     };
-    let manifest = training(args, &there, true)?.manifest();
+    let manifest = training(args, &cluster_nodes, true)?.manifest();
     if let Some(client) = client {
         check(&client, global, &manifest).await?;
     }
@@ -175,13 +184,14 @@ pub(super) async fn print(global: &Global, args: &Run) -> Result<(), Failure> {
     print_value(&manifest, format)
 }
 
-/// Shows what the coordinator says about a manifest, apart from what has its name now.
+/// Validates a manifest with the coordinator and prints its warnings. Conflicts with an existing
+/// job are ignored.
 async fn check(client: &Client, global: &Global, manifest: &Value) -> Result<(), Failure> {
     let bytes = manifest.to_string().into_bytes();
     let manifest =
         Manifest { name: "the manifest".into(), bytes, directory: ".".into(), folder: None };
-    let how = How { dry_run: true, ..How::default() };
-    let mut reply = submit(client, &manifest, &global.namespace, how).await?;
+    let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
+    let mut reply = submit(client, &manifest, &global.namespace, options).await?;
     reply.refused.retain(is_bad_manifest);
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &with_flags(reply.refused)));
@@ -204,7 +214,7 @@ mod tests {
             ("/mnt/home/me/x/z", "/mnt/home/me/x/z"),
             ("--lr", "--lr"),
         ] {
-            assert_eq!(relative(word, "/home/me/x"), expected);
+            assert_eq!(make_relative(word, "/home/me/x"), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How large a training is: nodes, and on each of them processes, GPUs, cores and memory.
+//! The size of a training: the number of nodes, and the processes, GPUs, cores and memory on each.
 
 use std::ops::RangeInclusive;
 
@@ -7,16 +7,16 @@ use muster_model::Quantity;
 use super::nodes::Node;
 use crate::args::Program;
 
-/// The most replicas or processes that a person means.
-const MOST: u32 = 4096;
+/// The largest plausible number of nodes, processes or GPUs.
+const MAX_COUNT: u32 = 4096;
 
 /// The size of a training.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) nodes: u32,
-    /// The fewest nodes that it runs on.
-    pub(super) least_nodes: u32,
-    /// On each node, like all that follows.
+    /// The minimum number of nodes.
+    pub(super) min_nodes: u32,
+    /// The number of processes per node. GPUs, cores and memory are also per node.
     pub(super) processes: u32,
     pub(super) gpus: u64,
     pub(super) cpus: Option<String>,
@@ -24,78 +24,84 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// Reads the options. What they leave open follows from `there`, the nodes that take jobs, those with most GPUs first;
-    /// nothing is checked against them if there are none. `per_gpu`: the program is started once for each GPU by default.
+    /// Parses the flags. Defaults come from `cluster_nodes`, the schedulable nodes with the most
+    /// GPUs first; if there are none, nothing is checked against them. `per_gpu` is whether the
+    /// program is started once per GPU by default.
     pub(super) fn read(
-        asked: &Program,
-        there: &[Node],
+        flags: &Program,
+        cluster_nodes: &[Node],
         per_gpu: bool,
-        wrong: &mut Vec<String>,
+        problems: &mut Vec<String>,
     ) -> Self {
-        let (nodes, most_nodes) =
-            node_range(asked.nodes.as_deref().unwrap_or("1"), wrong).into_inner();
-        // So many nodes have at least as much as this one.
-        let place = usize::try_from(nodes).unwrap_or(usize::MAX).min(there.len());
-        let node = place.checked_sub(1).and_then(|place| there.get(place)).copied();
-        let given = count("--gpus", asked.gpus.as_deref(), 0, wrong).map(u64::from);
-        let most = node.map_or(u64::MAX, |node| node.gpus);
-        if let Some(gpus) = given.filter(|gpus| *gpus > most) {
-            let advice = match most {
+        let (nodes, max_nodes) =
+            parse_node_range(flags.nodes.as_deref().unwrap_or("1"), problems).into_inner();
+        // Use the smallest of the `nodes` largest nodes: all of them have at least its GPUs.
+        let index = usize::try_from(nodes).unwrap_or(usize::MAX).min(cluster_nodes.len());
+        let node = index.checked_sub(1).and_then(|index| cluster_nodes.get(index)).copied();
+        let requested_gpus =
+            parse_count("--gpus", flags.gpus.as_deref(), 0, problems).map(u64::from);
+        let max_gpus = node.map_or(u64::MAX, |node| node.gpus);
+        if let Some(gpus) = requested_gpus.filter(|gpus| *gpus > max_gpus) {
+            let advice = match max_gpus {
                 0 => "leave it out to train on the cores".to_owned(),
-                most => format!("ask for {most} or fewer"),
+                max_gpus => format!("ask for {max_gpus} or fewer"),
             };
-            wrong.push(format!("--gpus {gpus}: {}; {advice}", has(most, nodes)));
+            problems
+                .push(format!("--gpus {gpus}: {}; {advice}", describe_shortage(max_gpus, nodes)));
         }
-        let free = given.or(node.map(|node| node.gpus)).unwrap_or(0);
-        let processes = processes(&Wish { asked, node, free, per_gpu, nodes }, wrong);
-        // A number of processes leaves the other GPUs to other jobs.
+        let available_gpus = requested_gpus.or(node.map(|node| node.gpus)).unwrap_or(0);
+        let processes =
+            processes(&ProcessRequest { flags, node, available_gpus, per_gpu, nodes }, problems);
+        // With an explicit number of processes, the remaining GPUs are left to other jobs.
         let is_number =
-            asked.nproc_per_node.as_deref().is_some_and(|text| text.parse::<u32>().is_ok());
-        let gpus = match given {
-            None if is_number => free.min(u64::from(processes)),
-            _ => free,
+            flags.nproc_per_node.as_deref().is_some_and(|text| text.parse::<u32>().is_ok());
+        let gpus = match requested_gpus {
+            None if is_number => available_gpus.min(u64::from(processes)),
+            _ => available_gpus,
         };
-        let cpus = asked.cpus.as_deref().and_then(|text| cores(text, wrong));
-        let memory = asked.memory.as_deref().and_then(|text| memory(text, wrong));
-        Self { nodes: most_nodes, least_nodes: nodes, processes, gpus, cpus, memory }
+        let cpus = flags.cpus.as_deref().and_then(|text| cores(text, problems));
+        let memory = flags.memory.as_deref().and_then(|text| memory(text, problems));
+        Self { nodes: max_nodes, min_nodes: nodes, processes, gpus, cpus, memory }
     }
 }
 
-/// What the number of processes depends on.
-struct Wish<'a> {
-    asked: &'a Program,
+/// The inputs that determine the number of processes per node.
+struct ProcessRequest<'a> {
+    flags: &'a Program,
     node: Option<Node>,
     /// The GPUs that the processes of a node share.
-    free: u64,
+    available_gpus: u64,
     per_gpu: bool,
     nodes: u32,
 }
 
-fn processes(wish: &Wish<'_>, wrong: &mut Vec<String>) -> u32 {
-    let gpus = u32::try_from(wish.free).unwrap_or(MOST);
-    let cores = wish.asked.cpus.as_deref().and_then(|text| text.parse().ok());
-    let cores = cores.or(wish.node.and_then(|node| u32::try_from(node.cores).ok())).unwrap_or(1);
-    match wish.asked.nproc_per_node.as_deref() {
-        None if wish.per_gpu => gpus.max(1),
+fn processes(request: &ProcessRequest<'_>, problems: &mut Vec<String>) -> u32 {
+    let gpus = u32::try_from(request.available_gpus).unwrap_or(MAX_COUNT);
+    let cores = request.flags.cpus.as_deref().and_then(|text| text.parse().ok());
+    let cores = cores.or(request.node.and_then(|node| u32::try_from(node.cores).ok())).unwrap_or(1);
+    match request.flags.nproc_per_node.as_deref() {
+        None if request.per_gpu => gpus.max(1),
         None => 1,
         Some("auto") if gpus > 0 => gpus,
         Some("auto" | "cpu") => cores.max(1),
         Some("gpu") if gpus > 0 => gpus,
         Some("gpu") => {
-            let has = has(0, wish.nodes);
-            wrong.push(format!("--nproc-per-node gpu: {has}; give a number to train on its cores"));
+            let shortage = describe_shortage(0, request.nodes);
+            problems.push(format!(
+                "--nproc-per-node gpu: {shortage}; give a number to train on its cores"
+            ));
             1
         }
         text => {
-            let number = count("--nproc-per-node", text, 1, wrong).unwrap_or(1);
-            // A number of processes on a machine without GPUs trains on its cores.
+            let number = parse_count("--nproc-per-node", text, 1, problems).unwrap_or(1);
+            // On a machine without GPUs, any number of processes may train on its cores.
             if gpus > 0 && number > gpus {
-                let has = match &wish.asked.gpus {
+                let shortage = match &request.flags.gpus {
                     Some(_) => format!("--gpus {gpus} is one for each of {gpus}"),
-                    None => has(wish.free, wish.nodes),
+                    None => describe_shortage(request.available_gpus, request.nodes),
                 };
-                wrong.push(format!(
-                    "--nproc-per-node {number}: {has}; ask for {gpus} or fewer, or train on the cores with --gpus 0"
+                problems.push(format!(
+                    "--nproc-per-node {number}: {shortage}; ask for {gpus} or fewer, or train on the cores with --gpus 0"
                 ));
             }
             number
@@ -103,7 +109,7 @@ fn processes(wish: &Wish<'_>, wrong: &mut Vec<String>) -> u32 {
     }
 }
 
-fn has(gpus: u64, nodes: u32) -> String {
+fn describe_shortage(gpus: u64, nodes: u32) -> String {
     let node = if nodes == 1 {
         "no node has".to_owned()
     } else {
@@ -116,41 +122,47 @@ fn has(gpus: u64, nodes: u32) -> String {
     }
 }
 
-/// A number, or a range as torchrun and Slurm write it.
-fn node_range(text: &str, wrong: &mut Vec<String>) -> RangeInclusive<u32> {
-    let (least, most) = text.split_once([':', '-']).unwrap_or((text, text));
-    match (least.parse(), most.parse()) {
-        (Ok(least @ 1..), Ok(most @ ..=MOST)) if least <= most => least..=most,
+/// Parses a number of nodes, or a range as torchrun and Slurm write it.
+fn parse_node_range(text: &str, problems: &mut Vec<String>) -> RangeInclusive<u32> {
+    let (min, max) = text.split_once([':', '-']).unwrap_or((text, text));
+    match (min.parse(), max.parse()) {
+        (Ok(min @ 1..), Ok(max @ ..=MAX_COUNT)) if min <= max => min..=max,
         _ => {
-            wrong.push(format!(
-                "--nodes {text}: write a number from 1 to {MOST}, or a range such as 2:8"
+            problems.push(format!(
+                "--nodes {text}: write a number from 1 to {MAX_COUNT}, or a range such as 2:8"
             ));
             1..=1
         }
     }
 }
 
-fn count(option: &str, text: Option<&str>, least: u32, wrong: &mut Vec<String>) -> Option<u32> {
+fn parse_count(
+    option: &str,
+    text: Option<&str>,
+    min: u32,
+    problems: &mut Vec<String>,
+) -> Option<u32> {
     let text = text?;
-    let number = text.parse().ok().filter(|number| (least..=MOST).contains(number));
+    let number = text.parse().ok().filter(|number| (min..=MAX_COUNT).contains(number));
     if number.is_none() {
         let words = if option == "--nproc-per-node" { ", or gpu, cpu or auto" } else { "" };
-        wrong.push(format!("{option} {text}: write a number from {least} to {MOST}{words}"));
+        problems.push(format!("{option} {text}: write a number from {min} to {MAX_COUNT}{words}"));
     }
     number
 }
 
-fn cores(text: &str, wrong: &mut Vec<String>) -> Option<String> {
+fn cores(text: &str, problems: &mut Vec<String>) -> Option<String> {
     let amount = text.parse::<Quantity>().ok().and_then(Quantity::millis);
     if amount.is_none_or(|amount| amount == 0) {
-        wrong.push(format!("--cpus {text}: write a number of cores, such as 4 or 0.5"));
+        problems.push(format!("--cpus {text}: write a number of cores, such as 4 or 0.5"));
         return None;
     }
     Some(text.to_owned())
 }
 
-/// A size in the units of Slurm and Docker, G or GB for 2^30 bytes, as a manifest writes it.
-fn memory(text: &str, wrong: &mut Vec<String>) -> Option<String> {
+/// Converts a size in the units of Slurm and Docker, where G and GB mean 2^30 bytes, into a
+/// Kubernetes quantity.
+fn memory(text: &str, problems: &mut Vec<String>) -> Option<String> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let unit = unit.to_ascii_uppercase();
@@ -159,7 +171,7 @@ fn memory(text: &str, wrong: &mut Vec<String>) -> Option<String> {
     match unit {
         "K" | "M" | "G" | "T" if is_size => Some(format!("{number}{unit}i")),
         _ => {
-            wrong.push(format!(
+            problems.push(format!(
                 "--memory {text}: write a number with its unit, such as 16G or 500M"
             ));
             None
@@ -171,23 +183,24 @@ fn memory(text: &str, wrong: &mut Vec<String>) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The size for some options, on nodes with so many GPUs and 8 cores, or what is wrong.
+    /// Returns the size for some flags on nodes with these GPU counts and 8 cores, or the problems.
     fn size(options: &[(&str, &str)], gpus: &[u64]) -> Result<Size, String> {
-        let mut asked = Program::default();
+        let mut flags = Program::default();
         for (option, value) in options {
             let field = match *option {
-                "nodes" => &mut asked.nodes,
-                "nproc" => &mut asked.nproc_per_node,
-                "gpus" => &mut asked.gpus,
-                "cpus" => &mut asked.cpus,
-                _ => &mut asked.memory,
+                "nodes" => &mut flags.nodes,
+                "nproc" => &mut flags.nproc_per_node,
+                "gpus" => &mut flags.gpus,
+                "cpus" => &mut flags.cpus,
+                _ => &mut flags.memory,
             };
             *field = Some((*value).to_owned());
         }
-        let there: Vec<Node> = gpus.iter().map(|gpus| Node { gpus: *gpus, cores: 8 }).collect();
-        let mut wrong = Vec::new();
-        let size = Size::read(&asked, &there, true, &mut wrong);
-        if wrong.is_empty() { Ok(size) } else { Err(wrong.join("\n")) }
+        let cluster_nodes: Vec<Node> =
+            gpus.iter().map(|gpus| Node { gpus: *gpus, cores: 8 }).collect();
+        let mut problems = Vec::new();
+        let size = Size::read(&flags, &cluster_nodes, true, &mut problems);
+        if problems.is_empty() { Ok(size) } else { Err(problems.join("\n")) }
     }
 
     #[test]

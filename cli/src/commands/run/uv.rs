@@ -1,4 +1,4 @@
-//! Projects of uv, whose environment is brought up to date as `uv run` does it.
+//! uv projects. Their environment is brought up to date before a run, as `uv run` does.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,28 +11,28 @@ use crate::exit::Failure;
 pub(super) struct Project(PathBuf);
 
 impl Project {
-    /// The project that a directory belongs to.
-    pub(super) fn around(directory: &Path) -> Option<Self> {
+    /// Returns the project that a directory belongs to.
+    pub(super) fn containing(directory: &Path) -> Option<Self> {
         let is_project = |folder: &&Path| {
             ["pyproject.toml", "uv.lock"].iter().all(|file| folder.join(file).is_file())
         };
         directory.ancestors().find(is_project).map(|folder| Self(folder.to_owned()))
     }
 
-    /// Its virtual environment.
+    /// Returns the path of the project's virtual environment.
     pub(super) fn environment(&self) -> PathBuf {
         let named = std::env::var_os("UV_PROJECT_ENVIRONMENT").filter(|path| !path.is_empty());
         self.0.join(named.unwrap_or_else(|| ".venv".into()))
     }
 
-    /// Installs what is missing. uv shows its progress itself.
+    /// Installs missing packages. uv shows its own progress.
     pub(super) fn sync(&self) -> Result<(), Failure> {
         let folder = self.0.display();
-        // What else was installed there stays.
+        // `--inexact` keeps additional packages that are already installed.
         let synced = Command::new("uv").args(["sync", "--inexact"]).current_dir(&self.0).status();
-        let refused = |why: String| {
-            let others = "or choose another environment with --python or --packages";
-            Err(Failure::refused(ErrorCode::ENVIRONMENT_FAILED, format!("{why}, {others}")))
+        let refused = |reason: String| {
+            let alternative = "or choose another environment with --python or --packages";
+            Err(Failure::refused(ErrorCode::ENVIRONMENT_FAILED, format!("{reason}, {alternative}")))
         };
         match synced {
             Ok(status) if status.success() => Ok(()),
@@ -44,7 +44,7 @@ impl Project {
         }
     }
 
-    /// Whether it has an environment.
+    /// Whether the project's environment exists.
     pub(super) fn is_installed(&self) -> bool {
         self.environment().join("bin/python").exists()
     }

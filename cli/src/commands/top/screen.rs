@@ -1,29 +1,29 @@
-//! A terminal that is drawn on. When this is dropped, it is as before.
+//! A full-screen terminal view. The terminal is restored on drop.
 
 use std::io::{self, Write as _};
 
-use crate::commands::exec::Raw;
+use crate::commands::exec::RawMode;
 use crate::exit::Failure;
 use crate::program::window;
 
-/// The other screen of the terminal, without a cursor; and back.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l";
-const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// What stands below the picture.
+/// Escape sequences that switch to the alternate screen and hide the cursor, and that undo this.
+const ENTER_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
+/// The help line at the bottom of the screen.
 const HELP: &str = "q quits";
 
 pub(super) struct Screen {
-    _raw: Raw,
+    _raw: RawMode,
 }
 
 impl Screen {
     pub(super) fn enter() -> Result<Self, Failure> {
-        let screen = Self { _raw: Raw::enter()? };
-        write(ENTER)?;
+        let screen = Self { _raw: RawMode::enter()? };
+        write(ENTER_SCREEN)?;
         Ok(screen)
     }
 
-    /// Draws as many lines as fit. Rows that do not are counted.
+    /// Draws as many lines as fit, and shows how many were cut off.
     pub(super) fn draw(&self, lines: &[String]) -> Result<(), Failure> {
         let size = window().filter(|size| size.rows > 0 && size.columns > 0);
         let (rows, columns) =
@@ -34,8 +34,8 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // A terminal that is gone needs nothing.
-        let _ = write(LEAVE);
+        // If the terminal is gone, there is nothing to restore.
+        let _ = write(LEAVE_SCREEN);
     }
 }
 
@@ -45,15 +45,16 @@ fn write(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// The lines over those of the last frame. What is left of each and below is cleared.
+/// Builds a frame that overwrites the previous one, clearing the rest of each line and of the
+/// screen.
 fn frame(lines: &[String], rows: usize, columns: usize) -> String {
-    let room = rows.saturating_sub(2);
+    let max_lines = rows.saturating_sub(2);
     let mut frame = String::from("\x1b[H");
-    for line in lines.iter().take(room) {
+    for line in lines.iter().take(max_lines) {
         frame.extend(line.chars().take(columns));
         frame.push_str("\x1b[K\r\n");
     }
-    let help = match lines.len().saturating_sub(room) {
+    let help = match lines.len().saturating_sub(max_lines) {
         0 => HELP.to_owned(),
         more => format!("{more} more lines; {HELP}"),
     };

@@ -1,4 +1,5 @@
-//! `muster run` where `--` is missing, or where options of the program stand before it: says what to type.
+//! Error messages for `muster run` when `--` is missing or options of the program come before it.
+//! They show the corrected command line.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,15 +10,15 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use super::{Cli, Run};
 use crate::exit::Failure;
 
-/// How the names of manifests end.
-const MANIFESTS: [&str; 3] = ["yaml", "yml", "json"];
+/// The file extensions of manifests.
+const MANIFEST_EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
-/// Programs that people start trainings with, apart from scripts.
-const PROGRAMS: [&str; 8] =
+/// Programs that commonly start a training, other than scripts.
+const KNOWN_PROGRAMS: [&str; 8] =
     ["accelerate", "bash", "deepspeed", "python", "python3", "sh", "torchrun", "uv"];
 
-/// Options of torchrun by which processes find each other.
-const TORCHRUN: [&str; 8] = [
+/// The torchrun options by which processes find each other.
+const TORCHRUN_RENDEZVOUS_OPTIONS: [&str; 8] = [
     "--standalone",
     "--rdzv-backend",
     "--rdzv-endpoint",
@@ -29,20 +30,24 @@ const TORCHRUN: [&str; 8] = [
 ];
 
 impl Run {
-    /// The manifests; none if a program was named instead.
+    /// Returns the manifest files, or an empty list if a program was given instead.
     ///
     /// # Errors
-    /// If both or neither were, or if a program stands where manifests should.
+    /// If both or neither were given, or if a program was given in place of a manifest.
     pub(crate) fn manifests(&self) -> Result<Vec<PathBuf>, Failure> {
-        let typed: Vec<String> = std::env::args().skip(1).collect();
+        let arguments: Vec<String> = std::env::args().skip(1).collect();
         let program = &self.program;
         let Some(first) = self.files.first() else {
             let extension =
                 |word: &String| Path::new(word).extension()?.to_str().map(str::to_owned);
-            let is_manifest = |word| extension(word).is_some_and(|one| MANIFESTS.contains(&&*one));
+            let is_manifest = |word| {
+                extension(word).is_some_and(|suffix| MANIFEST_EXTENSIONS.contains(&&*suffix))
+            };
             // `muster run -- FILE...`
-            let is_all = !program.command.is_empty() && program.command.iter().all(is_manifest);
-            let files = program.command.iter().filter(|_| is_all && program.module.is_none());
+            let all_are_manifests =
+                !program.command.is_empty() && program.command.iter().all(is_manifest);
+            let files =
+                program.command.iter().filter(|_| all_are_manifests && program.module.is_none());
             if program.command.is_empty() && program.module.is_none() {
                 return Err(Failure::usage(
                     "there is nothing to run: name a program, as in `muster run -- python train.py`, or a manifest, as in \
@@ -55,7 +60,7 @@ impl Run {
             let message = format!(
                 "{} is a program, not a manifest; type: {}",
                 first.display(),
-                ordered(&typed)
+                reorder(&arguments)
             );
             return Err(Failure::usage(message));
         }
@@ -66,7 +71,7 @@ impl Run {
             );
             return Err(Failure::usage(message));
         }
-        if let Some(option) = own_options(&typed) {
+        if let Some(option) = first_program_option(&arguments) {
             let message = format!(
                 "{option} is for a program after --; the manifest {} says it itself",
                 first.display()
@@ -77,11 +82,13 @@ impl Run {
     }
 }
 
-/// The error of an option that `muster run` does not have, if it may be the program's.
-pub(super) fn explained(error: &clap::Error, typed: &[OsString]) -> Option<clap::Error> {
-    let typed: Vec<String> = typed.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let is_run = typed.iter().any(|word| word == "run");
-    let has_program = typed.iter().any(|word| word == "--" || is_program(word));
+/// Returns a more helpful error for an unknown option of `muster run` that may belong to the
+/// program.
+pub(super) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Error> {
+    let arguments: Vec<String> =
+        arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let is_run = arguments.iter().any(|word| word == "run");
+    let has_program = arguments.iter().any(|word| word == "--" || is_program(word));
     let option = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(option)) => option,
         _ => return None,
@@ -89,22 +96,22 @@ pub(super) fn explained(error: &clap::Error, typed: &[OsString]) -> Option<clap:
     if error.kind() != ErrorKind::UnknownArgument || !is_run || !has_program {
         return None;
     }
-    let plain = option.split('=').next().unwrap_or_default().replace('_', "-");
-    if TORCHRUN.contains(&&*plain) {
+    let normalized = option.split('=').next().unwrap_or_default().replace('_', "-");
+    if TORCHRUN_RENDEZVOUS_OPTIONS.contains(&&*normalized) {
         let message = format!("{option} is not needed: Muster does that itself; leave it out\n");
         return Some(clap::Error::raw(ErrorKind::UnknownArgument, message));
     }
-    if plain == "-i" || plain == "-t" {
+    if normalized == "-i" || normalized == "-t" {
         let message = "use --pty for a program in this terminal\n";
         return Some(clap::Error::raw(ErrorKind::UnknownArgument, message));
     }
-    let meant = match error.get(ContextKind::SuggestedArg) {
+    let suggestion = match error.get(ContextKind::SuggestedArg) {
         Some(ContextValue::String(other)) => format!(" (there is {other})"),
         _ => String::new(),
     };
     let message = format!(
-        "{option} is no option of `muster run`{meant}; options of your program come after it: {}\n",
-        ordered(&typed)
+        "{option} is no option of `muster run`{suggestion}; options of your program come after it: {}\n",
+        reorder(&arguments)
     );
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
 }
@@ -114,7 +121,7 @@ fn is_program(word: &str) -> bool {
     let path = Path::new(word);
     let is_script =
         path.extension().is_some_and(|extension| extension == "py" || extension == "sh");
-    is_script || (PROGRAMS.contains(&word) && !path.exists())
+    is_script || (KNOWN_PROGRAMS.contains(&word) && !path.exists())
 }
 
 fn run_command() -> Command {
@@ -124,7 +131,7 @@ fn run_command() -> Command {
     cli.find_subcommand("run").cloned().unwrap_or_default()
 }
 
-/// The option of `muster run` that a word is.
+/// Returns the option of `muster run` that `word` names.
 fn option<'r>(run: &'r Command, word: &str) -> Option<&'r Arg> {
     let long = word.strip_prefix("--").map(|word| word.split('=').next().unwrap_or(word));
     let short = word.strip_prefix('-').and_then(|word| word.chars().next());
@@ -138,26 +145,28 @@ fn option<'r>(run: &'r Command, word: &str) -> Option<&'r Arg> {
 }
 
 /// Whether the value of an option is the next word.
-fn has_value_behind(option: &Arg, word: &str) -> bool {
+fn takes_next_word(option: &Arg, word: &str) -> bool {
     let has_value = matches!(option.get_action(), ArgAction::Set | ArgAction::Append);
-    let is_whole = if word.starts_with("--") { !word.contains('=') } else { word.len() == 2 };
-    has_value && is_whole
+    let is_bare = if word.starts_with("--") { !word.contains('=') } else { word.len() == 2 };
+    has_value && is_bare
 }
 
-/// The first option that is for programs only.
-fn own_options(typed: &[String]) -> Option<&String> {
+/// Returns the first option that only applies to programs, and not to manifests.
+fn first_program_option(arguments: &[String]) -> Option<&String> {
     let run = run_command();
-    typed.iter().find(|word| {
-        option(&run, word)
-            .is_some_and(|option| option.get_help_heading() == Some(super::run::FOR_PROGRAMS))
+    arguments.iter().find(|word| {
+        option(&run, word).is_some_and(|option| {
+            option.get_help_heading() == Some(super::run::PROGRAM_OPTIONS_HEADING)
+        })
     })
 }
 
-/// The command line in the right order: options of `muster`, `--`, the program, and what belongs to it.
-fn ordered(typed: &[String]) -> String {
+/// Returns the command line in the right order: options of `muster`, `--`, the program, and its
+/// arguments.
+fn reorder(arguments: &[String]) -> String {
     let run = run_command();
-    let (mut own, mut program, mut strays) = (Vec::new(), Vec::new(), Vec::new());
-    let mut words = typed.iter().map(String::as_str).peekable();
+    let (mut muster_words, mut program, mut misplaced) = (Vec::new(), Vec::new(), Vec::new());
+    let mut words = arguments.iter().map(String::as_str).peekable();
     while let Some(word) = words.next() {
         if word == "--" || is_program(word) {
             program.extend(Some(word).filter(|word| *word != "--"));
@@ -166,21 +175,21 @@ fn ordered(typed: &[String]) -> String {
         }
         let is_option = word.starts_with('-');
         let known = option(&run, word);
-        let list = if is_option && known.is_none() { &mut strays } else { &mut own };
+        let list = if is_option && known.is_none() { &mut misplaced } else { &mut muster_words };
         list.push(word);
-        let is_next = |next: &&str| match known {
-            Some(known) => has_value_behind(known, word),
+        let is_value = |next: &&str| match known {
+            Some(known) => takes_next_word(known, word),
             None => is_option && !word.contains('=') && !next.starts_with('-') && !is_program(next),
         };
-        list.extend(words.next_if(is_next));
+        list.extend(words.next_if(is_value));
     }
     if program.first().is_some_and(|first| first.ends_with(".py")) {
         program.insert(0, "python");
     } else if program.first().is_some_and(|first| first.ends_with(".sh")) {
         program.insert(0, "bash");
     }
-    let all = [&["muster"], &own[..], &["--"], &program, &strays].concat();
-    crate::output::shell_line(&all)
+    let reordered = [&["muster"], &muster_words[..], &["--"], &program, &misplaced].concat();
+    crate::output::shell_line(&reordered)
 }
 
 #[cfg(test)]
@@ -189,19 +198,19 @@ mod tests {
 
     #[test]
     fn options_for_programs_are_known_in_every_form() {
-        let own = |typed: &str| {
-            let typed: Vec<String> = typed.split(' ').map(str::to_owned).collect();
-            own_options(&typed).cloned()
+        let first_option = |arguments: &str| {
+            let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+            first_program_option(&arguments).cloned()
         };
-        assert_eq!(own("run -d -o json --quiet job.yaml"), None);
+        assert_eq!(first_option("run -d -o json --quiet job.yaml"), None);
         for option in ["-N2", "-e", "--nnodes=2", "--dry-run", "--mem"] {
-            assert_eq!(own(&format!("run -d {option} job.yaml")).as_deref(), Some(option));
+            assert_eq!(first_option(&format!("run -d {option} job.yaml")).as_deref(), Some(option));
         }
     }
 
     #[test]
     fn the_program_comes_last() {
-        for (typed, right) in [
+        for (arguments, expected) in [
             ("run train.py", "run -- python train.py"),
             ("run train.py --lr 0.1", "run -- python train.py --lr 0.1"),
             ("run python train.py", "run -- python train.py"),
@@ -214,8 +223,8 @@ mod tests {
             ("run --image python --x=$a a.py", "run --image python -- python a.py '--x=$a'"),
             ("run -N2 -o json --x 1 a.sh", "run -N2 -o json -- bash a.sh --x 1"),
         ] {
-            let typed: Vec<String> = typed.split(' ').map(str::to_owned).collect();
-            assert_eq!(ordered(&typed), format!("muster {right}"));
+            let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+            assert_eq!(reorder(&arguments), format!("muster {expected}"));
         }
     }
 }

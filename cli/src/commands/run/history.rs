@@ -1,4 +1,5 @@
-//! Runs that were replaced or deleted: files in the data directory, for each run a record and, if it was replaced, its output.
+//! The history of runs whose jobs were replaced or deleted. The data directory holds a record of
+//! each run and, if it was replaced, its output.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
@@ -14,29 +15,29 @@ use super::record::Record;
 use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
-use crate::output::Painter;
+use crate::output::LogFormatter;
 
-/// How many runs of a name are kept.
-const KEPT: usize = 10;
-/// How many lines of each rank.
-const LINES: u64 = 100_000;
-/// How long nodes may take to send them.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// How many runs of each name are kept.
+const MAX_RUNS_KEPT: usize = 10;
+/// How many log lines of each rank are saved.
+const MAX_SAVED_LINES: u64 = 100_000;
+/// How long the nodes may take to send their logs.
+const LOG_COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The earlier runs of a name.
-pub(in crate::commands) struct Earlier {
+/// The earlier runs of one job name.
+pub(in crate::commands) struct RunHistory {
     folder: PathBuf,
 }
 
-/// A run whose job is gone.
-pub(in crate::commands) struct Kept {
+/// A run and its saved output.
+pub(in crate::commands) struct StoredRun {
     pub(in crate::commands) run: Record,
-    /// Its output, unless it was deleted with its job.
+    /// The file with the output, if it was saved when the job was replaced.
     pub(in crate::commands) log: Option<PathBuf>,
 }
 
-impl Earlier {
-    /// Those of a job's name.
+impl RunHistory {
+    /// Returns the history of a job name.
     pub(in crate::commands) fn of(
         global: &Global,
         namespace: &str,
@@ -45,39 +46,42 @@ impl Earlier {
         Ok(Self { folder: data_dir(global)?.join("runs").join(namespace).join(name) })
     }
 
-    /// The earlier runs of all names in a namespace.
-    pub(in crate::commands) fn all(global: &Global, namespace: &str) -> Result<Vec<Kept>, Failure> {
+    /// Returns the earlier runs of all names in a namespace.
+    pub(in crate::commands) fn all(
+        global: &Global,
+        namespace: &str,
+    ) -> Result<Vec<StoredRun>, Failure> {
         let folders = entries(&data_dir(global)?.join("runs").join(namespace))?;
-        let mut all = Vec::new();
+        let mut runs = Vec::new();
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
             for file in files(&folder, "json")? {
-                // What another version has written may not be readable.
+                // Skip records that cannot be parsed, such as those of another version.
                 if let Ok(run) = serde_json::from_slice(&fs::read(&file)?) {
                     let log = Some(file.with_extension("log")).filter(|log| log.exists());
-                    all.push(Kept { run, log });
+                    runs.push(StoredRun { run, log });
                 }
             }
         }
-        Ok(all)
+        Ok(runs)
     }
 
-    /// The output of the last one.
+    /// Returns the file with the output of the most recent earlier run.
     pub(in crate::commands) fn last(&self) -> io::Result<Option<PathBuf>> {
         Ok(files(&self.folder, "log")?.pop())
     }
 
-    /// The folder for the files that replaced runs wrote on their nodes.
+    /// Returns the folder for the files that replaced runs wrote on their nodes.
     pub(super) fn files_folder(&self) -> PathBuf {
         self.folder.join("files")
     }
 
-    /// A new path in that folder, for one run.
+    /// Returns a new path in [`Self::files_folder`] for one run.
     pub(super) fn new_files_folder(&self) -> PathBuf {
         self.files_folder().join(now())
     }
 
-    /// Saves the record of a run whose job is about to be deleted, as the user wants it; not its output.
-    pub(super) async fn note(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
+    /// Saves the record, but not the output, of a run whose job the user asked to delete.
+    pub(super) async fn save_record(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
         let request = api::GetRequest {
             kind: job.kind.clone(),
             namespace: job.namespace.clone(),
@@ -94,16 +98,17 @@ impl Earlier {
     pub(super) async fn save(&self, client: &Client, job: &api::Object) -> Result<(), Failure> {
         let now = now();
         self.write_record(job, &now)?;
-        // What never ran has no output.
+        // A job that never started has no output.
         let has_run = Record::of(job).is_some_and(|run| run.started_ms.is_some());
         let (Some(reference), Some(summary), true) = (&job.r#ref, &job.summary, has_run) else {
             return Ok(());
         };
-        let mut file = io::BufWriter::new(private(&self.folder.join(format!("{now}.log")))?);
-        let copied = tokio::time::timeout(TIMEOUT, async {
+        let mut file = io::BufWriter::new(create_private(&self.folder.join(format!("{now}.log")))?);
+        let copied = tokio::time::timeout(LOG_COPY_TIMEOUT, async {
             let mut generation = summary.generation;
-            // One that was interrupted before it started has no output; the one before it has.
-            while !copy(client, reference, generation, &mut file).await? {
+            // A generation that was interrupted before it started has no output, so try the one
+            // before it.
+            while !copy_logs(client, reference, generation, &mut file).await? {
                 generation -= 1;
             }
             Ok::<_, Failure>(())
@@ -111,7 +116,7 @@ impl Earlier {
         let copied = copied.await;
         file.flush()?;
         copied.unwrap_or_else(|_| {
-            let seconds = TIMEOUT.as_secs();
+            let seconds = LOG_COPY_TIMEOUT.as_secs();
             Err(Failure::unreachable(
                 ErrorCode::NO_COORDINATOR,
                 format!("a node has not sent it within {seconds} s"),
@@ -123,10 +128,10 @@ impl Earlier {
         let Some(run) = Record::of(job) else { return Ok(()) };
         fs::create_dir_all(&self.folder)?;
         let text = serde_json::to_vec(&run).map_err(io::Error::other)?;
-        private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;
+        create_private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;
         for extension in ["json", "log"] {
-            let all = files(&self.folder, extension)?;
-            for old in all.iter().take(all.len().saturating_sub(KEPT)) {
+            let paths = files(&self.folder, extension)?;
+            for old in paths.iter().take(paths.len().saturating_sub(MAX_RUNS_KEPT)) {
                 fs::remove_file(old)?;
             }
         }
@@ -134,8 +139,9 @@ impl Earlier {
     }
 }
 
-/// Copies the output of a generation. Answers `false` if it has none, and there was one before it.
-async fn copy(
+/// Copies the output of a generation. Returns `false` if it has none and there is an earlier
+/// generation.
+async fn copy_logs(
     client: &Client,
     job: &api::Ref,
     generation: u32,
@@ -145,18 +151,18 @@ async fn copy(
         kind: job.kind.clone(),
         namespace: job.namespace.clone(),
         name: job.name.clone(),
-        tail: Some(LINES),
+        tail: Some(MAX_SAVED_LINES),
         generation,
         ..api::LogsRequest::default()
     };
-    let mut painter = Painter::plain(false, None);
+    let mut formatter = LogFormatter::plain(false, None);
     let mut is_empty = true;
     let mut logs = client.logs(request).await?;
     loop {
         match logs.next().await {
             Ok(Some(chunk)) => {
                 is_empty = false;
-                file.write_all(&painter.paint(&chunk))?;
+                file.write_all(&formatter.format_chunk(&chunk))?;
             }
             Ok(None) => return Ok(true),
             Err(error) if error.is_not_found() && is_empty && generation > 1 => return Ok(false),
@@ -169,12 +175,13 @@ fn now() -> String {
     jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3f").to_string()
 }
 
-/// A new file. What programs print, and what they are given, may be secret.
-fn private(path: &Path) -> io::Result<fs::File> {
+/// Creates a file that only its owner can read, because a program's output and arguments may be
+/// secret.
+fn create_private(path: &Path) -> io::Result<fs::File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// The files of one type, the oldest first.
+/// Lists the files with an extension, oldest first.
 fn files(folder: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
     let mut files = entries(folder)?;
     files.retain(|file| file.extension() == Some(OsStr::new(extension)));

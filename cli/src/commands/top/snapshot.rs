@@ -1,12 +1,12 @@
-//! What nodes and jobs use at one moment: as a table, and for programs.
+//! The resource usage of nodes and jobs at one moment, as tables and as JSON.
 
 use muster_client::api;
 use serde_json::{Value, json};
 
-use crate::output::{Rows, table_lines};
+use crate::output::{TextTable, table_lines};
 
-/// Two measurements, of which the first only tells how much processor time has been used since.
-pub(super) struct Picture {
+/// Usage computed from two samples. The earlier one only serves as the baseline for CPU time.
+pub(super) struct Snapshot {
     usage: api::GetUsageReply,
     nodes: Vec<Node>,
     jobs: Vec<Job>,
@@ -18,13 +18,13 @@ struct Node {
     cores: f64,
     memory: u64,
     /// `None` if the agent does not answer.
-    used: Option<Used>,
+    used: Option<ResourceUsage>,
 }
 
 struct Job {
     job: api::Ref,
     phase: String,
-    /// What it waits for.
+    /// What the job is waiting for.
     detail: String,
     ranks: Vec<Rank>,
 }
@@ -32,18 +32,18 @@ struct Job {
 struct Rank {
     name: String,
     node: String,
-    used: Used,
+    used: ResourceUsage,
 }
 
 #[derive(Default)]
-struct Used {
-    /// How many cores are busy. `None` for what has just begun.
+struct ResourceUsage {
+    /// How many cores are busy. `None` if there is no earlier sample yet.
     cores: Option<f64>,
     memory: u64,
     gpus: Vec<api::GpuUsage>,
 }
 
-impl Used {
+impl ResourceUsage {
     fn between(before: Option<&api::Usage>, now: &api::Usage) -> Self {
         let cores = before.filter(|before| before.at_ms < now.at_ms).map(|before| {
             now.cpu_ms.saturating_sub(before.cpu_ms) as f64 / (now.at_ms - before.at_ms) as f64
@@ -51,7 +51,7 @@ impl Used {
         Self { cores, memory: now.memory, gpus: now.gpus.clone() }
     }
 
-    /// The cells of a table: cores, memory, how busy each GPU is, and the memory of all of them.
+    /// Returns the table cells: cores, memory, the utilization of each GPU, and total GPU memory.
     fn cells(&self, cores: Option<f64>, memory: Option<u64>) -> Vec<String> {
         let busy = self.cores.map_or("-".to_owned(), |cores| format!("{cores:.1}"));
         let percent = |gpu: &api::GpuUsage| match gpu.percent {
@@ -64,7 +64,7 @@ impl Used {
         vec![
             cores.map_or(busy.clone(), |cores| format!("{busy}/{cores}")),
             match memory {
-                Some(all) => format!("{}/{}Gi", gib(self.memory), gib(all)),
+                Some(total) => format!("{}/{}Gi", gib(self.memory), gib(total)),
                 None if self.memory < 1 << 30 => format!("{}Mi", self.memory >> 20),
                 None => format!("{}Gi", gib(self.memory)),
             },
@@ -95,10 +95,10 @@ impl Used {
     }
 }
 
-impl Picture {
+impl Snapshot {
     pub(super) fn new(before: &api::GetUsageReply, usage: api::GetUsageReply) -> Self {
-        let mut jobs: Vec<Job> = usage.jobs.iter().map(|one| Job::new(one.clone())).collect();
-        // They use nothing, and may stay for long.
+        let mut jobs: Vec<Job> = usage.jobs.iter().map(|active| Job::new(active.clone())).collect();
+        // Suspended jobs use nothing, and may stay around for a long time.
         jobs.retain(|job| job.phase != "Suspended");
         let mut nodes = Vec::new();
         for node in &usage.nodes {
@@ -108,26 +108,25 @@ impl Picture {
                 name: node.name.clone(),
                 cores: amount("cpu") as f64 / 1000.0,
                 memory: amount("memory"),
-                used: node
-                    .usage
-                    .as_ref()
-                    .map(|now| Used::between(before.and_then(|before| before.usage.as_ref()), now)),
+                used: node.usage.as_ref().map(|now| {
+                    ResourceUsage::between(before.and_then(|before| before.usage.as_ref()), now)
+                }),
             });
             for rank in &node.replicas {
                 let old = before.and_then(|before| {
-                    let is_it = |old: &&api::ReplicaUsage| {
+                    let is_same_replica = |old: &&api::ReplicaUsage| {
                         old.job == rank.job && old.replica == rank.replica
                     };
-                    before.replicas.iter().find(is_it)?.usage.as_ref()
+                    before.replicas.iter().find(is_same_replica)?.usage.as_ref()
                 });
                 let now = rank.usage.clone().unwrap_or_default();
                 let rank_now = Rank {
                     name: rank.replica.clone(),
                     node: node.name.clone(),
-                    used: Used::between(old, &now),
+                    used: ResourceUsage::between(old, &now),
                 };
-                let is_its = |job: &&mut Job| Some(&job.job) == rank.job.as_ref();
-                if let Some(job) = jobs.iter_mut().find(is_its) {
+                let is_owner = |job: &&mut Job| Some(&job.job) == rank.job.as_ref();
+                if let Some(job) = jobs.iter_mut().find(is_owner) {
                     job.ranks.push(rank_now);
                 }
             }
@@ -135,12 +134,12 @@ impl Picture {
         Self { usage, nodes, jobs }
     }
 
-    /// What was measured last.
+    /// Returns the latest sample.
     pub(super) fn usage(&self) -> &api::GetUsageReply {
         &self.usage
     }
 
-    /// The tables of nodes and jobs.
+    /// Formats the tables of nodes and jobs.
     pub(super) fn lines(&self, namespaces: bool) -> Vec<String> {
         let nodes = self.nodes.iter().map(|node| {
             let cells = match &node.used {
@@ -150,7 +149,7 @@ impl Picture {
             [vec![node.name.clone()], cells].concat()
         });
         let header = vec!["NODE", "CPU", "MEMORY", "GPU", "GPU MEMORY"];
-        let mut lines = table_lines(&Rows { header, rows: nodes.collect() });
+        let mut lines = table_lines(&TextTable { header, rows: nodes.collect() });
         lines.push(String::new());
         if self.jobs.is_empty() {
             lines.push("no job runs or waits".to_owned());
@@ -158,10 +157,10 @@ impl Picture {
         }
         let header = vec!["JOB", "STATE", "RANK", "NODE", "CPU", "MEMORY", "GPU", "GPU MEMORY"];
         let rows = self.jobs.iter().flat_map(|job| job.rows(namespaces)).collect();
-        lines.extend(table_lines(&Rows { header, rows }));
-        // In a column they would push the others aside.
-        let waits = self.jobs.iter().filter(|job| job.ranks.is_empty() && !job.detail.is_empty());
-        lines.extend(waits.map(|job| format!("{}: {}", job.name(namespaces), job.detail)));
+        lines.extend(table_lines(&TextTable { header, rows }));
+        // Wait reasons are printed below the table, because they are too wide for a column.
+        let waiting = self.jobs.iter().filter(|job| job.ranks.is_empty() && !job.detail.is_empty());
+        lines.extend(waiting.map(|job| format!("{}: {}", job.name(namespaces), job.detail)));
         lines
     }
 
@@ -174,7 +173,7 @@ impl Picture {
             json!({
                 "name": node.name,
                 "capacity": {"cores": node.cores, "memoryBytes": node.memory},
-                "usage": node.used.as_ref().map(Used::to_json),
+                "usage": node.used.as_ref().map(ResourceUsage::to_json),
             })
         };
         let rank = |rank: &Rank| json!({"name": rank.name, "node": rank.node, "usage": rank.used.to_json()});
@@ -209,14 +208,14 @@ impl Job {
         }
     }
 
-    /// A row for each rank; the job stands in the first.
+    /// Returns a row for each rank. Only the first row names the job.
     fn rows(&self, namespaces: bool) -> Vec<Vec<String>> {
         let name = vec![self.name(namespaces), self.phase.clone()];
         if self.ranks.is_empty() {
             return vec![[name, vec!["-".to_owned(); 6]].concat()];
         }
-        let row = |(place, rank): (usize, &Rank)| {
-            let name = if place == 0 { name.clone() } else { vec![String::new(); 2] };
+        let row = |(index, rank): (usize, &Rank)| {
+            let name = if index == 0 { name.clone() } else { vec![String::new(); 2] };
             let rest = vec![rank.name.clone(), rank.node.clone()];
             [name, rest, rank.used.cells(None, None)].concat()
         };
@@ -278,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_picture_has_nodes_ranks_and_what_waits() {
-        let picture = Picture::new(&measured(1000, 500), measured(2000, 2500));
+        let snapshot = Snapshot::new(&measured(1000, 500), measured(2000, 2500));
         let expected = "\
 NODE   CPU     MEMORY       GPU     GPU MEMORY
 box    2.0/8   1.5/16.0Gi   87% ?   2.0/16.0Gi
@@ -288,13 +287,13 @@ JOB     STATE     RANK       NODE   CPU   MEMORY   GPU     GPU MEMORY
 train   Running   worker-0   box    2.0   1.5Gi    87% ?   2.0/16.0Gi
 next    Queued    -          -      -     -        -       -
 next: no room";
-        assert_eq!(picture.lines(false).join("\n"), expected);
-        assert_eq!(picture.to_json()["jobs"][0]["ranks"][0]["usage"]["cores"], 2.0);
+        assert_eq!(snapshot.lines(false).join("\n"), expected);
+        assert_eq!(snapshot.to_json()["jobs"][0]["ranks"][0]["usage"]["cores"], 2.0);
     }
 
     #[test]
     fn what_has_just_begun_has_no_processor_time_yet() {
-        let picture = Picture::new(&api::GetUsageReply::default(), measured(2000, 2500));
-        assert!(picture.lines(false)[1].starts_with("box    -/8"));
+        let snapshot = Snapshot::new(&api::GetUsageReply::default(), measured(2000, 2500));
+        assert!(snapshot.lines(false)[1].starts_with("box    -/8"));
     }
 }

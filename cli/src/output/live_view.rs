@@ -1,18 +1,18 @@
-//! Several lines that change in place on a terminal.
+//! Several lines that are redrawn in place on a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::talks_to_a_person;
+use super::stderr_is_terminal;
 
-/// Gone when it is dropped, with what it showed last left on the screen.
+/// A block of lines that is redrawn in place. The last content stays on the screen after drop.
 #[derive(Debug)]
-pub(crate) struct Picture {
+pub(crate) struct LiveView {
     bar: Option<ProgressBar>,
 }
 
-impl Picture {
+impl LiveView {
     pub(crate) fn new() -> Self {
-        let bar = talks_to_a_person().then(|| {
+        let bar = stderr_is_terminal().then(|| {
             let bar = ProgressBar::new_spinner();
             if let Ok(style) = ProgressStyle::with_template("{msg}") {
                 bar.set_style(style);
@@ -22,7 +22,8 @@ impl Picture {
         Self { bar }
     }
 
-    /// Shows lines, of which there may be so many as the terminal is high. `false`: there is none.
+    /// Shows the lines that `lines` returns for the terminal's height. Returns `false` if there is
+    /// no terminal.
     pub(crate) fn show(&self, lines: impl FnOnce(usize) -> Vec<String>) -> bool {
         let Some(bar) = &self.bar else { return false };
         let height = rustix::termios::tcgetwinsize(std::io::stderr());
@@ -33,7 +34,7 @@ impl Picture {
     }
 }
 
-impl Drop for Picture {
+impl Drop for LiveView {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.abandon();

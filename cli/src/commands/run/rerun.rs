@@ -1,5 +1,5 @@
-//! The daily loop: a program is run, interrupted, changed and run again. A run that has ended makes room for the next one of
-//! its name; beside one that goes on, the next one gets another name.
+//! Names repeated runs of a program. A run that has ended is replaced by the next one of the same
+//! name. While a run is still active, the next one gets a numbered name.
 
 use std::fs::File;
 
@@ -8,52 +8,53 @@ use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::earlier::Earlier;
-use super::manifest::Training;
+use super::history::RunHistory;
+use super::manifest::TrainingSpec;
 use super::refusals::with_flags;
-use super::{existing, is_name_taken, node_files, replace};
+use super::{fetch_existing, is_name_taken, node_files, replace};
 use crate::args::Global;
-use crate::commands::submit::{How, refused, show_warnings, submit};
+use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{Spinner, say};
+use crate::output::{Spinner, print_message};
 
-/// What has a name already.
-enum Holder {
-    /// A run of the same program from the same directory, which has ended or was interrupted.
+/// The job that already has the name that a new run wants.
+enum NameHolder {
+    /// A run of the same program from the same directory, which has ended or was interrupted. Holds
+    /// its phase and its object.
     Ended(String, Box<api::Object>),
-    /// Such a run that goes on.
+    /// A run of the same program from the same directory, which is still active.
     Active,
-    /// Something else.
+    /// An unrelated job.
     Other,
     Gone,
 }
 
-/// Creates the job. `chosen`: the name that the user has given it.
+/// Creates the job. `explicit_name` is the value of `--name`.
 pub(super) async fn create(
     client: &Client,
     global: &Global,
-    mut training: Training,
-    chosen: Option<&str>,
+    mut training: TrainingSpec,
+    explicit_name: Option<&str>,
 ) -> Result<api::Ref, Failure> {
     let namespace = &global.namespace;
-    let _turn = turn(global).await?;
+    let _lock = lock_names(global).await?;
     let mut number = 1;
     let (mut running, mut other) = (None, None);
     loop {
         let manifest = manifest(&training);
-        let only = How { create_only: true, ..How::default() };
-        let reply = submit(client, &manifest, namespace, only).await?;
+        let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+        let reply = submit(client, &manifest, namespace, options).await?;
         let Some(refusal) = reply.refused.first() else {
             if let Some(running) = running {
                 let name = &training.name;
-                say(format!("{running} is still running, so this run is {name}"));
+                print_message(format!("{running} is still running, so this run is {name}"));
             } else if let Some(other) = other {
                 let name = &training.name;
-                say(format!("{other} is another program's job, so this run is {name}"));
+                print_message(format!("{other} is another program's job, so this run is {name}"));
             } else if number > 1 {
-                say(format!("this run is {}", training.name));
+                print_message(format!("this run is {}", training.name));
             }
             reply.applied.iter().for_each(show_warnings);
             let job = reply.applied.into_iter().find_map(|applied| applied.r#ref);
@@ -63,43 +64,43 @@ pub(super) async fn create(
             return Err(refused(&manifest, &with_flags(reply.refused)));
         };
         match holder(client, &job, &training).await? {
-            Holder::Gone => continue,
-            Holder::Ended(phase, object) => {
+            NameHolder::Gone => continue,
+            NameHolder::Ended(phase, object) => {
                 match node_files::save(client, global, &job).await {
                     Ok(()) => {
-                        save(client, global, &job, &object).await?;
+                        save_output(client, global, &job, &object).await?;
                         replace(client, &job, &phase).await?;
                         continue;
                     }
-                    Err(failure) if chosen.is_some() => return Err(failure),
+                    Err(failure) if explicit_name.is_some() => return Err(failure),
                     // The job stays, and this run gets the next name.
-                    Err(failure) => say(format!("warning: {failure}")),
+                    Err(failure) => print_message(format!("warning: {failure}")),
                 }
             }
-            held if chosen.is_some() => {
+            name_holder if explicit_name.is_some() => {
                 let name = &job.name;
-                let why = match held {
-                    Holder::Active => "is still running",
+                let reason = match name_holder {
+                    NameHolder::Active => "is still running",
                     _ => "is no earlier run of this program from this directory",
                 };
                 let advice =
                     format!("delete it with `muster delete {name}`, or choose another --name");
                 return Err(Failure::refused(
                     ErrorCode::ALREADY_EXISTS,
-                    format!("the job {name} {why}; {advice}"),
+                    format!("the job {name} {reason}; {advice}"),
                 ));
             }
-            Holder::Active => drop(running.get_or_insert(job.name)),
-            Holder::Other => drop(other.get_or_insert(job.name)),
+            NameHolder::Active => drop(running.get_or_insert(job.name)),
+            NameHolder::Other => drop(other.get_or_insert(job.name)),
         }
         number += 1;
         training.name = format!("{}-{number}", training.run);
     }
 }
 
-/// Of several commands that are started together, one after the other looks for a name. Otherwise one could delete what another
-/// has just created.
-async fn turn(global: &Global) -> Result<File, Failure> {
+/// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise one
+/// command could delete the job that another has just created.
+async fn lock_names(global: &Global) -> Result<File, Failure> {
     let folder = data_dir(global)?.join("runs");
     std::fs::create_dir_all(&folder)?;
     let file = File::create(folder.join("lock"))?;
@@ -108,21 +109,21 @@ async fn turn(global: &Global) -> Result<File, Failure> {
 }
 
 /// Saves the output of a job that is about to be replaced.
-async fn save(
+async fn save_output(
     client: &Client,
     global: &Global,
     job: &api::Ref,
     object: &api::Object,
 ) -> Result<(), Failure> {
-    let earlier = Earlier::of(global, &job.namespace, &job.name)?;
-    let what = format!("saving the output of {}", job.name);
-    if let Err(failure) = Spinner::around(&what, earlier.save(client, object)).await {
-        say(format!("warning: the output of {} is lost in part: {failure}", job.name));
+    let history = RunHistory::of(global, &job.namespace, &job.name)?;
+    let message = format!("saving the output of {}", job.name);
+    if let Err(failure) = Spinner::show_during(&message, history.save(client, object)).await {
+        print_message(format!("warning: the output of {} is lost in part: {failure}", job.name));
     }
     Ok(())
 }
 
-fn manifest(training: &Training) -> Manifest {
+fn manifest(training: &TrainingSpec) -> Manifest {
     Manifest {
         name: format!("the job {}", training.name),
         bytes: training.manifest().to_string().into_bytes(),
@@ -131,19 +132,23 @@ fn manifest(training: &Training) -> Manifest {
     }
 }
 
-/// What a job of that name is.
-async fn holder(client: &Client, job: &api::Ref, training: &Training) -> Result<Holder, Failure> {
-    let Some(object) = existing(client, job).await? else { return Ok(Holder::Gone) };
+/// Classifies the job that holds a name.
+async fn holder(
+    client: &Client,
+    job: &api::Ref,
+    training: &TrainingSpec,
+) -> Result<NameHolder, Failure> {
+    let Some(object) = fetch_existing(client, job).await? else { return Ok(NameHolder::Gone) };
     let phase = object.summary.as_ref().map(|summary| summary.phase.clone()).unwrap_or_default();
     let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
     let options = JobOptions::of(&manifest);
     if options.run != Some(&*training.run) || options.submit_dir != Some(&*training.directory) {
-        return Ok(Holder::Other);
+        return Ok(NameHolder::Other);
     }
     Ok(match &*phase {
         "Succeeded" | "Failed" | "Suspended" => {
-            Holder::Ended(phase.to_lowercase(), Box::new(object))
+            NameHolder::Ended(phase.to_lowercase(), Box::new(object))
         }
-        _ => Holder::Active,
+        _ => NameHolder::Active,
     })
 }
