@@ -259,7 +259,7 @@ fn size(text: &str) -> Result<u64, String> {
     let text = text.strip_suffix('B').unwrap_or(text);
     let quantity: muster_model::Quantity =
         text.parse().map_err(|error: muster_model::QuantityError| format!("it {error}"))?;
-    quantity.units().ok_or_else(|| "it is no size".into())
+    quantity.units().ok_or_else(|| "it is not a size".into())
 }
 
 /// Where images come from.

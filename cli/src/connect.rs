@@ -76,7 +76,7 @@ pub(crate) fn reconnect_or_restart(global: &Global) -> Result<Client, Failure> {
         while !Endpoint::file_exists(&data) {
             if started.elapsed() > RESTART_TIMEOUT {
                 let text =
-                    "Muster was stopped; its ranks go on running, and `muster up` takes over again";
+                    "Muster was stopped; its ranks keep running, and `muster up` takes over again";
                 return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
             }
             std::thread::park_timeout(Duration::from_millis(100));

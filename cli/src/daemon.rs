@@ -68,7 +68,7 @@ impl Endpoint {
 
     /// Returns the endpoint of the daemon that runs on a data directory, if there is one.
     pub(crate) fn find_running(data: &Path) -> Option<Self> {
-        DirectoryLock::is_held(data).then(|| Self::read(data))?
+        if DirectoryLock::is_held(data) { Self::read(data) } else { None }
     }
 
     /// Whether the endpoint file exists. It remains after a crash, but a daemon that stops removes

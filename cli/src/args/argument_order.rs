@@ -66,14 +66,14 @@ impl Run {
         }
         if !program.command.is_empty() || program.module.is_some() {
             let message = format!(
-                "{} is a manifest, which says itself what it runs; leave out one of the two",
+                "{} is a manifest, which already specifies what to run; pass either the manifest or a program",
                 first.display()
             );
             return Err(Failure::usage(message));
         }
         if let Some(option) = first_program_option(&arguments) {
             let message = format!(
-                "{option} is for a program after --; the manifest {} says it itself",
+                "{option} is for a program after --; set it in the manifest {} instead",
                 first.display()
             );
             return Err(Failure::usage(message));
@@ -110,7 +110,7 @@ pub(super) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
         _ => String::new(),
     };
     let message = format!(
-        "{option} is no option of `muster run`{suggestion}; options of your program come after it: {}\n",
+        "{option} is not an option of `muster run`{suggestion}; options of your program come after it: {}\n",
         reorder(&arguments)
     );
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))

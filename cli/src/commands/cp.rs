@@ -96,8 +96,11 @@ pub(super) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
         return Ok(());
     };
     let Fetched { files, has_rank_folders } = written.fetch(to, u64::MAX).await?;
-    let collision_note =
-        if has_rank_folders { ", those of the same names in folders of their ranks" } else { "" };
+    let collision_note = if has_rank_folders {
+        "; files with the same name are in folders named after their ranks"
+    } else {
+        ""
+    };
     print_message(format!(
         "{files} files that the ranks wrote are in {}{collision_note}",
         to.display()

@@ -39,7 +39,7 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     if targets.is_empty() {
         return Err(Failure::refused(
             ErrorCode::UNREADABLE_MANIFEST,
-            "these manifests name nothing that could be deleted",
+            "these manifests contain no objects to delete",
         ));
     }
     let grace_seconds = args.grace_period.or(args.force.then_some(0));

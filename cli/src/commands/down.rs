@@ -26,9 +26,9 @@ pub(super) fn run(global: &Global) -> Result<ExitCode, Failure> {
         Some(pid) => {
             spinner.finish(&format!("stopped (pid {pid})"));
             if let running @ 1.. = running_replicas(&data) {
-                let subject = if running == 1 { "replica goes" } else { "replicas go" };
+                let subject = if running == 1 { "replica keeps" } else { "replicas keep" };
                 print_message(format!(
-                    "{running} {subject} on running; `muster up` or `muster run` takes over again"
+                    "{running} {subject} running; `muster up` or `muster run` takes over again"
                 ));
             }
         }

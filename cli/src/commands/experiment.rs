@@ -38,7 +38,7 @@ pub(super) async fn plot(global: &Global, args: &Plot) -> Result<ExitCode, Failu
     let results = Results::fetch(&client, &experiment).await?;
     if results.measured().next().is_none() {
         let message = format!(
-            "no trial of {} has told its {} yet: there is nothing to plot",
+            "no trial of {} has reported its {} yet: there is nothing to plot",
             args.experiment, results.metric
         );
         return Err(io::Error::other(message).into());
@@ -67,7 +67,7 @@ pub(super) async fn serve(global: &Global, args: &ServeExperiments) -> Result<Ex
         Some(TrialMetrics { client, namespace: global.namespace.clone() })
     } else {
         print_message(format!(
-            "suggestions are served at {address}, to everybody who reaches it; early stopping and metrics of trials only on loopback"
+            "suggestions are served at {address}, without authentication; early stopping and metrics of trials are served only on loopback"
         ));
         None
     };

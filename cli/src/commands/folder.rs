@@ -138,7 +138,7 @@ pub(super) async fn send(
 ) -> Result<String, Failure> {
     if contains_home(directory) {
         let reason = format!(
-            "the nodes do not see {}, and it is not sent, because keys and passwords may lie there; put the program into a folder of \
+            "the nodes do not see {}, and it is not sent, because it may contain keys and passwords; put the program into a folder of \
              its own",
             directory.display()
         );
@@ -158,7 +158,7 @@ pub(super) async fn send(
             Err(error) => match changed_file(&scan, &error.to_string()) {
                 Some(file) => {
                     let file = file.display();
-                    format!("{file} changes while it is sent; name it in .musterignore")
+                    format!("{file} changes while it is sent; add it to .musterignore")
                 }
                 None if error.is_transient() => error.to_string(),
                 None => return Err(error.into()),
@@ -248,8 +248,11 @@ fn changed_file<'s>(scan: &'s Scan, refusal: &str) -> Option<&'s Path> {
 /// Prints a summary of the uploaded folder.
 fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
     let directory = directory.display();
-    let transfer =
-        if sent == 0 { "known there".into() } else { format!("{} sent", format_size(sent as u64)) };
+    let transfer = if sent == 0 {
+        "already uploaded".into()
+    } else {
+        format!("{} sent", format_size(sent as u64))
+    };
     let mut text = format!("folder: a copy of {directory}, {} files, {transfer}", scan.files);
     if !scan.left_out.is_empty() {
         let more = match scan.left_out.len().saturating_sub(MAX_NAMES_SHOWN) {
@@ -263,7 +266,7 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
     print_message(text);
     for link in scan.links_out.iter().take(MAX_NAMES_SHOWN) {
         print_message(format!(
-            "warning: {link} links out of the folder; the link is sent, and not what it leads to"
+            "warning: {link} links out of the folder; the link is sent, but not its target"
         ));
     }
 }

@@ -302,7 +302,7 @@ impl Follower {
         let target = Target { kind: self.job.kind.clone(), name: self.job.name.clone() };
         let name = &self.job.name;
         let hint = match self.deletes_job {
-            true => "it is deleted then".to_owned(),
+            true => "it is then deleted".to_owned(),
             false => {
                 format!("`muster resume {name}` resumes it, `muster delete {name}` deletes it")
             }

@@ -21,7 +21,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
     if args.what == [runs::RESOURCE_TYPE] {
         if args.watch || args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty() {
             return Err(Failure::usage(
-                "runs are listed all at once; only -n and -o apply to them",
+                "runs cannot be filtered or watched; only -n and -o apply to them",
             ));
         }
         runs::print(&connect(global)?, global, format).await?;

@@ -66,7 +66,7 @@ pub(super) fn pull(
         .pull(image, &variables, &mut |text| spinner.set_message(&text))
         .map_err(image_failure)?;
     caches.enforce_budget(&[]);
-    spinner.finish(&format!("image {image} is there"));
+    spinner.finish(&format!("image {image} is ready"));
     Ok(())
 }
 

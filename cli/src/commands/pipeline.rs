@@ -67,7 +67,7 @@ async fn print_logs(global: &Global, args: &PipelineLogs) -> Result<ExitCode, Fa
     };
     tasks.retain(|task| !task.job.is_empty() && is_selected(task));
     if tasks.is_empty() {
-        print_message("no step of this name has begun");
+        print_message("no matching step has started");
     }
     for task in &tasks {
         if tasks.len() > 1 {
@@ -118,7 +118,7 @@ async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure>
     let before = progress(&client, global, &args.run).await?;
     if !["FAILED", "CANCELED"].contains(&&*before.state) {
         let message = format!(
-            "{} is {}; only what has failed or was stopped can run again",
+            "{} is {}; only a failed or stopped run can be retried",
             args.run,
             before.state.to_lowercase()
         );

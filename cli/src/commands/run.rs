@@ -80,7 +80,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     if !manifests.is_empty() {
         if args.detach && args.rm {
             print_message(
-                "warning: with --detach nobody waits for the end of the jobs to delete them; set ttlSecondsAfterFinished in the manifest",
+                "warning: --rm has no effect on manifests with --detach; set ttlSecondsAfterFinished in the manifest",
             );
         }
         return run_files(global, args, &manifests).await;

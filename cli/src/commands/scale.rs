@@ -16,7 +16,7 @@ pub(super) async fn run(global: &Global, args: &Scale) -> Result<ExitCode, Failu
     let change = |job: &mut Value| {
         let workers = job.pointer_mut("/spec/pytorchReplicaSpecs/Worker").ok_or_else(|| {
             Failure::usage(format!(
-                "{name} is no PyTorchJob with Workers; only those can be scaled"
+                "{name} is not a PyTorchJob with Workers; only those can be scaled"
             ))
         })?;
         Ok(std::mem::replace(&mut workers["replicas"], replicas.into()) != replicas)

@@ -61,7 +61,7 @@ async fn live(client: &Client, namespace: &str, mut snapshot: Snapshot) -> Resul
                 Ok(usage) => snapshot = Snapshot::new(snapshot.usage(), usage),
                 // For example, the coordinator is being replaced.
                 Err(error) if error.is_transient() => {
-                    error_line = Some(format!("{error}; this is how it was, retrying"));
+                    error_line = Some(format!("{error}; showing the last known usage, retrying"));
                 }
                 Err(error) => return Err(error.into()),
             }

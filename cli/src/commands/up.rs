@@ -92,9 +92,7 @@ fn announce(endpoint: &Endpoint, data: &std::path::Path, stop: &str) {
     print_message(format!("  gRPC     {}", endpoint.grpc));
     print_message(format!("  HTTP     {}/healthz /readyz /metrics", endpoint.http));
     print_message("  web      muster web");
-    print_message(format!(
-        "  next     muster run FILE, or {stop} (running jobs go on all the same)"
-    ));
+    print_message(format!("  next     muster run FILE, or {stop} (running jobs continue)"));
 }
 
 fn already_running(endpoint: &Endpoint, args: &Up) -> Result<ExitCode, Failure> {

@@ -48,7 +48,7 @@ fn check_one_of(noun: &str, given: &str, known: &[&str]) -> Result<(), Failure> 
     }
     let known = known.join(", ");
     Err(Failure::usage(format!(
-        "{given:?} is no {noun} that could be waited for; there are: {known}"
+        "{given:?} is not a {noun} that can be waited for; use one of: {known}"
     )))
 }
 

@@ -76,9 +76,11 @@ async fn page(client: &Client, global: &Global, args: &Web) -> Result<String, Fa
 /// Returns the address at which the data directory's coordinator serves the page, if it does and it
 /// matches `server`.
 fn local_page_address(data: &Path, server: Option<&str>) -> Option<SocketAddr> {
-    let endpoint = Endpoint::find_running(data).filter(|_| BrowserGuard::has_key(data))?;
-    let address = endpoint.http.strip_prefix("http://")?.parse().ok();
-    address.filter(|_| server.is_none_or(|server| server == endpoint.grpc))
+    let endpoint = Endpoint::find_running(data)?;
+    if !BrowserGuard::has_key(data) || server.is_some_and(|server| server != endpoint.grpc) {
+        return None;
+    }
+    endpoint.http.strip_prefix("http://")?.parse().ok()
 }
 
 async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {

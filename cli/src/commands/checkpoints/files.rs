@@ -28,7 +28,7 @@ pub(super) fn verify(root: &Path, checkpoint: &Checkpoint) -> Result<(), String>
         if !metadata.is_file()
             || !file.name.components().all(|part| matches!(part, Component::Normal(_)))
         {
-            return Err(format!("{name} is no file of the checkpoint"));
+            return Err(format!("{name} is not a file of the checkpoint"));
         }
         if metadata.len() != file.size {
             return Err(format!("{name} has {} bytes instead of {}", metadata.len(), file.size));

@@ -70,7 +70,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn trials_stand_in_their_order_and_only_numbers_are_results() {
+    fn trials_are_ordered_and_only_numbers_are_results() {
         let results = results();
         assert_eq!((results.trials.len(), results.measured().count()), (40, 39));
         assert_eq!(results.parameters, ["kind", "x"]);

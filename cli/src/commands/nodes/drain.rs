@@ -90,7 +90,7 @@ async fn evict_all(
         for name in remaining.unreachable.iter().filter(|name| !warned.contains(*name)) {
             status_bar.print_message(&format!(
                 "node {name} is unreachable, and its ranks may still be running: start its agent, or, if the machine is \
-                 gone for good, use `muster nodes remove {name}`"
+                 permanently gone, use `muster nodes remove {name}`"
             ));
         }
         warned = remaining.unreachable.clone();

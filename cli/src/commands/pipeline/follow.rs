@@ -28,7 +28,7 @@ pub(super) async fn follow(
             next = progress.next() => next,
             _ = tokio::signal::ctrl_c() => {
                 drop(view);
-                print_message(format!("{run} goes on; muster pipeline follow {run} shows it, muster pipeline stop {run} stops it"));
+                print_message(format!("{run} is still running; muster pipeline follow {run} shows it, muster pipeline stop {run} stops it"));
                 return Ok(ExitCode::from(EXIT_INTERRUPTED));
             }
         };
@@ -89,7 +89,7 @@ fn report_outcome(
         }
         _ => {
             print_message(format!(
-                "{run} failed: {}\nmuster pipeline retry {run} runs again what has failed",
+                "{run} failed: {}\nmuster pipeline retry {run} retries the failed steps",
                 last.error
             ));
             Ok(ExitCode::from(EXIT_JOB_FAILED))

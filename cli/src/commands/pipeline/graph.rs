@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_drawn_in_the_room_that_there_is() {
+    fn a_run_fits_into_the_available_height() {
         let mut tasks = vec![task("loop", "RUNNING"), task("loop.0/train", "SUCCEEDED")];
         let mut progress = api::PipelineRunProgress {
             state: "RUNNING".into(),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_is_said_once() {
+    fn each_change_is_printed_once() {
         let tasks = vec![task("a", "RUNNING"), task("b", "PENDING")];
         let mut progress = api::PipelineRunProgress { tasks, ..Default::default() };
         let mut printed_states = BTreeMap::new();

@@ -106,7 +106,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    if Spinner::show_during("MLflow starts", tokio::time::timeout(START_TIMEOUT, listens))
+    if Spinner::show_during("starting MLflow", tokio::time::timeout(START_TIMEOUT, listens))
         .await
         .is_err()
     {
@@ -117,7 +117,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
     }
     line(&address);
     print_message(
-        "steps that start from now on log there; muster delete job mlflow stops it, and its data stay",
+        "steps that start from now on log to this server; muster delete job mlflow stops it and keeps its data",
     );
     Ok(ExitCode::SUCCESS)
 }

@@ -37,7 +37,7 @@ fn read(file: &Path) -> Result<Manifest, Failure> {
     let mut manifests = files::read_all(&[file.to_owned()])?;
     match manifests.len() {
         1 => Ok(manifests.remove(0)),
-        _ => Err(Failure::usage(format!("{} is no file with a pipeline", file.display()))),
+        _ => Err(Failure::usage(format!("{} is not a pipeline file", file.display()))),
     }
 }
 

@@ -215,7 +215,10 @@ fn probe<'a>(
     let mut command = Command::new(python);
     let output =
         command.args(["-c", PROBE_SCRIPT]).args(packages).current_dir(directory).output().ok()?;
-    let text = String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?;
+    if !output.status.success() {
+        return None;
+    }
+    let text = String::from_utf8(output.stdout).ok()?;
     let (prefix, missing) =
         text.trim_end_matches('\n').split_once('\n').unwrap_or((text.trim(), ""));
     missing.is_empty().then(|| prefix.into())

@@ -64,7 +64,7 @@ pub(super) async fn run(
         } else if let Some(best) = best(&ended) {
             line(best);
         } else if failed.is_none() {
-            print_message(format!("{}: no trial has told the objective", experiment.name));
+            print_message(format!("{}: no trial has reported the objective", experiment.name));
         }
     }
     if !results.is_empty() {
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_best_trial_is_told_by_what_counts() {
+    fn the_best_trial_shows_the_value_of_its_metric_strategy() {
         let metric = json!({"name": "loss", "min": "0.1", "max": "9", "latest": "0.2"});
         let experiment = json!({
             "spec": {"maxTrialCount": 8, "objective": {

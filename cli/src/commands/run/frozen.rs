@@ -41,7 +41,7 @@ pub(super) fn freeze(
         Failure::refused(
             ErrorCode::ENVIRONMENT_FAILED,
             format!(
-                "{python} does not say which packages it has: {reason}; name what the nodes need with --packages or --image"
+                "{python} cannot list its packages: {reason}; name what the nodes need with --packages or --image"
             ),
         )
     };

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_tells_the_command_that_was_typed() {
+    fn a_run_records_the_command_that_was_typed() {
         let mut waiting = job("Queued", &["sh", "-c", "echo $$(A) it's"]);
         let text = String::from_utf8_lossy(&waiting.json).replace("Running", "Created");
         waiting.json = text.into_bytes().into();

@@ -81,7 +81,7 @@ pub(super) async fn create(
                 let name = &job.name;
                 let reason = match name_holder {
                     NameHolder::Active => "is still running",
-                    _ => "is no earlier run of this program from this directory",
+                    _ => "is not an earlier run of this program from this directory",
                 };
                 let advice =
                     format!("delete it with `muster delete {name}`, or choose another --name");
@@ -118,7 +118,10 @@ async fn save_output(
     let history = RunHistory::of(global, &job.namespace, &job.name)?;
     let message = format!("saving the output of {}", job.name);
     if let Err(failure) = Spinner::show_during(&message, history.save(client, object)).await {
-        print_message(format!("warning: the output of {} is lost in part: {failure}", job.name));
+        print_message(format!(
+            "warning: the output of {} was not saved completely: {failure}",
+            job.name
+        ));
     }
     Ok(())
 }

@@ -100,7 +100,7 @@ pub(super) fn training(
     let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
     if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
         problems.push(format!(
-            "{} lies outside of {}, and the nodes get no other folder; name one around it with --workdir",
+            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to choose a folder that contains it",
             script.display(),
             directory.display()
         ));
@@ -109,7 +109,7 @@ pub(super) fn training(
     if let Some(number) = flags.nproc_per_node.as_ref().filter(|_| is_launcher) {
         let program = &program.command[0];
         problems.push(format!(
-            "--nproc-per-node {number}: {program} starts the processes itself; name their number there"
+            "--nproc-per-node {number}: {program} starts the processes itself; pass their number to it instead"
         ));
     }
     if let Some(number) = flags.nproc_per_node.as_ref().filter(|_| flags.pty) {
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_in_the_folder_start_there() {
+    fn paths_in_the_folder_become_relative() {
         for (word, expected) in [
             ("/home/me/x/train.py", "./train.py"),
             ("--data=/home/me/x/data:/home/me/x", "--data=./data:."),

@@ -97,7 +97,7 @@ fn processes(request: &ProcessRequest<'_>, problems: &mut Vec<String>) -> u32 {
             // On a machine without GPUs, any number of processes may train on its cores.
             if gpus > 0 && number > gpus {
                 let shortage = match &request.flags.gpus {
-                    Some(_) => format!("--gpus {gpus} is one for each of {gpus}"),
+                    Some(_) => format!("--gpus {gpus} allows at most {gpus} processes"),
                     None => describe_shortage(request.available_gpus, request.nodes),
                 };
                 problems.push(format!(
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_told_at_once() {
+    fn all_problems_are_reported_at_once() {
         let options = [("nodes", "0"), ("nproc", "x"), ("memory", "16"), ("cpus", "-1")];
         assert_eq!(
             size(&options, &[0]).unwrap_err(),
@@ -246,7 +246,7 @@ mod tests {
             (
                 &[("nproc", "8"), ("gpus", "2")],
                 &[4],
-                "--nproc-per-node 8: --gpus 2 is one for each of 2; ask for 2 or fewer, or train on the cores with --gpus 0",
+                "--nproc-per-node 8: --gpus 2 allows at most 2 processes; ask for 2 or fewer, or train on the cores with --gpus 0",
             ),
             (
                 &[("nproc", "gpu")],

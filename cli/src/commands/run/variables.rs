@@ -23,7 +23,7 @@ pub(super) fn read(
         };
         match value {
             _ if !is_name(name) => problems.push(format!(
-                "--env {text}: {name:?} is no name of a variable; write --env NAME=VALUE"
+                "--env {text}: {name:?} is not a valid variable name; write --env NAME=VALUE"
             )),
             Some(value) => set(&mut variables, name, value),
             None => problems.push(format!(
@@ -63,7 +63,7 @@ fn parse_file(
                 problems.push(format!("{location}: a quotation mark is missing at the end"));
             }
             // Do not quote the line, because it may contain a secret.
-            _ => problems.push(format!("{location}: this is no NAME=VALUE; comments begin with #")),
+            _ => problems.push(format!("{location}: expected NAME=VALUE; comments begin with #")),
         }
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_broken_line_is_told_and_none_is_shown() {
+    fn every_broken_line_is_reported_without_its_content() {
         let (mut variables, mut problems) = (Vec::new(), Vec::new());
         let text = "# a comment\nexport A=1\n\nB = \"two words\"\na secret\nC='x\nD=\nA=3\n4E=1\n";
         parse_file(text, Path::new("x.env"), &mut variables, &mut problems);
@@ -104,15 +104,15 @@ mod tests {
         assert_eq!(
             problems,
             [
-                "--env-file x.env, line 5: this is no NAME=VALUE; comments begin with #",
+                "--env-file x.env, line 5: expected NAME=VALUE; comments begin with #",
                 "--env-file x.env, line 6: a quotation mark is missing at the end",
-                "--env-file x.env, line 9: this is no NAME=VALUE; comments begin with #",
+                "--env-file x.env, line 9: expected NAME=VALUE; comments begin with #",
             ]
         );
     }
 
     #[test]
-    fn a_comment_is_no_part_of_a_value() {
+    fn a_comment_is_not_part_of_a_value() {
         for (written, value) in [("1  # checked", "1"), ("a#b", "a#b"), ("'a # b' # c", "a # b")] {
             assert_eq!(unquote(written), Some(value));
         }

@@ -152,7 +152,7 @@ impl Snapshot {
         let mut lines = table_lines(&TextTable { header, rows: nodes.collect() });
         lines.push(String::new());
         if self.jobs.is_empty() {
-            lines.push("no job runs or waits".to_owned());
+            lines.push("no jobs are running or waiting".to_owned());
             return lines;
         }
         let header = vec!["JOB", "STATE", "RANK", "NODE", "CPU", "MEMORY", "GPU", "GPU MEMORY"];
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_picture_has_nodes_ranks_and_what_waits() {
+    fn a_snapshot_has_nodes_ranks_and_waiting_jobs() {
         let snapshot = Snapshot::new(&measured(1000, 500), measured(2000, 2500));
         let expected = "\
 NODE   CPU     MEMORY       GPU     GPU MEMORY
@@ -292,7 +292,7 @@ next: no room";
     }
 
     #[test]
-    fn what_has_just_begun_has_no_processor_time_yet() {
+    fn the_first_sample_has_no_cpu_usage() {
         let snapshot = Snapshot::new(&api::GetUsageReply::default(), measured(2000, 2500));
         assert!(snapshot.lines(false)[1].starts_with("box    -/8"));
     }
