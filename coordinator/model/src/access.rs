@@ -57,7 +57,6 @@ impl fmt::Display for AccessRole {
 pub struct Grant {
     /// The namespace; `None` is the whole cluster.
     pub namespace: Option<Namespace>,
-    /// The role.
     pub role: AccessRole,
 }
 

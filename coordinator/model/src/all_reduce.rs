@@ -1,4 +1,5 @@
-//! What the leader and agents say to each other to run an all-reduce over some nodes, in two rounds.
+//! The messages between the leader and agents that run an all-reduce over a set of nodes, in two
+//! rounds.
 
 use std::net::SocketAddr;
 
@@ -7,33 +8,36 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{JobId, Uid};
 use crate::time::Millis;
 
-/// How long NCCL may take to load, and again to connect and run.
-pub const NCCL_WITHIN: Millis = Millis(60_000);
+/// Timeout for loading NCCL, and separately for connecting and running.
+pub const NCCL_TIMEOUT: Millis = Millis(60_000);
 
-/// A question to an agent. The answer is a `Result` with a sentence as its error.
+/// A request to an agent. The response is a `Result` with a message as its error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Round {
-    /// Get ready, and answer [`Listening`].
+    /// Prepare, and respond with [`Listening`].
     Listen {
-        /// Names the all-reduce. Only its nodes know it, and show it to each other.
+        /// Identifies the all-reduce. Only its nodes know the token, and they authenticate each
+        /// other with it.
         token: Uid,
         /// A job whose GPUs take part, besides those that are free.
         job: Option<JobId>,
     },
-    /// Run it, and answer the bus bandwidth in bytes a second; 0 for a single rank.
+    /// Run the all-reduce, and respond with the bus bandwidth in bytes per second, or 0 for a
+    /// single rank.
     Run(Plan),
 }
 
 /// A node that is ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listening {
-    /// Where the node before it connects.
+    /// The address to which the previous node in the ring connects.
     pub address: SocketAddr,
     /// How many GPUs can take part.
     pub gpus: u32,
-    /// If any can: an `ncclUniqueId`, which only works while the process that made it lives.
+    /// An `ncclUniqueId`, if the node has usable GPUs. It is valid only while the process that
+    /// created it lives.
     pub nccl_id: Vec<u8>,
-    /// Why GPUs that are there do not take part.
+    /// Why some of the node's GPUs do not take part.
     pub note: Option<String>,
 }
 
@@ -42,22 +46,21 @@ pub struct Listening {
 pub struct Plan {
     /// As in [`Round::Listen`].
     pub token: Uid,
-    /// Its position.
     pub position: u32,
     /// How many nodes there are.
     pub size: u32,
-    /// The node after it.
+    /// The address of the next node in the ring.
     pub next: SocketAddr,
-    /// How long its neighbours may be silent.
+    /// Timeout for receiving data from a neighbour.
     pub timeout: Millis,
-    /// Its place among the GPUs, if all nodes have some.
+    /// The NCCL ranks of the node, if all nodes have GPUs.
     pub nccl: Option<NcclPlan>,
 }
 
 /// A node's place in a communicator with a rank for each GPU.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NcclPlan {
-    /// That of the first node.
+    /// The first node's `ncclUniqueId`.
     pub id: Vec<u8>,
     /// The rank of its first GPU.
     pub first_rank: u32,
@@ -77,10 +80,10 @@ pub struct Measurement {
 }
 
 impl Plan {
-    /// After this time the node's process is killed.
+    /// Returns the time after which the node's process is killed.
     #[must_use]
     pub fn limit(&self) -> Millis {
-        let nccl = self.nccl.as_ref().map_or(0, |_| NCCL_WITHIN.0);
+        let nccl = self.nccl.as_ref().map_or(0, |_| NCCL_TIMEOUT.0);
         Millis(self.timeout.0.saturating_mul(3).saturating_add(nccl))
     }
 }

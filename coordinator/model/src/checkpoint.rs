@@ -1,4 +1,4 @@
-//! Checkpoints. Their files belong to the program; Muster knows which ones are whole.
+//! Checkpoints. The program owns their files, and Muster tracks which checkpoints are complete.
 
 use std::fmt;
 
@@ -9,7 +9,8 @@ use crate::ids::{Generation, TrainingStep};
 use crate::names::NodeName;
 use crate::time::{Millis, Timestamp};
 
-/// Names a checkpoint within its job. Later ones are greater, and none is written twice.
+/// Identifies a checkpoint within its job. Later checkpoints have greater ids, and no id is written
+/// twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CheckpointId {
     /// The generation that wrote it.
@@ -19,7 +20,7 @@ pub struct CheckpointId {
 }
 
 impl CheckpointId {
-    /// The checkpoint whose folder has exactly this name.
+    /// Parses the name of a checkpoint's folder. Only the exact spelling is accepted.
     #[must_use]
     pub fn of_folder(name: &str) -> Option<Self> {
         let (step, generation) = name.strip_prefix("step-")?.split_once("-g")?;
@@ -36,10 +37,10 @@ impl fmt::Display for CheckpointId {
     }
 }
 
-/// Shards taken together. A shard is what one process wrote: files, and a manifest with their sizes and SHA-256.
+/// A summary of a set of shards. A shard is the output of one process: its files, and a manifest
+/// with their sizes and SHA-256.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Shards {
-    /// How many.
     pub count: u32,
     /// The size of their files.
     pub bytes: u64,
@@ -48,7 +49,7 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// These and others.
+    /// Combines two summaries.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -68,7 +69,7 @@ pub struct Checkpoint {
     pub shards: Shards,
     /// When it was committed.
     pub committed: Timestamp,
-    /// How much time of training it holds, over all generations.
+    /// The training time that the checkpoint contains, over all generations.
     pub trained: Millis,
     /// Why the current generation could not resume from it.
     pub damage: Option<String>,
@@ -77,16 +78,15 @@ pub struct Checkpoint {
     pub durability: Durability,
 }
 
-/// What a replica says of its shards of a checkpoint, once it has written or verified them.
+/// A replica's acknowledgement that it has written or verified its shards of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// The checkpoint.
     pub checkpoint: CheckpointId,
-    /// The shards, or what is wrong.
+    /// The shards, or an error message.
     pub shards: Result<Shards, String>,
 }
 
-/// Why a job cannot be asked for a checkpoint.
+/// Why a checkpoint cannot be requested from a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum NoCheckpoint {
     /// Not all of its ranks run.
@@ -97,7 +97,7 @@ pub enum NoCheckpoint {
         "its program has not reported a step yet; it has to call muster.init() and muster.step()"
     )]
     NoSteps,
-    /// One of its nodes cannot be asked.
+    /// One of the job's nodes is unreachable.
     #[error("node {0} cannot be reached")]
     Unreachable(NodeName),
 }

@@ -76,7 +76,7 @@ pub struct ContainerSpec {
     /// When its image is pulled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull: Option<PullPolicy>,
-    /// Who runs it, if it runs from its image.
+    /// The user and privileges of the container, if it runs from its image.
     #[serde(default, skip_serializing_if = "SecurityContext::is_empty")]
     pub security: SecurityContext,
     /// `terminationMessagePath`, if the manifest has one.
@@ -96,20 +96,19 @@ pub enum PullPolicy {
 }
 
 impl PullPolicy {
-    /// That of an image for which none is named: [`PullPolicy::Always`] without a tag or with the tag `latest`, which may stand for
-    /// another image tomorrow, and [`PullPolicy::IfNotPresent`] for others.
+    /// Returns the default policy for an image: [`PullPolicy::Always`] if it has no tag or the
+    /// mutable tag `latest`, otherwise [`PullPolicy::IfNotPresent`].
     #[must_use]
     pub fn default_for(image: &str) -> Self {
         let name = image.rsplit('/').next().unwrap_or(image);
-        let is_moving = name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
-        if is_moving && !image.contains('@') { Self::Always } else { Self::IfNotPresent }
+        let has_mutable_tag = name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
+        if has_mutable_tag && !image.contains('@') { Self::Always } else { Self::IfNotPresent }
     }
 }
 
 /// One environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvVar {
-    /// Its name.
     pub name: String,
     /// Where its value comes from.
     pub source: EnvSource,
@@ -124,7 +123,6 @@ pub enum EnvSource {
     Field(String),
     /// The node's capacity of a resource in multiples of `per`, rounded up.
     Capacity {
-        /// The resource.
         resource: ResourceName,
         /// In the resource's own smallest unit, see [`ResourceName::amount`].
         per: u64,
@@ -165,11 +163,10 @@ pub struct PortSpec {
 pub struct Volume {
     /// The name by which mounts refer to it.
     pub name: String,
-    /// What it is.
     pub source: VolumeSource,
 }
 
-/// What a volume is.
+/// The storage behind a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeSource {
     /// An empty directory that is deleted with the replica; in memory if `memory` is set.
@@ -290,7 +287,7 @@ impl PodSpec {
         &self.containers[self.main]
     }
 
-    /// Whether a running replica may not be ready yet.
+    /// Whether the pod has probes that can make a running replica unready.
     #[must_use]
     pub fn decides_readiness(&self) -> bool {
         self.containers.iter().any(|container| container.probes.decide_readiness())

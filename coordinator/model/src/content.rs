@@ -1,7 +1,7 @@
 //! The ConfigMaps, Secrets and PersistentVolumeClaims that pods refer to.
 //!
 //! A gang reads them once for each generation, so that all ranks see the same [`Content`], and stays pending while
-//! something is missing ([`Lack`]).
+//! something is missing ([`MissingRef`]).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,9 +29,7 @@ pub enum SourceKind {
 /// An object that a pod refers to, in the namespace of the job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SourceRef {
-    /// Its kind.
     pub kind: SourceKind,
-    /// Its name.
     pub name: String,
 }
 
@@ -64,12 +62,11 @@ pub struct Content {
     pub entries: BTreeMap<String, Datum>,
 }
 
-/// Something that a gang needs before it can be placed.
+/// An unresolved reference that prevents a gang from being placed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lack {
+pub enum MissingRef {
     /// A missing object.
     Object {
-        /// Its namespace.
         namespace: Namespace,
         /// The object.
         source: SourceRef,
@@ -84,7 +81,8 @@ pub enum Lack {
         key: String,
     },
     /// The objects are too large.
-    Room {
+    #[serde(rename = "Room")]
+    TooLarge {
         /// Their total size in bytes.
         bytes: usize,
         /// The limit in bytes.
@@ -141,7 +139,7 @@ impl fmt::Debug for Datum {
     }
 }
 
-impl fmt::Display for Lack {
+impl fmt::Display for MissingRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Object { namespace, source } => {
@@ -150,7 +148,7 @@ impl fmt::Display for Lack {
             Self::Key { namespace, source, key } => {
                 write!(f, "{source} in namespace {namespace} has no key {key:?}")
             }
-            Self::Room { bytes, limit } => write!(
+            Self::TooLarge { bytes, limit } => write!(
                 f,
                 "its ConfigMaps and Secrets have {bytes} bytes in total, and {limit} are allowed; put large files on a \
                  shared volume"
@@ -163,7 +161,7 @@ impl PodSpec {
     /// All references of the pod, in the order of the manifest.
     #[must_use]
     pub fn references(&self) -> Vec<Reference> {
-        let mut found = Vec::new();
+        let mut references = Vec::new();
         for volume in &self.volumes {
             match &volume.source {
                 VolumeSource::Projected { sources, .. } => {
@@ -171,17 +169,17 @@ impl PodSpec {
                         let Projection::Object { source, items, optional } = source else {
                             continue;
                         };
-                        let of =
+                        let reference_to =
                             |key| Reference { source: source.clone(), key, optional: *optional };
                         match items.as_slice() {
-                            [] => found.push(of(None)),
-                            items => {
-                                found.extend(items.iter().map(|item| of(Some(item.key.clone()))))
-                            }
+                            [] => references.push(reference_to(None)),
+                            items => references.extend(
+                                items.iter().map(|item| reference_to(Some(item.key.clone()))),
+                            ),
                         }
                     }
                 }
-                VolumeSource::Claim { name, of_job: false, .. } => found.push(Reference {
+                VolumeSource::Claim { name, of_job: false, .. } => references.push(Reference {
                     source: SourceRef {
                         kind: SourceKind::PersistentVolumeClaim,
                         name: name.clone(),
@@ -195,12 +193,12 @@ impl PodSpec {
             }
         }
         for container in self.init_containers.iter().chain(&self.containers) {
-            found.extend(container.env_from.iter().map(|from| Reference {
+            references.extend(container.env_from.iter().map(|from| Reference {
                 source: from.source.clone(),
                 key: None,
                 optional: from.optional,
             }));
-            found.extend(container.env.iter().filter_map(|variable| match &variable.source {
+            references.extend(container.env.iter().filter_map(|variable| match &variable.source {
                 EnvSource::Key { source, key, optional } => Some(Reference {
                     source: source.clone(),
                     key: Some(key.clone()),
@@ -210,29 +208,31 @@ impl PodSpec {
             }));
         }
         // Optional: public images, and those that the node has, need no credentials.
-        found.extend(self.pull_secrets.iter().flat_map(|name| {
+        references.extend(self.pull_secrets.iter().flat_map(|name| {
             LOGIN_KEYS.map(|key| Reference {
                 source: SourceRef { kind: SourceKind::Secret, name: name.clone() },
                 key: Some(key.to_owned()),
                 optional: true,
             })
         }));
-        found
+        references
     }
 }
 
 impl Content {
-    /// Only the entries that are referred to; `None` if there are none.
+    /// Returns the entries that `references` select, or `None` if none of them refers to this
+    /// object.
     #[must_use]
-    pub fn taken_by(&self, references: &[Reference]) -> Option<Self> {
-        let mut own = references.iter().filter(|one| one.source == self.source).peekable();
-        own.peek()?;
-        let keys: Option<Vec<&String>> = own.map(|reference| reference.key.as_ref()).collect();
-        let mut taken = self.clone();
+    pub fn selected_by(&self, references: &[Reference]) -> Option<Self> {
+        let mut matching =
+            references.iter().filter(|reference| reference.source == self.source).peekable();
+        matching.peek()?;
+        let keys: Option<Vec<&String>> = matching.map(|reference| reference.key.as_ref()).collect();
+        let mut selected = self.clone();
         if let Some(keys) = keys {
-            taken.entries.retain(|key, _| keys.contains(&key));
+            selected.entries.retain(|key, _| keys.contains(&key));
         }
-        Some(taken)
+        Some(selected)
     }
 }
 
@@ -247,11 +247,11 @@ mod tests {
 
     #[test]
     fn a_pod_gets_only_the_entries_that_it_refers_to() {
-        let one = EnvVar {
+        let variable = EnvVar {
             name: "A".into(),
             source: EnvSource::Key { source: secret("s"), key: "a".into(), optional: false },
         };
-        let mut container = ContainerSpec { env: vec![one], ..ContainerSpec::default() };
+        let mut container = ContainerSpec { env: vec![variable], ..ContainerSpec::default() };
         let pod = |container: &ContainerSpec| PodSpec {
             containers: vec![container.clone()],
             ..PodSpec::default()
@@ -259,13 +259,13 @@ mod tests {
         let entries = ["a", "b"].map(|key| (key.to_owned(), Datum::Text("hunter2".into())));
         let content = Content { source: secret("s"), entries: entries.into() };
         let keys = |container: &ContainerSpec, content: &Content| {
-            let taken = content.taken_by(&pod(container).references())?;
-            Some(taken.entries.into_keys().collect::<String>())
+            let selected = content.selected_by(&pod(container).references())?;
+            Some(selected.entries.into_keys().collect::<String>())
         };
         assert_eq!(keys(&container, &content).as_deref(), Some("a"));
         assert_eq!(keys(&container, &Content { source: secret("t"), ..content.clone() }), None);
-        let all = EnvFrom { source: secret("s"), prefix: String::new(), optional: false };
-        container.env_from.push(all);
+        let env_from = EnvFrom { source: secret("s"), prefix: String::new(), optional: false };
+        container.env_from.push(env_from);
         assert_eq!(keys(&container, &content).as_deref(), Some("ab"));
         assert!(!format!("{content:?}").contains("hunter2"));
     }

@@ -1,6 +1,7 @@
-//! Copies of checkpoints that were written to the nodes' own disks: on other nodes, and in storage.
+//! Copies of checkpoints that were written to local disks, on other nodes and in remote storage.
 //!
-//! Each replica has a copier, a process with the rights of the program. It makes them; the coordinator says of which checkpoint.
+//! Each replica has a copier, a process with the program's privileges. The coordinator tells the
+//! copiers which checkpoint to copy.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::{Ack, Checkpoint, CheckpointId, Shards};
 
-/// Where all shards of a checkpoint have arrived. The greater survives more.
+/// Where all shards of a checkpoint are stored. Greater values survive more kinds of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Durability {
@@ -21,7 +22,7 @@ pub enum Durability {
     Uploaded,
 }
 
-/// What a copy of a checkpoint is compared with.
+/// The id and shard summary of a committed checkpoint, against which copies are verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
     /// Its name.
@@ -41,7 +42,8 @@ impl From<&Checkpoint> for Committed {
 pub struct FirstCopier {
     /// HOST:PORT.
     pub address: String,
-    /// The key and certificate, as PEM, by which the copiers of one generation know each other.
+    /// The PEM key and certificate with which the copiers of one generation authenticate each
+    /// other.
     pub key: String,
 }
 
@@ -51,27 +53,27 @@ impl fmt::Debug for FirstCopier {
     }
 }
 
-/// From a replica.
+/// A replica's report on its transfers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopiesReport {
-    /// Its copier, if that is the first.
+    /// The replica's copier, if the replica is rank 0.
     pub first: Option<FirstCopier>,
-    /// Its shards that another node has.
+    /// The shards that were copied to another node.
     pub copied: Option<Ack>,
-    /// Those that the storage has.
+    /// The shards that were uploaded.
     pub uploaded: Option<Ack>,
 }
 
-/// To every replica of a gang.
+/// The transfers that every replica of a gang should perform.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopiesOrder {
-    /// Where copiers find each other.
+    /// The copier through which the others find each other.
     pub first: Option<FirstCopier>,
-    /// What to copy to another node.
+    /// The checkpoint to copy to another node.
     pub copy: Option<Committed>,
-    /// What to upload.
+    /// The checkpoint to upload.
     pub upload: Option<Committed>,
     /// The newest checkpoint that is uploaded.
     pub uploaded: Option<CheckpointId>,

@@ -1,4 +1,4 @@
-//! A signal for the program before its job's time is up, as with Slurm's `--signal`.
+//! A signal that is sent to the program before its job's deadline, like Slurm's `--signal`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,22 +7,22 @@ use thiserror::Error;
 
 use crate::time::Millis;
 
-/// How long before the end it comes if that is not said, as in Slurm.
-const DEFAULT: u64 = 60;
+/// The default time before the deadline, as in Slurm.
+const DEFAULT_LEAD_SECONDS: u64 = 60;
 
-/// The signals that a program can wait for.
-const NAMES: [&str; 7] = ["USR1", "USR2", "TERM", "INT", "HUP", "QUIT", "CONT"];
+/// The signals that a program can handle.
+const SIGNAL_NAMES: [&str; 7] = ["USR1", "USR2", "TERM", "INT", "HUP", "QUIT", "CONT"];
 
-/// A signal, and how long before the end it comes.
+/// A signal, and how long before the deadline it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EarlySignal {
     /// Its name, without `SIG`.
     pub name: &'static str,
-    /// How long before the end.
+    /// The time before the deadline.
     pub before: Millis,
 }
 
-/// Why a text is none.
+/// An error in parsing an [`EarlySignal`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum EarlySignalError {
     /// There is no such signal, or a program cannot handle it.
@@ -30,8 +30,8 @@ pub enum EarlySignalError {
         "there is no signal {0} that a program can wait for; use one of USR1 USR2 TERM INT HUP QUIT CONT"
     )]
     Name(String),
-    /// The part behind the `@`.
-    #[error("{0:?} is no number of seconds; write for instance USR1@60")]
+    /// The part after the `@` is not a number of seconds.
+    #[error("{0:?} is not a number of seconds; for example, write USR1@60")]
     Seconds(String),
 }
 
@@ -45,13 +45,13 @@ impl FromStr for EarlySignal {
         };
         let upper = name.trim().to_ascii_uppercase();
         let plain = upper.strip_prefix("SIG").unwrap_or(&upper);
-        let known = NAMES.into_iter().find(|known| *known == plain);
+        let known = SIGNAL_NAMES.into_iter().find(|known| *known == plain);
         let known = known.ok_or_else(|| EarlySignalError::Name(name.to_owned()))?;
         let seconds = match seconds {
             Some(text) => {
                 text.trim().parse().map_err(|_| EarlySignalError::Seconds(text.to_owned()))?
             }
-            None => DEFAULT,
+            None => DEFAULT_LEAD_SECONDS,
         };
         Ok(Self { name: known, before: Millis::from_secs(seconds) })
     }

@@ -7,13 +7,15 @@ use serde::{Deserialize, Serialize};
 use crate::gang::{GangSpec, RoleIndex};
 use crate::template::Template;
 
-/// How many replicas the last role of a gang may have. The role itself says how many it has now.
+/// The allowed replica counts of a gang's last role. The role itself holds the current count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elastic {
-    /// The fewest that the gang runs with.
-    pub least: u32,
-    /// How many it gets when there is room.
-    pub wanted: u32,
+    /// The minimum number of replicas.
+    #[serde(rename = "least")]
+    pub min: u32,
+    /// The desired number of replicas, which is used if there is room.
+    #[serde(rename = "wanted")]
+    pub desired: u32,
     /// The injected variables that are a multiple of the gang's size, each with its factor.
     pub variables: BTreeMap<String, u32>,
 }
@@ -29,17 +31,19 @@ impl GangSpec {
     #[must_use]
     pub fn sizes(&self) -> std::ops::RangeInclusive<u32> {
         match &self.elastic {
-            Some(elastic) => self.fixed() + elastic.least..=self.fixed() + elastic.wanted,
+            Some(elastic) => {
+                self.fixed_replicas() + elastic.min..=self.fixed_replicas() + elastic.desired
+            }
             None => self.size()..=self.size(),
         }
     }
 
-    /// The replicas of all roles but the last.
-    fn fixed(&self) -> u32 {
+    /// Returns the number of replicas in all roles but the last.
+    fn fixed_replicas(&self) -> u32 {
         self.roles.iter().rev().skip(1).map(|role| role.replicas).sum()
     }
 
-    /// The same gang with one of its [`Self::sizes`].
+    /// Returns a copy of the gang with `size` replicas, which must be within [`Self::sizes`].
     #[must_use]
     pub fn resized(&self, size: u32) -> Self {
         let mut gang = self.clone();
@@ -47,7 +51,7 @@ impl GangSpec {
             return gang;
         };
         if let Some(last) = gang.roles.last_mut() {
-            last.replicas = size - self.fixed();
+            last.replicas = size - self.fixed_replicas();
         }
         for variable in gang.roles.iter_mut().flat_map(|role| &mut role.env) {
             if let Some(factor) = elastic.variables.get(&variable.name) {

@@ -8,9 +8,9 @@ use crate::time::Timestamp;
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Severity {
-    /// As expected.
+    /// Normal operation.
     Normal,
-    /// Something to look at.
+    /// A possible problem.
     Warning,
 }
 

@@ -16,12 +16,14 @@ pub enum ExitStatus {
     /// It was killed because a probe failed.
     Unhealthy {
         /// The probe's result.
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// It could not be prepared or started.
     StartFailed {
         /// Why, and what to do.
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
         /// Whether a retry without changes is pointless: for a command that does not exist, but not for a package that
         /// could not be downloaded.
         permanent: bool,
@@ -73,7 +75,8 @@ pub enum Cause {
     /// The program: an exit code, a crash, too much memory. A restart rarely helps.
     Program,
     /// The infrastructure: an external kill, a lost machine. A restart usually helps.
-    Surroundings,
+    #[serde(rename = "Surroundings")]
+    Infrastructure,
 }
 
 impl ExitStatus {
@@ -124,12 +127,12 @@ impl ExitStatus {
             | Self::StartFailed { permanent: true, .. } => Cause::Program,
             // Temporary problems: a full disk, an unreachable package index.
             Self::StartFailed { permanent: false, .. } | Self::NeverStarted | Self::Lost => {
-                Cause::Surroundings
+                Cause::Infrastructure
             }
             // SIGILL, SIGTRAP, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS are caused by the program.
             Self::Signal(4 | 5 | 6 | 7 | 8 | 11 | 31) => Cause::Program,
             Self::InitFailed { status, .. } => status.cause(),
-            Self::Signal(_) => Cause::Surroundings,
+            Self::Signal(_) => Cause::Infrastructure,
         }
     }
 
@@ -152,9 +155,9 @@ impl fmt::Display for ExitStatus {
         match self {
             Self::Code(code) => write!(f, "exit code {code}"),
             Self::Signal(signal) => write!(f, "signal {signal}{}", signal_name(*signal)),
-            Self::OutOfMemory => f.write_str("out of memory: it passed its memory limit"),
-            Self::Unhealthy { why } => write!(f, "was killed: {why}"),
-            Self::StartFailed { why, .. } => write!(f, "could not be started: {why}"),
+            Self::OutOfMemory => f.write_str("out of memory: it exceeded its memory limit"),
+            Self::Unhealthy { reason } => write!(f, "was killed: {reason}"),
+            Self::StartFailed { reason, .. } => write!(f, "could not be started: {reason}"),
             Self::InitFailed { container, status } => {
                 write!(f, "could not be started: init container {container} has failed ({status})")
             }
@@ -195,7 +198,7 @@ mod tests {
         assert_eq!((status.code(), status.cause()), (4, Cause::Program));
         assert!(!status.is_success() && !status.is_permanent());
         let killed = ExitStatus::Signal(9).of_init_container("fetch");
-        assert_eq!((killed.code(), killed.cause()), (137, Cause::Surroundings));
+        assert_eq!((killed.code(), killed.cause()), (137, Cause::Infrastructure));
         assert_eq!(ExitStatus::Lost.of_init_container("fetch"), ExitStatus::Lost);
     }
 }

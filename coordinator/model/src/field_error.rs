@@ -90,15 +90,9 @@ pub enum Problem {
     /// The field may not be set here.
     Forbidden,
     /// A value that must be unique occurs twice.
-    Duplicate {
-        /// The value.
-        value: String,
-    },
+    Duplicate { value: String },
     /// There is too much of something.
-    TooLong {
-        /// The limit.
-        limit: u64,
-    },
+    TooLong { limit: u64 },
     /// There is no such field.
     Unknown,
     /// The field can never change.

@@ -46,7 +46,6 @@ pub struct RoleSpec {
     pub replicas: u32,
     /// What happens when one of them fails.
     pub restart: RestartPolicy,
-    /// Their pod.
     pub pod: PodSpec,
     /// The variables that the job kind injects into every container.
     pub env: Vec<EnvTemplate>,
@@ -126,15 +125,14 @@ impl Naming {
 /// A role, and how its replicas are named.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoleNaming {
-    /// The role.
     pub role: RoleName,
     /// How its replicas are named.
     pub naming: Naming,
 }
 
-/// In gangs of up to this size, replicas can resolve each other's names. Every replica receives all addresses for that,
-/// which would be too much data in larger gangs.
-const MOST_NAMED: u32 = 512;
+/// In gangs of up to this size, replicas can resolve each other's names. This requires sending all
+/// addresses to every replica, which is too much data for larger gangs.
+const MAX_SIZE_WITH_PEER_NAMES: u32 = 512;
 
 /// How the ranks of a gang find each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -179,14 +177,14 @@ pub struct GangSpec {
     pub run_policy: RunPolicy,
     /// Queue and priority.
     pub scheduling: SchedulingPolicy,
-    /// How many replicas run at a time, where they do not need each other. Only gangs with a single role have it. The next
-    /// one gets the place of one that has succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at_a_time: Option<u32>,
-    /// What is read of its metrics, if anything.
+    /// Limited parallelism: the number of independent replicas that run at the same time. When one
+    /// succeeds, the next takes its slot. Only gangs with a single role can have it.
+    #[serde(rename = "at_a_time", default, skip_serializing_if = "Option::is_none")]
+    pub parallelism: Option<u32>,
+    /// The metrics to collect, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsSpec>,
-    /// How its size may change, if at all.
+    /// The allowed sizes, if the gang is elastic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elastic: Option<Elastic>,
 }
@@ -204,11 +202,11 @@ impl GangSpec {
         !self.is_own_replica()
     }
 
-    /// How many places the gang needs when so many of its replicas have succeeded.
+    /// Returns how many slots the gang needs after `succeeded` of its replicas have succeeded.
     #[must_use]
     pub fn places(&self, succeeded: u32) -> u32 {
         let left = self.size().saturating_sub(succeeded);
-        self.at_a_time.map_or(left, |most| most.min(left))
+        self.parallelism.map_or(left, |limit| limit.min(left))
     }
 
     /// How many replicas there are.
@@ -251,8 +249,8 @@ impl GangSpec {
     /// Whether every replica receives the addresses of all others when a generation starts: to resolve their names, or
     /// because a template lists them.
     #[must_use]
-    pub fn tells_peers(&self) -> bool {
-        self.size() <= MOST_NAMED || self.mentions_peers()
+    pub fn sends_peer_addresses(&self) -> bool {
+        self.size() <= MAX_SIZE_WITH_PEER_NAMES || self.mentions_peers()
     }
 
     /// Whether any template of the gang lists peers.
@@ -288,9 +286,10 @@ impl GangSpec {
     pub fn request(&self) -> Resources {
         let mut sum = Resources::new();
         for role in &self.roles {
-            let one = role.pod.request();
+            let request = role.pod.request();
             sum.add(
-                &one.iter()
+                &request
+                    .iter()
                     .map(|(name, amount)| {
                         (name.clone(), amount.saturating_mul(u64::from(role.replicas)))
                     })

@@ -61,7 +61,7 @@ number_id!(
     EventId(u64)
 );
 number_id!(
-    /// A training process among all of its gang: the rank of `torch.distributed`.
+    /// The index of a training process within its gang: the rank of `torch.distributed`.
     ProcessRank(u32)
 );
 number_id!(
@@ -73,7 +73,7 @@ number_id!(
     SaveId(u64)
 );
 number_id!(
-    /// A quorum of a torchft lighthouse. It grows with gaps, and is never reused.
+    /// A quorum of a torchft lighthouse. Ids increase, may have gaps, and are never reused.
     QuorumId(u64)
 );
 
@@ -99,7 +99,6 @@ impl fmt::Display for ReplicaId {
 pub struct Fence {
     /// The placement.
     pub attempt: Attempt,
-    /// The generation.
     pub generation: Generation,
 }
 
@@ -146,7 +145,6 @@ pub struct ObjectKey {
     pub resource: String,
     /// The namespace; empty for cluster-scoped resources.
     pub namespace: String,
-    /// The name.
     pub name: String,
 }
 

@@ -48,13 +48,15 @@ pub struct LabelChange {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LabelError {
     /// Neither `key=value` nor `key-`.
-    #[error("{0:?} is no change of a label: write key=value to set a label, or key- to remove it")]
+    #[error(
+        "{0:?} is not a valid label change: write key=value to set a label, or key- to remove it"
+    )]
     Shape(String),
     /// The key is invalid.
     #[error("{0:?} is not a valid label key: {LABEL_KEY}")]
     Key(String),
     /// The value is invalid.
-    #[error("{0:?} is no label value: {LABEL_VALUE}")]
+    #[error("{0:?} is not a valid label value: {LABEL_VALUE}")]
     Value(String),
 }
 

@@ -44,11 +44,11 @@ pub struct LaunchSpec {
     /// Whether the replica must reserve a port before it reports ready, so that other replicas learn about it.
     #[serde(default)]
     pub reserves_port: bool,
-    /// The addresses (HOST:PORT) at which agents of the gang's other nodes say whether they can reach a leader; empty for
-    /// an agent without one.
+    /// The HOST:PORT addresses at which the agents of the gang's other nodes report whether they
+    /// can reach a leader. An element is empty if that agent has no such address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub witnesses: Vec<String>,
-    /// The peer address of the agent to ask first for the replica's image and folder, because it fetches them earlier.
+    /// The peer address of an agent that fetches the same image and folder earlier, and is asked first.
     #[serde(rename = "image_from", default, skip_serializing_if = "Option::is_none")]
     pub fetch_from: Option<String>,
     /// Whether the cluster has no other node.
@@ -57,13 +57,13 @@ pub struct LaunchSpec {
     /// The directory from which the manifest was submitted. It is the default `workingDir` of containers, and relative
     /// ones start from it, as in Slurm.
     pub submit_dir: Option<String>,
-    /// When the job's time is up, by the coordinator's clock.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ends: Option<Timestamp>,
+    /// The job's deadline, by the coordinator's clock.
+    #[serde(rename = "ends", default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Timestamp>,
     /// The contents of ConfigMaps and Secrets that the replica uses: the same for all ranks of a generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contents: Vec<Content>,
-    /// What is read of this replica's metrics, if anything.
+    /// The metrics to collect from this replica, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsSpec>,
 }
@@ -71,7 +71,6 @@ pub struct LaunchSpec {
 /// What is known once all replicas of a gang are ready and the generation starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GenerationContext {
-    /// The generation.
     pub generation: Generation,
     /// The address of rank 0's node, without brackets.
     pub leader_address: String,
@@ -80,7 +79,7 @@ pub struct GenerationContext {
     /// A free port on that node.
     pub free_port: Option<u16>,
     /// All replicas, by role and index; empty for a large gang whose templates list none
-    /// ([`crate::GangSpec::tells_peers`]).
+    /// ([`crate::GangSpec::sends_peer_addresses`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<Vec<Peer>>,
 }

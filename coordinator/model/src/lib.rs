@@ -53,7 +53,7 @@ pub use container::{
     ContainerSpec, EnvFrom, EnvSource, EnvVar, FieldFile, HostPathKind, KeyPath, PodSpec, PortSpec,
     Projection, PullPolicy, Volume, VolumeMount, VolumeSource,
 };
-pub use content::{Content, Datum, LOGIN_KEYS, Lack, Reference, SourceKind, SourceRef};
+pub use content::{Content, Datum, LOGIN_KEYS, MissingRef, Reference, SourceKind, SourceRef};
 pub use early_signal::{EarlySignal, EarlySignalError};
 pub use elastic::Elastic;
 pub use error_code::ErrorCode;

@@ -1,29 +1,28 @@
-//! What a pod template says about torchft's lighthouse.
+//! A pod template's settings for torchft's lighthouse.
 
 use crate::time::Millis;
 
 /// The lighthouse of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LighthouseSpec {
-    /// Jobs of a namespace with the same name here form one quorum.
+    /// Jobs in a namespace that use the same name form one quorum.
     pub name: String,
-    /// When they do.
     pub settings: LighthouseSettings,
 }
 
 /// The options of torchft's own lighthouse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LighthouseSettings {
-    /// The fewest replica groups of a quorum.
+    /// The minimum number of replica groups in a quorum.
     pub min_replicas: usize,
-    /// How long a quorum waits for a group that is alive and has not asked.
+    /// How long a quorum waits for a live group that has not asked to join.
     pub join_timeout: Millis,
-    /// After this silence a group counts as dead.
+    /// A group counts as dead after this time without a heartbeat.
     pub heartbeat_timeout: Millis,
 }
 
 impl LighthouseSettings {
-    /// What holds where two jobs differ: the greater of each.
+    /// Merges the settings of two jobs by taking the maximum of each field.
     #[must_use]
     pub fn greatest(self, other: Self) -> Self {
         Self {

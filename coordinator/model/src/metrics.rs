@@ -1,4 +1,4 @@
-//! What a program measures while it runs: which metrics are read, from where, and what is kept of them.
+//! Metrics of a running program: which are collected, from where, and how they are stored.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +11,20 @@ use crate::names::Namespace;
 use crate::template::{FileTemplate, Part, Template};
 use crate::time::{Millis, Timestamp};
 
-/// The most points of a curve. When there are more, every second one goes.
-const MOST_POINTS: usize = 64;
+/// Limit for the points of a curve. When it is exceeded, every second point is dropped.
+const MAX_CURVE_POINTS: usize = 64;
 
-/// What is read of a gang's metrics.
+/// Specifies the metrics to collect from a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetricsSpec {
-    /// Whose.
+    /// The rank whose metrics are collected.
     pub rank: Rank,
-    /// Their names; others are passed over.
+    /// The names of the metrics. Others are ignored.
     pub names: Vec<String>,
-    /// From where.
     pub source: MetricsSource,
-    /// How often they are reported, if they have changed. The last values never wait.
-    pub every: Millis,
+    /// The interval for reporting changed metrics. The final values are reported immediately.
+    #[serde(rename = "every")]
+    pub interval: Millis,
 }
 
 /// Where metrics are read from.
@@ -32,14 +32,14 @@ pub struct MetricsSpec {
 pub enum MetricsSource {
     /// The output of the main container.
     Output {
-        /// Regular expressions with a group for the name and one for the value. None: `name=value`.
+        /// Regular expressions with a group for the name and one for the value. If empty,
+        /// `name=value` is matched.
         filters: Vec<String>,
     },
     /// Lines of a file.
     File {
         /// Its absolute path in the main container.
         path: String,
-        /// What its lines are.
         format: MetricsFormat,
     },
     /// Scalars in the event files of TensorFlow below a folder.
@@ -47,13 +47,8 @@ pub enum MetricsSource {
         /// Its absolute path in the main container.
         folder: String,
     },
-    /// An endpoint of the program that speaks Prometheus' text format.
-    Prometheus {
-        /// Its port.
-        port: u16,
-        /// Its path.
-        path: String,
-    },
+    /// An endpoint of the program that serves the Prometheus text format.
+    Prometheus { port: u16, path: String },
     /// The program sends them to Katib's `DBManager`.
     Pushed,
     /// Files that are read whole when the main container has ended, and reported as [`crate::StepOutputs`].
@@ -66,7 +61,7 @@ pub enum MetricsSource {
     },
 }
 
-/// What the lines of a file with metrics are.
+/// The format of a metrics file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetricsFormat {
     /// Text; `filters` as in [`MetricsSource::Output`].
@@ -74,18 +69,18 @@ pub enum MetricsFormat {
         /// Regular expressions.
         filters: Vec<String>,
     },
-    /// An object on each line.
+    /// One JSON object per line.
     Json,
 }
 
 /// The volume in which a program writes its metrics.
-const VOLUME: &str = "muster-metrics";
+const METRICS_VOLUME: &str = "muster-metrics";
 /// Where Katib's Python package looks for the namespace.
-const NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
+const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
 impl GangSpec {
-    /// Has metrics read, and gives the program what it expects on Kubernetes: a folder of its own for its files, and a file with
-    /// the namespace if it sends metrics itself.
+    /// Enables metrics collection and provides what the program expects on Kubernetes: a private
+    /// folder for its metrics files, or the namespace file if it pushes metrics.
     pub fn measure(&mut self, metrics: MetricsSpec, namespace: &Namespace) {
         let role = self.place(metrics.rank).map_or(0, |(role, _)| role.0);
         let role = &mut self.roles[role];
@@ -103,18 +98,18 @@ impl GangSpec {
         };
         if let Some(folder) = folder.filter(|folder| !folder.is_empty() && !is_mounted(folder)) {
             main.mounts.push(VolumeMount {
-                volume: VOLUME.into(),
+                volume: METRICS_VOLUME.into(),
                 path: folder.into(),
                 sub_path: String::new(),
                 expands: false,
                 read_only: false,
             });
             let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
-            role.pod.volumes.push(Volume { name: VOLUME.into(), source });
+            role.pod.volumes.push(Volume { name: METRICS_VOLUME.into(), source });
         }
         if metrics.source == MetricsSource::Pushed {
             let content = Template(vec![Part::Text(namespace.to_string())]);
-            role.files.push(FileTemplate { path: NAMESPACE.into(), mode: 0o444, content });
+            role.files.push(FileTemplate { path: NAMESPACE_FILE.into(), mode: 0o444, content });
         }
         self.metrics = Some(metrics);
     }
@@ -123,53 +118,51 @@ impl GangSpec {
 /// One value of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// The how many-th value it is, from 1.
+    /// The position in the metric's sequence of values, starting at 1.
     pub number: u64,
     /// When it was measured.
     pub at: Timestamp,
-    /// As the program wrote it.
+    /// The value as the program wrote it.
     pub value: String,
 }
 
 impl Sample {
-    /// The value as a number. What is none, or not finite, is no result.
+    /// Parses the value. Returns `None` unless it is a finite number.
     #[must_use]
     pub fn as_number(&self) -> Option<f64> {
         self.value.trim().parse().ok().filter(|number: &f64| number.is_finite())
     }
 }
 
-/// What is kept of a metric: the latest, the least and the greatest value, and a thinned curve.
+/// The stored summary of a metric: the latest, minimum and maximum values, and a downsampled curve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metric {
-    /// Its name.
     pub name: String,
     /// The latest value.
     pub latest: Sample,
-    /// The first of the least numbers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub least: Option<Sample>,
-    /// The first of the greatest numbers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub greatest: Option<Sample>,
-    /// Numbers at equal distances, from the first value on.
+    /// The first sample with the minimum value.
+    #[serde(rename = "least", default, skip_serializing_if = "Option::is_none")]
+    pub min: Option<Sample>,
+    /// The first sample with the maximum value.
+    #[serde(rename = "greatest", default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<Sample>,
+    /// Every `stride`-th sample that is a number, starting with the first.
     pub curve: Vec<Sample>,
-    /// The distance.
+    /// The distance between the samples in `curve`.
     pub stride: u64,
 }
 
 impl Metric {
-    /// From its first value.
+    /// Creates a metric from its first value.
     #[must_use]
     pub fn new(name: String, at: Timestamp, value: String) -> Self {
         let latest = Sample { number: 0, at, value: String::new() };
-        let mut metric =
-            Self { name, latest, least: None, greatest: None, curve: Vec::new(), stride: 1 };
+        let mut metric = Self { name, latest, min: None, max: None, curve: Vec::new(), stride: 1 };
         metric.push(at, value);
         metric
     }
 
-    /// Takes the next value.
+    /// Adds the next value.
     pub fn push(&mut self, at: Timestamp, value: String) {
         let sample = Sample { number: self.latest.number + 1, at, value };
         self.latest = sample.clone();
@@ -178,23 +171,23 @@ impl Metric {
             let known = known.as_ref().and_then(Sample::as_number);
             known.is_none_or(|known| beyond(number, known))
         };
-        if is_beyond(&self.least, |new, old| new < old) {
-            self.least = Some(sample.clone());
+        if is_beyond(&self.min, |new, old| new < old) {
+            self.min = Some(sample.clone());
         }
-        if is_beyond(&self.greatest, |new, old| new > old) {
-            self.greatest = Some(sample.clone());
+        if is_beyond(&self.max, |new, old| new > old) {
+            self.max = Some(sample.clone());
         }
         if (sample.number - 1).is_multiple_of(self.stride) {
             self.curve.push(sample);
         }
-        if self.curve.len() > MOST_POINTS {
+        if self.curve.len() > MAX_CURVE_POINTS {
             self.stride *= 2;
             let stride = self.stride;
             self.curve.retain(|sample| (sample.number - 1).is_multiple_of(stride));
         }
     }
 
-    /// The curve with its end, by number.
+    /// Returns the curve followed by the latest sample, in order.
     pub fn points(&self) -> impl Iterator<Item = &Sample> {
         let last = self.curve.last().map_or(0, |last| last.number);
         let end = Some(&self.latest).filter(|end| end.number > last && end.as_number().is_some());
@@ -214,22 +207,24 @@ mod tests {
             let value = if step == 4_321 { -1 } else { 20_000 - step };
             metric.push(at, value.to_string());
         }
-        assert!(metric.curve.len() <= MOST_POINTS && metric.curve.len() > MOST_POINTS / 3);
+        assert!(
+            metric.curve.len() <= MAX_CURVE_POINTS && metric.curve.len() > MAX_CURVE_POINTS / 3
+        );
         let numbers: Vec<u64> = metric.points().map(|point| point.number).collect();
         assert_eq!((numbers.first(), numbers.last()), (Some(&1), Some(&10_001)));
         assert!(numbers.is_sorted());
-        assert_eq!(metric.least.as_ref().map(|least| least.number), Some(4_322));
-        assert_eq!(metric.greatest.as_ref().map(|greatest| &*greatest.value), Some("19999"));
+        assert_eq!(metric.min.as_ref().map(|min| min.number), Some(4_322));
+        assert_eq!(metric.max.as_ref().map(|max| &*max.value), Some("19999"));
     }
 
     #[test]
     fn what_is_no_number_is_the_latest_value_and_nothing_else() {
         let mut metric = Metric::new("loss".into(), Timestamp(0), "nan".into());
-        assert_eq!((&metric.least, metric.points().count()), (&None, 0));
+        assert_eq!((&metric.min, metric.points().count()), (&None, 0));
         metric.push(Timestamp(1), "0.5".into());
         metric.push(Timestamp(2), "inf".into());
         assert_eq!(metric.latest.value, "inf");
-        assert_eq!(metric.greatest.as_ref().map(|greatest| &*greatest.value), Some("0.5"));
+        assert_eq!(metric.max.as_ref().map(|max| &*max.value), Some("0.5"));
         assert_eq!(metric.points().count(), 1);
     }
 }

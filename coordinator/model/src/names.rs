@@ -138,9 +138,7 @@ impl fmt::Display for JobKind {
 pub struct JobKey {
     /// The namespace; first, so that keys are ordered by namespace.
     pub namespace: Namespace,
-    /// The kind.
     pub kind: JobKind,
-    /// The name.
     pub name: JobName,
 }
 

@@ -67,11 +67,9 @@ pub struct NodeRules {
 /// The properties of a node that constraints refer to.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeFacts<'a> {
-    /// Its name.
     pub name: &'a NodeName,
     /// Its labels, from the agent and from operators.
     pub labels: &'a BTreeMap<String, String>,
-    /// Its taints.
     pub taints: &'a [Taint],
 }
 
@@ -98,10 +96,10 @@ pub enum Obstacle {
 /// How many nodes cannot be used for one reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excluded {
-    /// How many.
+    /// The number of nodes.
     pub nodes: u32,
-    /// Why.
-    pub why: Obstacle,
+    #[serde(rename = "why")]
+    pub reason: Obstacle,
 }
 
 impl NodeRules {
@@ -112,11 +110,14 @@ impl NodeRules {
     #[must_use]
     pub fn obstacle(&self, node: NodeFacts<'_>) -> Option<Obstacle> {
         let forbidding = node.taints.iter().filter(|taint| taint.effect.forbids());
-        if let Some(taint) = forbidding.into_iter().find(|taint| !self.stays_under(taint)) {
+        if let Some(taint) =
+            forbidding.into_iter().find(|taint| !self.tolerates_indefinitely(taint))
+        {
             return Some(Obstacle::Taint(taint.clone()));
         }
-        let lacks = self.selector.iter().find(|(key, value)| node.labels.get(*key) != Some(value));
-        if let Some((key, value)) = lacks {
+        let missing =
+            self.selector.iter().find(|(key, value)| node.labels.get(*key) != Some(value));
+        if let Some((key, value)) = missing {
             return Some(Obstacle::Label { key: key.clone(), value: value.clone() });
         }
         let terms = self.affinity.as_ref()?;
@@ -136,9 +137,9 @@ impl NodeRules {
         self.tolerations.iter().any(|toleration| toleration.covers(taint))
     }
 
-    fn stays_under(&self, taint: &Taint) -> bool {
+    fn tolerates_indefinitely(&self, taint: &Taint) -> bool {
         match taint.effect {
-            TaintEffect::NoExecute => self.puts_up_with(taint).is_none(),
+            TaintEffect::NoExecute => self.toleration_period(taint).is_none(),
             TaintEffect::NoSchedule | TaintEffect::PreferNoSchedule => self.tolerates(taint),
         }
     }
@@ -146,9 +147,9 @@ impl NodeRules {
     /// How long a `NoExecute` taint is tolerated: zero if it is not, `None` without a time limit. The first matching
     /// toleration counts, as in Kubernetes.
     #[must_use]
-    pub fn puts_up_with(&self, taint: &Taint) -> Option<Millis> {
+    pub fn toleration_period(&self, taint: &Taint) -> Option<Millis> {
         let first = self.tolerations.iter().find(|toleration| toleration.covers(taint));
-        first.map_or(Some(Millis(0)), |toleration| toleration.lasts)
+        first.map_or(Some(Millis(0)), |toleration| toleration.duration)
     }
 }
 
@@ -156,9 +157,10 @@ impl NodeTerm {
     /// Whether the term matches a node.
     #[must_use]
     pub fn holds(&self, node: NodeFacts<'_>) -> bool {
-        let asks = !(self.labels.is_empty() && self.names.is_empty());
+        let has_requirements = !(self.labels.is_empty() && self.names.is_empty());
         let name = node.name.as_str();
-        asks && self.labels.iter().all(|label| label.rule.holds(node.labels.get(&label.key)))
+        has_requirements
+            && self.labels.iter().all(|label| label.rule.holds(node.labels.get(&label.key)))
             && self.names.iter().all(|rule| match rule {
                 NameRule::Is(wanted) => wanted == name,
                 NameRule::IsNot(unwanted) => unwanted != name,
@@ -196,11 +198,11 @@ impl fmt::Display for Obstacle {
 
 impl fmt::Display for Excluded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.nodes, self.why)
+        write!(f, "{} {}", self.nodes, self.reason)
     }
 }
 
-/// `3 nodes cordoned, 2 with taint gpu=a100:NoSchedule not tolerated`; nothing for none.
+/// Formats a list such as `3 nodes cordoned, 2 with taint gpu=a100:NoSchedule not tolerated`.
 pub(crate) fn list(excluded: &[Excluded]) -> String {
     let mut parts: Vec<String> = excluded.iter().map(ToString::to_string).collect();
     if let (Some(first), Some(part)) = (excluded.first(), parts.first_mut()) {

@@ -29,7 +29,7 @@ impl StepOutputs {
             rank: Rank(0),
             names: paths.keys().cloned().chain([ERROR_METRIC.to_owned()]).collect(),
             source: MetricsSource::Files { paths, error_metric: ERROR_METRIC.into() },
-            every: Millis(0),
+            interval: Millis(0),
         }
     }
 

@@ -28,9 +28,7 @@ pub enum JobPhase {
     Running,
     /// A rank failed, and the whole gang restarts. Ends when the ranks are running again.
     Restarting,
-    /// Succeeded.
     Succeeded,
-    /// Failed.
     Failed,
 }
 
@@ -108,7 +106,7 @@ pub enum GangPhase {
     },
     /// Stopped and still placed; the next generation is prepared at the given time.
     Backoff {
-        /// When.
+        /// When the backoff ends.
         until: Timestamp,
     },
     /// Has no placement and no resources.
@@ -119,12 +117,14 @@ pub enum GangPhase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AfterStop {
     /// The failure is evaluated: the job fails, or the next generation is prepared after a delay.
-    Judge,
+    #[serde(rename = "Judge")]
+    EvaluateFailure,
     /// The placement is released, and the gang waits for another.
     Requeue,
     /// The placement is released: the job has ended, is suspended or deleted.
     Release,
-    /// The next generation is prepared with another size, on the nodes that it has as far as they go.
+    /// The next generation is prepared with a different size, reusing the current nodes where
+    /// possible.
     Resize,
 }
 
@@ -175,15 +175,11 @@ pub enum ReplicaPhase {
         free_port: Option<u16>,
     },
     /// Its process is running.
-    Running {
-        /// Since when.
-        since: Timestamp,
-    },
+    Running { since: Timestamp },
     /// It has ended.
     Exited {
-        /// How.
         exit: Exit,
-        /// When the coordinator was told.
+        /// When the coordinator received the report.
         at: Timestamp,
     },
 }

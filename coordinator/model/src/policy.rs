@@ -14,7 +14,7 @@ pub enum RestartPolicy {
     Never,
     /// A failed replica restarts the gang.
     OnFailure,
-    /// As `OnFailure`; a replica that ends well is done.
+    /// Like `OnFailure`: a replica that succeeds is not restarted.
     Always,
     /// Exit codes 1 to 127 are permanent and fail the job, 128 and above restart the gang.
     ExitCode,
@@ -32,7 +32,7 @@ pub enum Verdict {
 impl RestartPolicy {
     /// What to do about this exit status, which is not a success.
     #[must_use]
-    pub fn judge(self, status: &ExitStatus) -> Verdict {
+    pub fn verdict(self, status: &ExitStatus) -> Verdict {
         match self {
             Self::Never => Verdict::Fail,
             Self::OnFailure | Self::Always => Verdict::Restart,
@@ -96,14 +96,14 @@ mod tests {
 
     #[test]
     fn exit_code_policy_splits_at_128() {
-        let judge = |status| RestartPolicy::ExitCode.judge(&status);
-        assert_eq!(judge(ExitStatus::Code(1)), Verdict::Fail);
-        assert_eq!(judge(ExitStatus::Code(127)), Verdict::Fail);
-        assert_eq!(judge(ExitStatus::Code(128)), Verdict::Restart);
-        assert_eq!(judge(ExitStatus::Signal(9)), Verdict::Restart);
-        assert_eq!(judge(ExitStatus::OutOfMemory), Verdict::Restart);
-        assert_eq!(judge(ExitStatus::Lost), Verdict::Restart);
-        assert_eq!(RestartPolicy::Never.judge(&ExitStatus::Signal(9)), Verdict::Fail);
-        assert_eq!(RestartPolicy::OnFailure.judge(&ExitStatus::Code(3)), Verdict::Restart);
+        let verdict = |status| RestartPolicy::ExitCode.verdict(&status);
+        assert_eq!(verdict(ExitStatus::Code(1)), Verdict::Fail);
+        assert_eq!(verdict(ExitStatus::Code(127)), Verdict::Fail);
+        assert_eq!(verdict(ExitStatus::Code(128)), Verdict::Restart);
+        assert_eq!(verdict(ExitStatus::Signal(9)), Verdict::Restart);
+        assert_eq!(verdict(ExitStatus::OutOfMemory), Verdict::Restart);
+        assert_eq!(verdict(ExitStatus::Lost), Verdict::Restart);
+        assert_eq!(RestartPolicy::Never.verdict(&ExitStatus::Signal(9)), Verdict::Fail);
+        assert_eq!(RestartPolicy::OnFailure.verdict(&ExitStatus::Code(3)), Verdict::Restart);
     }
 }

@@ -34,7 +34,6 @@ pub enum ProbeKind {
 /// One probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
-    /// The check.
     pub check: Check,
     /// The time from the container's start to the first check.
     pub initial_delay: Millis,
@@ -55,17 +54,12 @@ pub struct Probe {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Check {
     /// A command in the container exits with 0.
-    Exec {
-        /// The command.
-        command: Vec<String>,
-    },
+    Exec { command: Vec<String> },
     /// An HTTP GET request returns a status from 200 to 399.
     Http {
         /// The host; `None`: the replica's node.
         host: Option<String>,
-        /// The port.
         port: u16,
-        /// The path.
         path: String,
         /// Additional headers.
         headers: Vec<(String, String)>,
@@ -81,7 +75,6 @@ pub enum Check {
     Tcp {
         /// The host; `None`: the replica's node.
         host: Option<String>,
-        /// The port.
         port: u16,
     },
 }
@@ -99,7 +92,7 @@ impl Probes {
         self.startup.is_some() || self.readiness.is_some()
     }
 
-    /// One of them.
+    /// Returns the probe of this kind.
     #[must_use]
     pub fn get(&self, kind: ProbeKind) -> Option<&Probe> {
         match kind {

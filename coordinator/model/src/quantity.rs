@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-const NANO: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 
 /// An exact number of nano-units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,20 +38,20 @@ impl Quantity {
     /// The value in units (cores, bytes, devices), rounded up. `None` when negative or too large.
     #[must_use]
     pub fn units(self) -> Option<u64> {
-        Self::scaled(self.nanos, NANO)
+        Self::scaled(self.nanos, NANOS_PER_UNIT)
     }
 
     /// The value in thousandths of a unit (millicores), rounded up. `None` when negative or too
     /// large.
     #[must_use]
     pub fn millis(self) -> Option<u64> {
-        Self::scaled(self.nanos, NANO / 1000)
+        Self::scaled(self.nanos, NANOS_PER_UNIT / 1000)
     }
 
     /// Whether it is a whole number of units.
     #[must_use]
     pub fn is_whole(self) -> bool {
-        self.nanos % NANO == 0
+        self.nanos % NANOS_PER_UNIT == 0
     }
 
     /// Whether it is below zero.
@@ -71,22 +71,22 @@ impl Quantity {
 /// The power of two or ten that a suffix stands for, in nano-units per digit.
 fn multiplier(suffix: &str) -> Result<i128, QuantityError> {
     Ok(match suffix {
-        "" => NANO,
+        "" => NANOS_PER_UNIT,
         "n" => 1,
         "u" => 1_000,
         "m" => 1_000_000,
-        "k" => NANO * 1_000,
-        "M" => NANO * 1_000_000,
-        "G" => NANO * 1_000_000_000,
-        "T" => NANO * 1_000_000_000_000,
-        "P" => NANO * 1_000_000_000_000_000,
-        "E" => NANO * 1_000_000_000_000_000_000,
-        "Ki" => NANO << 10,
-        "Mi" => NANO << 20,
-        "Gi" => NANO << 30,
-        "Ti" => NANO << 40,
-        "Pi" => NANO << 50,
-        "Ei" => NANO << 60,
+        "k" => NANOS_PER_UNIT * 1_000,
+        "M" => NANOS_PER_UNIT * 1_000_000,
+        "G" => NANOS_PER_UNIT * 1_000_000_000,
+        "T" => NANOS_PER_UNIT * 1_000_000_000_000,
+        "P" => NANOS_PER_UNIT * 1_000_000_000_000_000,
+        "E" => NANOS_PER_UNIT * 1_000_000_000_000_000_000,
+        "Ki" => NANOS_PER_UNIT << 10,
+        "Mi" => NANOS_PER_UNIT << 20,
+        "Gi" => NANOS_PER_UNIT << 30,
+        "Ti" => NANOS_PER_UNIT << 40,
+        "Pi" => NANOS_PER_UNIT << 50,
+        "Ei" => NANOS_PER_UNIT << 60,
         other => match other.strip_prefix(['e', 'E']) {
             Some(digits) => exponent(digits).ok_or_else(|| QuantityError::Suffix(other.into()))?,
             None => return Err(QuantityError::Suffix(other.into())),
@@ -98,8 +98,8 @@ fn exponent(digits: &str) -> Option<i128> {
     let digits = digits.strip_prefix('+').unwrap_or(digits);
     let power: i32 = digits.parse().ok()?;
     match power {
-        0..=18 => Some(NANO * 10i128.pow(power.unsigned_abs())),
-        -9..=-1 => Some(NANO / 10i128.pow(power.unsigned_abs())),
+        0..=18 => Some(NANOS_PER_UNIT * 10i128.pow(power.unsigned_abs())),
+        -9..=-1 => Some(NANOS_PER_UNIT / 10i128.pow(power.unsigned_abs())),
         _ => None,
     }
 }
@@ -140,10 +140,10 @@ fn digits(text: &str) -> Result<i128, QuantityError> {
 
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.nanos % NANO == 0 {
-            write!(f, "{}", self.nanos / NANO)
-        } else if self.nanos % (NANO / 1000) == 0 {
-            write!(f, "{}m", self.nanos / (NANO / 1000))
+        if self.nanos % NANOS_PER_UNIT == 0 {
+            write!(f, "{}", self.nanos / NANOS_PER_UNIT)
+        } else if self.nanos % (NANOS_PER_UNIT / 1000) == 0 {
+            write!(f, "{}m", self.nanos / (NANOS_PER_UNIT / 1000))
         } else {
             write!(f, "{}n", self.nanos)
         }

@@ -23,109 +23,69 @@ pub enum Reason {
         errors: Vec<FieldError>,
     },
     /// A job of that name exists.
-    AlreadyExists {
-        /// The job.
-        job: JobKey,
-    },
+    AlreadyExists { job: JobKey },
     /// There is no such job.
-    JobNotFound {
-        /// The job.
-        job: JobKey,
-    },
+    JobNotFound { job: JobKey },
     /// There is no such node.
-    NodeNotFound {
-        /// The node.
-        node: String,
-    },
+    NodeNotFound { node: String },
     /// Immutable fields would change.
     Immutable {
-        /// The job.
         job: JobKey,
         /// The fields.
         errors: Vec<FieldError>,
     },
     /// The job is being deleted.
-    BeingDeleted {
-        /// The job.
-        job: JobKey,
-    },
+    BeingDeleted { job: JobKey },
     /// The job has ended, so the change would have no effect.
-    Finished {
-        /// The job.
-        job: JobKey,
-    },
+    Finished { job: JobKey },
     /// The state has changed since a placement was planned.
     StalePlan {
         /// What has changed.
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// The node is reachable; its agent must be stopped first.
-    NodeInUse {
-        /// The node.
-        node: NodeName,
-    },
+    NodeInUse { node: NodeName },
     /// The node is not cordoned, so an evicted gang could return to it at once.
-    NodeNotCordoned {
-        /// The node.
-        node: NodeName,
-    },
+    NodeNotCordoned { node: NodeName },
     /// The job's restart policy does not allow its gang to start again.
-    NotToRestart {
-        /// The job.
-        job: JobKey,
-    },
+    #[serde(rename = "NotToRestart")]
+    RestartForbidden { job: JobKey },
     /// A job cannot be asked for a checkpoint.
     CannotCheckpoint {
-        /// Why.
-        why: NoCheckpoint,
+        #[serde(rename = "why")]
+        reason: NoCheckpoint,
     },
     /// A running job may be resuming from the checkpoint.
-    CheckpointInUse {
-        /// The checkpoint.
-        checkpoint: CheckpointId,
-    },
+    CheckpointInUse { checkpoint: CheckpointId },
     /// Labels or taints already have other values.
-    NodeHasOther {
-        /// The node.
+    #[serde(rename = "NodeHasOther")]
+    NodeValueConflict {
         node: NodeName,
         /// The labels or taints with their values.
-        what: Vec<String>,
+        #[serde(rename = "what")]
+        existing: Vec<String>,
     },
     /// The node has no such taints.
-    TaintNotFound {
-        /// The node.
-        node: NodeName,
-        /// Which.
-        taints: Vec<String>,
-    },
+    TaintNotFound { node: NodeName, taints: Vec<String> },
     /// There is no such member of the coordinator.
-    MemberNotFound {
-        /// The member.
-        member: MemberId,
-    },
+    MemberNotFound { member: MemberId },
     /// Another member has this address.
     MemberAddressTaken {
         /// That member.
         member: MemberId,
-        /// The address.
         address: String,
     },
     /// The cluster has the maximum number of members. More would make it slower, not safer.
-    TooManyMembers {
-        /// The limit.
-        limit: usize,
-    },
+    TooManyMembers { limit: usize },
     /// This is the last member.
-    LastMember {
-        /// The member.
-        member: MemberId,
-    },
+    LastMember { member: MemberId },
     /// The manifest has the uid or version of another object.
     Conflict {
-        /// The job.
         job: JobKey,
         /// What is different.
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// The change does not fit into one log entry.
     TooLarge {
@@ -135,35 +95,18 @@ pub enum Reason {
         limit: usize,
     },
     /// A token is not valid.
-    TokenRefused {
-        /// Why.
-        fault: TokenFault,
-    },
+    TokenRefused { fault: TokenFault },
     /// The token already exists.
-    TokenExists {
-        /// The token.
-        token: TokenId,
-    },
+    TokenExists { token: TokenId },
     /// There is no such token.
-    TokenNotFound {
-        /// The token.
-        token: TokenId,
-    },
+    TokenNotFound { token: TokenId },
     /// The object already exists.
-    ObjectExists {
-        /// The object.
-        object: ObjectKey,
-    },
+    ObjectExists { object: ObjectKey },
     /// There is no such object.
-    ObjectNotFound {
-        /// The object.
-        object: ObjectKey,
-    },
+    ObjectNotFound { object: ObjectKey },
     /// The namespace is being deleted, so nothing can be created in it.
-    NamespaceEnding {
-        /// The namespace.
-        namespace: String,
-    },
+    #[serde(rename = "NamespaceEnding")]
+    NamespaceTerminating { namespace: String },
     /// A quota of the namespace would be exceeded.
     QuotaExceeded {
         /// The quota's name.
@@ -172,10 +115,7 @@ pub enum Reason {
         over: Vec<String>,
     },
     /// There are too many tokens.
-    TooManyTokens {
-        /// The limit.
-        limit: usize,
-    },
+    TooManyTokens { limit: usize },
     /// Some members of the coordinator have a version that cannot read what this would write.
     MembersTooOld {
         /// The version that all members need.
@@ -202,15 +142,17 @@ impl Reason {
             Self::AlreadyExists { .. } => ErrorCode::ALREADY_EXISTS,
             Self::JobNotFound { .. } | Self::NodeNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::Immutable { .. } => ErrorCode::IMMUTABLE_FIELD,
-            Self::BeingDeleted { .. } | Self::NamespaceEnding { .. } => ErrorCode::BEING_DELETED,
+            Self::BeingDeleted { .. } | Self::NamespaceTerminating { .. } => {
+                ErrorCode::BEING_DELETED
+            }
             Self::Finished { .. } => ErrorCode::JOB_ENDED,
             Self::StalePlan { .. } | Self::Conflict { .. } => ErrorCode::CONFLICT,
             Self::NodeInUse { .. } => ErrorCode::NODE_IN_USE,
-            Self::NodeNotCordoned { .. } | Self::NotToRestart { .. } => ErrorCode::CANNOT_EVICT,
+            Self::NodeNotCordoned { .. } | Self::RestartForbidden { .. } => ErrorCode::CANNOT_EVICT,
             Self::CannotCheckpoint { .. } | Self::CheckpointInUse { .. } => {
                 ErrorCode::CHECKPOINT_REFUSED
             }
-            Self::NodeHasOther { .. } => ErrorCode::NEEDS_OVERWRITE,
+            Self::NodeValueConflict { .. } => ErrorCode::NEEDS_OVERWRITE,
             Self::TaintNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::NodeNameTaken { .. } => ErrorCode::NODE_NAME_TAKEN,
             Self::MemberNotFound { .. } => ErrorCode::NOT_FOUND,
@@ -259,7 +201,7 @@ impl fmt::Display for Reason {
             Self::Finished { job } => {
                 write!(f, "{job} has ended; delete it and create it again to run it once more")
             }
-            Self::StalePlan { why } => write!(f, "the plan is out of date: {why}"),
+            Self::StalePlan { reason } => write!(f, "the plan is out of date: {reason}"),
             Self::NodeInUse { node } => {
                 write!(f, "node {node} is reachable; stop its agent before you remove it")
             }
@@ -268,20 +210,20 @@ impl fmt::Display for Reason {
                 "node {node} is schedulable, so an evicted gang could return to it at once; cordon it first with \
                  `muster nodes cordon {node}`"
             ),
-            Self::CannotCheckpoint { why } => write!(f, "the job cannot save a checkpoint: {why}"),
+            Self::CannotCheckpoint { reason } => write!(f, "the job cannot save a checkpoint: {reason}"),
             Self::CheckpointInUse { checkpoint } => write!(
                 f,
                 "{checkpoint} is the latest checkpoint of a job that runs; suspend the job first"
             ),
-            Self::NotToRestart { job } => write!(
+            Self::RestartForbidden { job } => write!(
                 f,
                 "{job} has restartPolicy Never, but an evicted gang starts again on other nodes; use --force to allow \
                  that, or wait until the job has ended"
             ),
-            Self::NodeHasOther { node, what } => write!(
+            Self::NodeValueConflict { node, existing } => write!(
                 f,
                 "node {node} already has {}; use --overwrite to replace that",
-                what.join(", ")
+                existing.join(", ")
             ),
             Self::TaintNotFound { node, taints } => {
                 write!(f, "node {node} has no taint {}", taints.join(" or "))
@@ -301,7 +243,7 @@ impl fmt::Display for Reason {
             Self::LastMember { member } => {
                 write!(f, "member {member} is the last one; add another before you remove it")
             }
-            Self::Conflict { job, why } => write!(f, "{job} is not the one in the manifest: {why}"),
+            Self::Conflict { job, reason } => write!(f, "{job} is not the one in the manifest: {reason}"),
             Self::TooLarge { bytes, limit } => write!(
                 f,
                 "the change is too large: {bytes} bytes of records, and one log entry can have {limit}; use fewer \
@@ -334,7 +276,7 @@ impl fmt::Display for Reason {
                 write!(f, "{object} already exists; change it, or choose another name")
             }
             Self::ObjectNotFound { object } => write!(f, "{object} not found"),
-            Self::NamespaceEnding { namespace } => write!(
+            Self::NamespaceTerminating { namespace } => write!(
                 f,
                 "namespace {namespace} is being deleted; wait until it is gone, or use another one"
             ),
@@ -354,7 +296,7 @@ impl fmt::Display for Reason {
             Self::NodeNameTaken { node, address } => write!(
                 f,
                 "the name {node} belongs to another agent, last seen at {address}; set another name with --node-name, or, \
-                 if that machine is gone for good, release the name with `muster nodes remove {node}`"
+                 if that machine will not return, release the name with `muster nodes remove {node}`"
             ),
         }
     }

@@ -8,17 +8,17 @@ pub const fn seeded_bug(_name: &str) -> bool {
 }
 
 #[cfg(debug_assertions)]
-static ON: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+static ENABLED_BUG: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
 /// Whether a seeded bug is on.
 #[cfg(debug_assertions)]
 #[must_use]
 pub fn seeded_bug(name: &str) -> bool {
-    ON.get().is_some_and(|on| on == name)
+    ENABLED_BUG.get().is_some_and(|enabled| enabled == name)
 }
 
 /// Turns a seeded bug on, for as long as the process lives.
 #[cfg(debug_assertions)]
 pub fn seed_bug(name: &str) {
-    ON.get_or_init(|| name.to_owned());
+    ENABLED_BUG.get_or_init(|| name.to_owned());
 }

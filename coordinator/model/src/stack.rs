@@ -1,15 +1,15 @@
-//! Python stacks of a gang's processes. Equal ones are grouped: in a gang that hangs, the few that differ are the cause.
+//! Python stacks of a gang's processes. Identical stacks are grouped, because in a hung gang the
+//! outliers are the likely cause.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ProcessRank, Rank};
 
-/// Where a process is.
+/// The stack of one process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stack {
-    /// The process.
     pub process: ProcessRank,
-    /// The innermost first. Empty: it does not answer.
+    /// The frames, innermost first. Empty if the process did not respond.
     pub frames: Vec<String>,
 }
 
@@ -18,27 +18,25 @@ pub struct Stack {
 pub struct StackGroup {
     /// See [`Stack::frames`].
     pub frames: Vec<String>,
-    /// How many they are.
+    /// The number of processes.
     pub count: u32,
-    /// The first few.
+    /// The processes with the lowest ranks.
     pub named: Vec<StackOwner>,
 }
 
 /// A process and its replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StackOwner {
-    /// The process.
     pub process: ProcessRank,
-    /// Its replica.
     pub replica: Rank,
 }
 
-/// Groups, the most suspect first: those that do not answer, then by size.
+/// Stack groups, most suspect first: unresponsive processes, then the smallest groups.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StackGroups(pub Vec<StackGroup>);
 
-/// How many processes of a group are named.
-const NAMED: usize = 8;
+/// Limit for the processes that a group lists.
+const MAX_LISTED_PROCESSES: usize = 8;
 
 impl StackGroups {
     /// Adds the stack of a process of a replica.
@@ -49,7 +47,7 @@ impl StackGroups {
                 group.count += 1;
                 group.named.push(owner);
                 group.named.sort_unstable();
-                group.named.truncate(NAMED);
+                group.named.truncate(MAX_LISTED_PROCESSES);
             }
             None => self.0.push(StackGroup { frames: stack.frames, count: 1, named: vec![owner] }),
         }

@@ -22,11 +22,9 @@ pub enum TaintEffect {
 /// A taint of a node. A node has at most one with the same key and effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Taint {
-    /// Its key.
     pub key: String,
     /// Its value; may be empty.
     pub value: String,
-    /// Its effect.
     pub effect: TaintEffect,
 }
 
@@ -49,7 +47,8 @@ pub struct Toleration {
     /// The taint's effect; `None` is any.
     pub effect: Option<TaintEffect>,
     /// How long a `NoExecute` taint is tolerated (`tolerationSeconds`); `None`: without a limit.
-    pub lasts: Option<Millis>,
+    #[serde(rename = "lasts")]
+    pub duration: Option<Millis>,
 }
 
 /// A change of a node's taints, as in `kubectl taint`.
@@ -59,7 +58,6 @@ pub enum TaintChange {
     Set(Taint),
     /// `key:Effect-`, or `key-` for all effects. A value (`key=value:Effect-`) is ignored.
     Remove {
-        /// The key.
         key: String,
         /// The effect; `None`: all of them.
         effect: Option<TaintEffect>,
@@ -75,18 +73,17 @@ pub enum TaintError {
     )]
     Shape(String),
     /// The key is invalid.
-    #[error("{0:?} is no taint key: {LABEL_KEY}")]
+    #[error("{0:?} is not a valid taint key: {LABEL_KEY}")]
     Key(String),
     /// The value is invalid.
-    #[error("{0:?} is no taint value: {LABEL_VALUE}")]
+    #[error("{0:?} is not a valid taint value: {LABEL_VALUE}")]
     Value(String),
     /// There is no such effect.
-    #[error("{0:?} is no taint effect; use NoSchedule, PreferNoSchedule or NoExecute")]
+    #[error("{0:?} is not a valid taint effect; use NoSchedule, PreferNoSchedule or NoExecute")]
     Effect(String),
 }
 
 impl TaintEffect {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::NoSchedule, Self::PreferNoSchedule, Self::NoExecute];
 
     /// The name as manifests write it.
@@ -137,7 +134,7 @@ impl Taint {
 
     /// Whether both have the same key and effect, so that a node can have only one of them.
     #[must_use]
-    pub fn is_same_mark(&self, other: &Self) -> bool {
+    pub fn has_same_key_and_effect(&self, other: &Self) -> bool {
         self.key == other.key && self.effect == other.effect
     }
 }
@@ -170,11 +167,11 @@ impl std::str::FromStr for TaintChange {
             Some(body) => (body, true),
             None => (text, false),
         };
-        let (mark, effect) = match body.rsplit_once(':') {
-            Some((mark, effect)) => (mark, Some(effect.parse::<TaintEffect>()?)),
+        let (key_value, effect) = match body.rsplit_once(':') {
+            Some((key_value, effect)) => (key_value, Some(effect.parse::<TaintEffect>()?)),
             None => (body, None),
         };
-        let (key, value) = mark.split_once('=').unwrap_or((mark, ""));
+        let (key, value) = key_value.split_once('=').unwrap_or((key_value, ""));
         match (removes, effect) {
             (false, Some(effect)) => Taint::new(key, value, effect).map(Self::Set),
             (false, None) => Err(TaintError::Shape(text.to_owned())),
@@ -235,7 +232,7 @@ mod tests {
             key: key.map(ToOwned::to_owned),
             value: value.map_or(Tolerated::Any, |value| Tolerated::Value(value.into())),
             effect,
-            lasts: None,
+            duration: None,
         };
         let (schedule, execute) = (taint("gpu=a100:NoSchedule"), taint("gpu=a100:NoExecute"));
         assert!(toleration(None, None, None).covers(&schedule));

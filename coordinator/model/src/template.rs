@@ -12,7 +12,6 @@ use crate::gang::RoleIndex;
 pub struct EnvTemplate {
     /// The variable's name.
     pub name: String,
-    /// Its value.
     pub value: Template,
     /// Whether a variable of the same name in the manifest takes precedence. Otherwise the injected one does, like a later
     /// duplicate in Kubernetes.
@@ -27,7 +26,6 @@ pub struct FileTemplate {
     pub path: String,
     /// Its permission bits, such as `0o555`.
     pub mode: u32,
-    /// Its content.
     pub content: Template,
 }
 
@@ -54,7 +52,6 @@ pub struct Peers {
     pub of: PeerSet,
     /// The text for each of them.
     pub each: Vec<PeerPart>,
-    /// The separator.
     pub separator: String,
 }
 
@@ -114,9 +111,9 @@ impl<'r> Roster<'r> {
             PeerSet::Role(role) => role,
             PeerSet::Own => self.own_role,
         };
-        let all = self.roles.get(role.0).into_iter().flatten();
+        let peers = self.roles.get(role.0).into_iter().flatten();
         let wanted = |index: u32| of != PeerSet::Own || index == self.own_index;
-        (0..).zip(all).filter(|(index, _)| wanted(*index)).collect()
+        (0..).zip(peers).filter(|(index, _)| wanted(*index)).collect()
     }
 }
 
@@ -223,11 +220,11 @@ impl Template {
     #[must_use]
     pub fn mentions_port_of(&self, role: RoleIndex, own: RoleIndex) -> bool {
         self.peers().any(|peers| {
-            let is_meant = match peers.of {
+            let matches_role = match peers.of {
                 PeerSet::Role(listed) => listed == role,
                 PeerSet::Own => own == role,
             };
-            is_meant && peers.each.contains(&PeerPart::Port)
+            matches_role && peers.each.contains(&PeerPart::Port)
         })
     }
 

@@ -2,23 +2,23 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What an agent has found at its start.
+/// The devices that an agent discovered at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Topology {
-    /// Whole cards, divided or not.
+    /// The physical GPUs, whether or not they are partitioned.
     pub gpus: Vec<GpuLinks>,
     /// Ports of network cards that are up.
     pub nics: Vec<Nic>,
 }
 
-/// Where a device is plugged in, as far as the machine says.
+/// The position of a device in the PCI hierarchy, as far as the machine reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PciPlace {
     /// Such as `0000:19:00.0`.
     pub address: String,
-    /// The topmost bridge above it. Devices that share it talk without the processor.
+    /// The topmost bridge above the device. Devices that share it communicate without the CPU.
     pub root_port: Option<String>,
     /// Its NUMA node.
     pub numa: Option<u32>,
@@ -29,7 +29,6 @@ pub struct PciPlace {
 pub struct GpuLinks {
     /// The card's index.
     pub index: u32,
-    /// Where it is.
     pub pci: PciPlace,
     /// The cards that it reaches by NVLink, directly or through a switch.
     pub nvlink: Vec<u32>,
@@ -40,18 +39,16 @@ pub struct GpuLinks {
 pub struct Nic {
     /// The interface, or `DEVICE:PORT` for RDMA.
     pub name: String,
-    /// How it is used.
     pub transport: Transport,
     /// Its speed in megabits a second.
     pub mbps: Option<u32>,
-    /// Where it is.
     pub pci: PciPlace,
 }
 
-/// How a port is used.
+/// The transport that a network port uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transport {
-    /// By sockets.
+    /// TCP sockets.
     Socket,
     /// RDMA over InfiniBand.
     InfiniBand,
@@ -60,21 +57,22 @@ pub enum Transport {
 }
 
 impl Topology {
-    /// How far two GPUs are apart. NVLink counts more than the NUMA node, and that more than a PCIe switch.
-    fn distance(&self, one: u32, other: u32) -> u32 {
+    /// Returns the distance between two GPUs. NVLink weighs most, then the NUMA node, then the PCIe
+    /// switch.
+    fn distance(&self, gpu_a: u32, gpu_b: u32) -> u32 {
         let find = |index| self.gpus.iter().find(|gpu| gpu.index == index);
-        let shared = find(one).zip(find(other)).map(|(one, other)| {
+        let shared = find(gpu_a).zip(find(gpu_b)).map(|(gpu_a, gpu_b)| {
             [
-                one.nvlink.contains(&other.index),
-                one.pci.numa.is_some() && one.pci.numa == other.pci.numa,
-                one.pci.root_port.is_some() && one.pci.root_port == other.pci.root_port,
+                gpu_a.nvlink.contains(&gpu_b.index),
+                gpu_a.pci.numa.is_some() && gpu_a.pci.numa == gpu_b.pci.numa,
+                gpu_a.pci.root_port.is_some() && gpu_a.pci.root_port == gpu_b.pci.root_port,
             ]
         });
         shared.unwrap_or_default().iter().fold(0, |sum, shared| 4 * sum + u32::from(!shared))
     }
 
-    /// Up to `count` of the free GPUs that are close to each other and to `near`, in the order of `free`. Among equals
-    /// the first ones.
+    /// Chooses up to `count` free GPUs that are close to each other and to `near`. The result is in
+    /// the order of `free`, and ties go to the earlier GPUs.
     #[must_use]
     pub fn closest(&self, free: &[u32], count: usize, near: &[u32]) -> Vec<u32> {
         if self.gpus.is_empty() || count == 0 || count >= free.len() {
@@ -91,7 +89,8 @@ impl Topology {
             }
             chosen
         };
-        let total = |all: &Vec<u32>| (0..count).map(|at| cost(all[at], &all[..at])).sum::<u32>();
+        let total =
+            |chosen: &Vec<u32>| (0..count).map(|at| cost(chosen[at], &chosen[..at])).sum::<u32>();
         let best = free.iter().map(grown_from).min_by_key(total).unwrap_or_default();
         free.iter().copied().filter(|gpu| best.contains(gpu)).collect()
     }
@@ -99,9 +98,9 @@ impl Topology {
     /// `NCCL_IB_HCA` for a node with InfiniBand beside slower RoCE, which NCCL would mix. Elsewhere NCCL chooses.
     #[must_use]
     pub fn nccl_ib_hca(&self) -> Option<String> {
-        let of = |transport| self.nics.iter().filter(move |nic| nic.transport == transport);
-        let fastest = |transport| of(transport).filter_map(|nic| nic.mbps).max();
-        let names: Vec<&str> = of(Transport::InfiniBand).map(|nic| &*nic.name).collect();
+        let nics_with = |transport| self.nics.iter().filter(move |nic| nic.transport == transport);
+        let fastest = |transport| nics_with(transport).filter_map(|nic| nic.mbps).max();
+        let names: Vec<&str> = nics_with(Transport::InfiniBand).map(|nic| &*nic.name).collect();
         (fastest(Transport::InfiniBand)? > fastest(Transport::RoCE)?)
             .then(|| format!("={}", names.join(",")))
     }

@@ -1,6 +1,7 @@
-//! What the coordinator and a replica tell each other about a program that reports its steps.
+//! The messages between the coordinator and a replica whose program reports its steps.
 //!
-//! Both directions say how things are, not what has happened: any message may be repeated, or replaced by the next.
+//! Messages in both directions describe the current state, not events, so any message may be
+//! repeated or replaced by the next.
 
 use std::collections::BTreeMap;
 
@@ -13,31 +14,32 @@ use crate::stack::Stack;
 use crate::survival::{Recovery, Survival};
 use crate::time::Millis;
 
-/// What a program asks for.
+/// The checkpoint and fault-tolerance settings of a program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrainingSettings {
-    /// Where its checkpoints are, as it sees that.
+    /// The checkpoint folder, as the program sees it.
     pub folder: String,
-    /// The folder or URI that they are uploaded to.
+    /// The folder or URI to which checkpoints are uploaded.
     pub upload: Option<String>,
-    /// How many are kept.
+    /// The number of checkpoints to keep.
     pub keep: u32,
-    /// How large they may be together. The latest is kept whatever its size.
+    /// Limit for the total size of the checkpoints. The latest is kept regardless of its size.
     pub max_bytes: Option<u64>,
-    /// So long after a checkpoint the next one is asked for.
-    pub every: Option<Millis>,
+    /// The interval between periodic checkpoints.
+    #[serde(rename = "every")]
+    pub interval: Option<Millis>,
     /// How long a barrier waits for its last rank.
     pub timeout: Millis,
-    /// A process without a step for so long hangs.
+    /// A process counts as hung after this time without a step.
     pub hang_after: Option<Millis>,
-    /// Its processes can outlive a generation, and need so long at most to leave it.
+    /// The maximum time that the processes need to leave a generation, if they can outlive it.
     pub pause_within: Option<Millis>,
 }
 
 impl TrainingSettings {
-    /// The greatest `keep`: every replica is told what is kept.
-    pub const MOST_KEPT: u32 = 100;
+    /// Upper limit for `keep`, because every replica receives the list of kept checkpoints.
+    pub const MAX_KEPT_CHECKPOINTS: u32 = 100;
 }
 
 impl Default for TrainingSettings {
@@ -47,7 +49,7 @@ impl Default for TrainingSettings {
             upload: None,
             keep: 3,
             max_bytes: None,
-            every: None,
+            interval: None,
             timeout: Millis::from_secs(600),
             hang_after: None,
             pause_within: None,
@@ -55,44 +57,41 @@ impl Default for TrainingSettings {
     }
 }
 
-/// From a replica.
+/// The training state that a replica reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrainingReport {
-    /// What its program asks for.
     pub settings: TrainingSettings,
     /// A recent step.
     pub step: Option<TrainingStep>,
-    /// What the program said with it, such as its loss.
+    /// The values that the program reported with that step, such as its loss.
     pub values: BTreeMap<String, String>,
-    /// How long checkpoints and restarts by a launcher have kept it from training.
+    /// The time lost to checkpoints and to restarts by a launcher.
     pub paused: Millis,
-    /// Its part of the checkpoint to resume from.
+    /// The replica's verification of the checkpoint to resume from.
     pub verified: Option<Ack>,
-    /// Its part of the newest checkpoint.
+    /// The replica's acknowledgement of the newest checkpoint.
     pub saved: Option<Ack>,
-    /// Its answer to a request for a checkpoint.
+    /// The replica's response to a checkpoint request.
     pub offer: Option<Offer>,
-    /// A checkpoint that was asked for, and whose step it has passed without saving.
+    /// A requested checkpoint whose step the replica passed without saving.
     pub missed: Option<CheckpointId>,
-    /// Where its processes are, if one of them hangs or the coordinator wants to know.
+    /// The stacks of the replica's processes, if one of them hangs or the coordinator has requested
+    /// them.
     pub stacks: Vec<Stack>,
     /// The first error of its processes.
     pub fault: Option<Fault>,
-    /// What its copier has done.
     pub copies: CopiesReport,
     /// Whether its processes outlive the generation.
     pub survival: Survival,
-    /// The generation that all this is about, if the replica was started in an earlier one.
+    /// The generation that this report describes, if the replica was started in an earlier one.
     pub adopted: Option<Fence>,
 }
 
 /// The earliest step at which a replica can save. Its processes wait there until the gang's step is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// The request.
     pub request: SaveId,
-    /// The step.
     pub step: TrainingStep,
 }
 
@@ -102,28 +101,29 @@ pub struct Fault {
     /// The last step before it.
     pub step: Option<TrainingStep>,
     /// The exception and its place, or the exit status.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
 }
 
-/// To every replica of a gang.
+/// The training state that the coordinator sends to every replica of a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrainingOrder {
     /// The committed checkpoints, the oldest first.
     pub kept: Vec<CheckpointId>,
-    /// The one to resume from.
+    /// The checkpoint to resume from.
     pub latest: Option<Checkpoint>,
-    /// Whether the gang may do that.
+    /// Whether the gang may resume.
     pub restore: Restore,
     /// The checkpoint that some ranks have acknowledged.
     pub open: Option<CheckpointId>,
-    /// The last one that was decided. None up to it is committed any more.
+    /// The last checkpoint that was committed or aborted. Neither it nor an earlier one can be
+    /// committed any more.
     pub closed: Option<Closed>,
-    /// A checkpoint that is asked for.
+    /// The pending checkpoint request.
     pub request: Option<SaveRequest>,
-    /// A process hangs: all are to say where they are.
+    /// Whether all processes should report their stacks, because one of them hangs.
     pub wants_stacks: bool,
-    /// What copiers are to do.
     pub copies: CopiesOrder,
     /// This replica's part in a restart with survivors.
     pub recovery: Option<Recovery>,
@@ -132,21 +132,21 @@ pub struct TrainingOrder {
 /// Whether a gang may resume.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Restore {
-    /// Yes: from the latest checkpoint, or from the beginning if there is none.
+    /// The gang may resume from the latest checkpoint, or start from the beginning if there is
+    /// none.
     #[default]
     Allowed,
-    /// Not before every rank has verified its shards of the latest.
+    /// The gang must wait until every rank has verified its shards of the latest checkpoint.
     Verifying,
-    /// No: all checkpoints are damaged, the newest like this.
+    /// All checkpoints are damaged. Contains the error of the newest one.
     Impossible(String),
 }
 
-/// A barrier that was decided.
+/// A checkpoint barrier that was committed or aborted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Closed {
-    /// Its checkpoint.
     pub checkpoint: CheckpointId,
-    /// Why it was not committed.
+    /// Why the checkpoint was aborted; `None` if it was committed.
     pub aborted: Option<String>,
 }
 
@@ -155,6 +155,7 @@ pub struct Closed {
 pub struct SaveRequest {
     /// Its number.
     pub id: SaveId,
-    /// The greatest of all offers, once all are there. Processes save after their first step that is not less.
+    /// The highest offer, once all ranks have made one. Processes save after their first step that
+    /// is at least this one.
     pub step: Option<TrainingStep>,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::content::Lack;
+use crate::content::MissingRef;
 use crate::gang::RoleName;
 use crate::ids::{Attempt, JobId, NodeId};
 use crate::names::NodeName;
@@ -21,7 +21,7 @@ pub struct View {
 }
 
 impl View {
-    /// Makes all nodes unusable but these.
+    /// Marks all nodes except `nodes` as unusable.
     pub fn retain_usable(&mut self, nodes: &BTreeSet<NodeId>) {
         for node in &mut self.nodes {
             node.usable &= nodes.contains(&node.id);
@@ -32,11 +32,8 @@ impl View {
 /// A node as the scheduler sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its id.
     pub id: NodeId,
-    /// Its name.
     pub name: NodeName,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Its total resources.
     pub capacity: Resources,
@@ -48,14 +45,12 @@ pub struct NodeView {
     pub usable: bool,
     /// Whether it is cordoned.
     pub cordoned: bool,
-    /// Its taints.
     pub taints: Vec<Taint>,
 }
 
 /// A gang that waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GangView {
-    /// Its job.
     pub job: JobId,
     /// The previous attempt; if it has changed, a placement is refused.
     pub attempt: Attempt,
@@ -65,8 +60,8 @@ pub struct GangView {
     pub roles: Vec<RoleView>,
     /// How many more replicas of its last role it takes if there is room.
     pub optional: u32,
-    /// What it needs before it can be placed.
-    pub lacks: Vec<Lack>,
+    /// The unresolved references that prevent the gang from being placed.
+    pub missing_refs: Vec<MissingRef>,
 }
 
 /// The replicas of one role of a waiting gang.
@@ -87,7 +82,6 @@ pub struct RoleView {
 /// A node for every rank of a gang.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// The job.
     pub job: JobId,
     /// As in [`GangView::attempt`].
     pub attempt: Attempt,

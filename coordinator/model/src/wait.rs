@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::content::Lack;
+use crate::content::MissingRef;
 use crate::ids::JobId;
 use crate::names::NodeName;
 use crate::node_rules::{Excluded, list};
@@ -22,7 +22,6 @@ pub enum Wait {
     },
     /// No node matches the constraints of a role.
     NoMatchingNode {
-        /// The role.
         role: String,
         /// Why the nodes do not match.
         excluded: Vec<Excluded>,
@@ -71,16 +70,18 @@ pub enum Wait {
         job: JobId,
     },
     /// Its pods refer to something that does not exist.
-    Lacks {
+    #[serde(rename = "Lacks")]
+    MissingRefs {
         /// What is missing; never empty.
-        lacks: Vec<Lack>,
+        #[serde(rename = "lacks")]
+        missing_refs: Vec<MissingRef>,
     },
     /// The scheduler has not planned it yet.
     NotTriedYet,
 }
 
-/// How many missing objects a message lists.
-const MOST_LACKS: usize = 5;
+/// Limit for the missing references that a message lists.
+const MAX_LISTED_MISSING_REFS: usize = 5;
 
 /// The resource that is missing for one replica, on the best node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +110,7 @@ impl Wait {
             Self::NodesUnavailable { .. } => "NodesUnavailable",
             Self::ClusterTooSmall { .. } => "ClusterTooSmall",
             Self::BehindOlder { .. } => "BehindOlder",
-            Self::Lacks { .. } => "Lacks",
+            Self::MissingRefs { .. } => "Lacks",
             Self::NotTriedYet => "NotTriedYet",
         }
     }
@@ -154,14 +155,14 @@ impl fmt::Display for Wait {
                     write!(f, "{would_fit} of {replicas} replicas fit now, then the ")?;
                 }
                 write!(f, "largest free block is {block}{node}")?;
-                not_used(f, excluded)
+                write_excluded(f, excluded)
             }
             Self::NodesUnavailable { replicas, would_fit, excluded } => {
                 write!(
                     f,
                     "only {would_fit} of {replicas} replicas would fit into the nodes that can be used now"
                 )?;
-                not_used(f, excluded)
+                write_excluded(f, excluded)
             }
             Self::ClusterTooSmall { replicas, would_fit, request } => write!(
                 f,
@@ -171,12 +172,14 @@ impl fmt::Display for Wait {
                 f,
                 "waiting for job {job}, which has waited for so long that younger jobs may not overtake it any more"
             ),
-            Self::Lacks { lacks } => {
-                for (index, lack) in lacks.iter().take(MOST_LACKS).enumerate() {
-                    write!(f, "{}{lack}", if index == 0 { "" } else { "; " })?;
+            Self::MissingRefs { missing_refs } => {
+                for (index, missing_ref) in
+                    missing_refs.iter().take(MAX_LISTED_MISSING_REFS).enumerate()
+                {
+                    write!(f, "{}{missing_ref}", if index == 0 { "" } else { "; " })?;
                 }
-                if lacks.len() > MOST_LACKS {
-                    write!(f, "; and {} more", lacks.len() - MOST_LACKS)?;
+                if missing_refs.len() > MAX_LISTED_MISSING_REFS {
+                    write!(f, "; and {} more", missing_refs.len() - MAX_LISTED_MISSING_REFS)?;
                 }
                 f.write_str(": the job starts as soon as this is fixed")
             }
@@ -185,7 +188,7 @@ impl fmt::Display for Wait {
     }
 }
 
-fn not_used(f: &mut fmt::Formatter<'_>, excluded: &[Excluded]) -> fmt::Result {
+fn write_excluded(f: &mut fmt::Formatter<'_>, excluded: &[Excluded]) -> fmt::Result {
     if excluded.is_empty() { Ok(()) } else { write!(f, "; not used: {}", list(excluded)) }
 }
 
@@ -211,7 +214,7 @@ mod tests {
                 node: NodeName::new("a").ok(),
                 request: Resources::new().with("nvidia.com/gpu", 4),
             },
-            excluded: vec![Excluded { nodes: 2, why: Obstacle::Cordoned }],
+            excluded: vec![Excluded { nodes: 2, reason: Obstacle::Cordoned }],
         };
         assert_eq!(
             wait.to_string(),

@@ -10,8 +10,8 @@ fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 fn toleration(effect: Option<TaintEffect>, seconds: Option<u64>) -> Toleration {
-    let lasts = seconds.map(Millis::from_secs);
-    Toleration { key: Some("gpu".into()), value: Tolerated::Any, effect, lasts }
+    let duration = seconds.map(Millis::from_secs);
+    Toleration { key: Some("gpu".into()), value: Tolerated::Any, effect, duration }
 }
 
 fn holds(term: &NodeTerm, pairs: &[(&str, &str)]) -> bool {
@@ -21,7 +21,7 @@ fn holds(term: &NodeTerm, pairs: &[(&str, &str)]) -> bool {
 
 #[test]
 fn operators_mean_what_they_mean_in_kubernetes() {
-    let one = |rule: Rule| NodeTerm {
+    let term_with = |rule: Rule| NodeTerm {
         labels: vec![LabelRule { key: "tier".into(), rule }],
         names: Vec::new(),
     };
@@ -35,7 +35,7 @@ fn operators_mean_what_they_mean_in_kubernetes() {
         (Rule::Gt(3), false, false, false, false),
         (Rule::Lt(4), false, true, false, false),
     ] {
-        let term = one(rule);
+        let term = term_with(rule);
         assert_eq!(holds(&term, &[]), missing, "{term:?} without the label");
         assert_eq!(holds(&term, &[("tier", "3")]), three, "{term:?} with 3");
         assert_eq!(holds(&term, &[("tier", "gold")]), gold, "{term:?} with gold");
@@ -80,26 +80,26 @@ fn taints_forbid_or_discourage_unless_they_are_tolerated() {
     assert_eq!(check(vec![brief], std::slice::from_ref(&execute)), (refused(&execute), false));
     let all = [prefer, schedule, execute.clone()];
     assert_eq!(check(vec![toleration(None, None)], &all), (None, false));
-    let one = toleration(Some(TaintEffect::NoSchedule), None);
-    assert_eq!(check(vec![one], &all), (refused(&execute), true));
+    let no_schedule = toleration(Some(TaintEffect::NoSchedule), None);
+    assert_eq!(check(vec![no_schedule], &all), (refused(&execute), true));
 }
 
 #[test]
 fn the_first_toleration_that_covers_a_taint_says_for_how_long() {
     let execute = taint("a", TaintEffect::NoExecute);
-    let lasts = |tolerations: Vec<Toleration>| {
-        NodeRules { tolerations, ..NodeRules::default() }.puts_up_with(&execute)
+    let duration = |tolerations: Vec<Toleration>| {
+        NodeRules { tolerations, ..NodeRules::default() }.toleration_period(&execute)
     };
-    assert_eq!(lasts(vec![]), Some(Millis(0)));
-    assert_eq!(lasts(vec![toleration(None, None)]), None);
+    assert_eq!(duration(vec![]), Some(Millis(0)));
+    assert_eq!(duration(vec![toleration(None, None)]), None);
     let other = toleration(Some(TaintEffect::NoSchedule), Some(1));
     let (long, short) = (toleration(None, Some(60)), toleration(None, Some(5)));
-    assert_eq!(lasts(vec![other, long, short]), Some(Millis::from_secs(60)));
+    assert_eq!(duration(vec![other, long, short]), Some(Millis::from_secs(60)));
 }
 
 #[test]
 fn what_is_excluded_reads_as_a_list() {
-    let excluded = |nodes, why| Excluded { nodes, why };
+    let excluded = |nodes, reason| Excluded { nodes, reason };
     let all = [
         excluded(3, Obstacle::Cordoned),
         excluded(2, Obstacle::Taint(taint("a100", TaintEffect::NoSchedule))),
