@@ -1,5 +1,5 @@
-//! Changes: what one Raft entry carries. Puts and deletes of typed records, with their encoded form beside
-//! them, so that a record is encoded once for the log, the record store and the digest.
+//! The contents of a Raft entry: puts and deletes of typed records. Each change keeps its encoded
+//! form, so a record is encoded once for the log, the record store and the digest.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use crate::training::{Timeline, Training};
 /// An encoded put or delete, as log and record store hold it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// The table's number.
+    /// The table's id.
     pub table: u8,
     /// The encoded key; keys sort as their records do.
     #[serde(with = "codec::bytes")]
     pub key: Vec<u8>,
-    /// The encoded record, or nothing for a delete.
+    /// The encoded record; `None` for a delete.
     #[serde(with = "codec::optional_bytes")]
     pub value: Option<Vec<u8>>,
 }
@@ -56,10 +56,10 @@ macro_rules! tables {
                 }
             }
 
-            /// Reads an encoded change.
+            /// Decodes a change.
             ///
             /// # Errors
-            /// When the table is unknown or the bytes are no record of it.
+            /// The table is unknown, or the bytes are not one of its records.
             pub fn read(write: &Write) -> Result<Self, CodecError> {
                 match write.table {
                     $($id => Ok(Self::$variant(
@@ -72,7 +72,7 @@ macro_rules! tables {
         }
 
         impl Tables {
-            /// Every record as the put that would write it, with the index that did.
+            /// Returns every record as a put, with the index that wrote it.
             pub(crate) fn export(&self) -> impl Iterator<Item = (Index, Write)> + '_ {
                 std::iter::empty()
                     $(.chain(self.$field.rows().map(|(key, version, value)| {
@@ -85,19 +85,15 @@ macro_rules! tables {
 }
 
 tables! {
-    /// Counters.
+    /// Cluster-wide counters.
     1 meta: Meta(() => Meta);
-    /// Nodes.
     2 nodes: Node(NodeId => Node);
     /// Jobs as submitted.
     3 jobs: Job(JobId => Job);
-    /// Jobs' progress.
+    /// The status of each job.
     4 statuses: Status(JobId => JobStatus);
-    /// Gangs.
     5 gangs: Gang(JobId => Gang);
-    /// Replicas.
     6 replicas: Replica(ReplicaId => Replica);
-    /// Timers.
     7 timers: Timer(TimerKey => Timer);
     /// Outcomes of requests.
     8 requests: Request(RequestId => RequestRecord);
@@ -105,21 +101,21 @@ tables! {
     9 events: Event((JobId, EventId) => muster_model::Event);
     /// Members of the coordinator.
     10 members: Member(MemberId => Member);
-    /// Tokens.
     11 tokens: Token(TokenId => Token);
-    /// Certificates that were taken back, by whom they name.
+    /// Certificate revocations, by subject.
     12 revocations: Revocation(String => Revocation);
-    /// Objects that are kept as they were sent.
+    /// API objects other than jobs, stored as they were submitted.
     13 objects: Object(ObjectKey => Object);
-    /// What gangs that prepare take from such objects.
+    /// The ConfigMap and Secret data of gangs that are preparing.
     14 contents: Contents(JobId => Contents);
-    /// Events of such objects by number.
+    /// Events of API objects, by object and number.
     15 object_events: ObjectEvent((ObjectKey, EventId) => ObjectEvent);
-    /// The metrics of jobs, by the uid of the job's first owner, or the job's own where nobody owns it.
+    /// Job metrics, by the uid of the job's first owner, or by the job's own uid if it has no
+    /// owner.
     16 metrics: Metrics(Uid => Vec<Metric>);
     /// Checkpoints of jobs whose programs report their steps.
     17 trainings: Training(JobId => Training);
-    /// The generations of such jobs.
+    /// The generation history of jobs that report their steps.
     18 timelines: Timeline(JobId => Timeline);
     /// The quorums of torchft's lighthouses, by `NAMESPACE/NAME`.
     19 quorums: Quorum(String => Quorum);
@@ -127,17 +123,17 @@ tables! {
     20 outputs: Outputs(JobId => StepOutputs);
 }
 
-/// The number of the table of requests' outcomes.
-pub const REQUESTS: u8 = 8;
+/// The id of the table that stores the outcomes of requests.
+pub const REQUESTS_TABLE: u8 = 8;
 
-/// What one Raft entry changes, in the order in which it is applied.
+/// The changes of one Raft entry, in the order in which they are applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Changes {
     list: Vec<(Change, Write)>,
 }
 
 impl Changes {
-    /// From typed changes.
+    /// Encodes typed changes and keeps both forms.
     #[must_use]
     pub fn new(changes: Vec<Change>) -> Self {
         let list = changes.into_iter().map(|change| {
@@ -178,17 +174,16 @@ impl Changes {
         self.list.append(&mut later.list);
     }
 
-    /// The payload of a Raft entry.
+    /// Encodes the payload of a Raft entry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&self.writes().collect::<Vec<_>>())
     }
 
-    /// Reads the payload of a Raft entry.
+    /// Decodes the payload of a Raft entry.
     ///
     /// # Errors
-    /// When the bytes are no changes, for instance because a newer version wrote a table that
-    /// this one does not know.
+    /// The bytes are malformed, or a newer version wrote a table that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let writes: Vec<Write> = codec::decode(bytes)?;
         let list = writes.into_iter().map(|write| Ok((Change::read(&write)?, write)));

@@ -14,7 +14,7 @@ use thiserror::Error;
 use crate::record::{TimerKey, TimerKind};
 use crate::table::TableId;
 
-/// Why bytes are not what they should be.
+/// An error in decoding a key or a record.
 #[derive(Debug, Error)]
 pub enum CodecError {
     /// The table is not known to this version.
@@ -39,7 +39,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     Ok(rmp_serde::from_slice(bytes)?)
 }
 
-/// A key's bytes.
+/// Converts a key to and from bytes.
 pub(crate) trait KeyCodec: Sized {
     fn encode(&self) -> Vec<u8>;
     fn decode(bytes: &[u8]) -> Result<Self, CodecError>;
@@ -95,7 +95,8 @@ impl KeyCodec for String {
 }
 
 impl KeyCodec for ObjectKey {
-    /// The parts hold no zero byte, which stands between them, so that keys sort as their parts do.
+    /// Separates the parts with a zero byte, which they cannot contain, so that keys sort as their
+    /// parts do.
     fn encode(&self) -> Vec<u8> {
         format!("{}\0{}\0{}", self.resource, self.namespace, self.name).into_bytes()
     }
@@ -175,7 +176,7 @@ impl KeyCodec for (JobId, EventId) {
 }
 
 impl KeyCodec for (ObjectKey, EventId) {
-    /// A zero byte ends the name, so that events of one object stand together.
+    /// Terminates the name with a zero byte, so that the events of one object are adjacent.
     fn encode(&self) -> Vec<u8> {
         [&self.0.encode()[..], &[0], &self.1.0.to_be_bytes()].concat()
     }
@@ -217,7 +218,7 @@ impl KeyCodec for TimerKey {
     }
 }
 
-/// `Vec<u8>` as MessagePack bin and not as a list of numbers.
+/// Serializes `Vec<u8>` as MessagePack `bin` instead of a list of numbers.
 pub(crate) mod bytes {
     use serde::{Deserializer, Serializer, de};
 
@@ -226,12 +227,12 @@ pub(crate) mod bytes {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<u8>, D::Error> {
-        input.deserialize_byte_buf(Visit)
+        input.deserialize_byte_buf(BytesVisitor)
     }
 
-    pub(crate) struct Visit;
+    pub(crate) struct BytesVisitor;
 
-    impl de::Visitor<'_> for Visit {
+    impl de::Visitor<'_> for BytesVisitor {
         type Value = Vec<u8>;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -248,7 +249,7 @@ pub(crate) mod bytes {
     }
 }
 
-/// `Option<Vec<u8>>` likewise.
+/// Like [`bytes`], for `Option<Vec<u8>>`.
 pub(crate) mod optional_bytes {
     use serde::{Deserializer, Serializer, de};
 
@@ -265,9 +266,9 @@ pub(crate) mod optional_bytes {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         input: D,
     ) -> Result<Option<Vec<u8>>, D::Error> {
-        struct Visit;
+        struct OptionVisitor;
 
-        impl<'de> de::Visitor<'de> for Visit {
+        impl<'de> de::Visitor<'de> for OptionVisitor {
             type Value = Option<Vec<u8>>;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -283,10 +284,10 @@ pub(crate) mod optional_bytes {
             }
 
             fn visit_some<D: Deserializer<'de>>(self, input: D) -> Result<Self::Value, D::Error> {
-                input.deserialize_byte_buf(super::bytes::Visit).map(Some)
+                input.deserialize_byte_buf(super::bytes::BytesVisitor).map(Some)
             }
         }
 
-        input.deserialize_option(Visit)
+        input.deserialize_option(OptionVisitor)
     }
 }

@@ -1,4 +1,5 @@
-//! Commands: everything that can happen to the state, with time and randomness inside.
+//! Commands, the only inputs of the state machine. They carry the current time and any random
+//! values.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,138 +19,139 @@ use crate::quota::Quota;
 use crate::record::TokenPurpose;
 use crate::table::Index;
 
-/// Something that happened or is asked for.
+/// A request or an observation that may change the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
-    /// The request that it answers, if a client asked.
+    /// The id of the client's request, used to deduplicate retries.
     pub request: Option<RequestId>,
-    /// When, by the leader's clock.
+    /// The time of the command, by the leader's clock.
     pub at: Timestamp,
-    /// What.
     pub body: Body,
 }
 
-/// What a command is about.
+/// The operation of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// Manifests to create or change jobs, and what jobs refer to, from: all of them, or none.
+    /// Atomically creates or updates jobs and the objects that they refer to.
     Apply(Vec<Apply>),
-    /// A job shall go.
+    /// Deletes a job.
     DeleteJob(DeleteJob),
     /// The scheduler found a place for a whole gang.
     BindGang(BindGang),
-    /// An agent says what became of its replicas.
+    /// An agent reports changes of its replicas.
     ReportReplicas(ReportReplicas),
     /// An agent opened a session.
     RegisterNode(RegisterNode),
-    /// An agent has learned where the members are.
-    NodeKnows(NodeKnows),
-    /// An agent's lease ran out.
+    /// An agent has learned the addresses of the members.
+    NodeMembers(NodeMembers),
+    /// An agent's lease has expired.
     NodeUnreachable(NodeUnreachable),
-    /// An unreachable agent has surely stopped what it ran of some jobs.
+    /// An unreachable agent's self-fencing timeout has passed, so its replicas of some jobs have
+    /// stopped.
     CutOff(CutOff),
-    /// An operator says that a node will not come back and that nothing runs on it.
+    /// An operator confirms that a node will not return and that nothing runs on it.
     RemoveNode(RemoveNode),
-    /// An operator keeps new gangs off a node, or lets them on it again.
+    /// An operator cordons or uncordons a node.
     CordonNode(CordonNode),
     /// An operator sets labels of a node.
     LabelNode(LabelNode),
     /// An operator taints a node.
     TaintNode(TaintNode),
-    /// An operator drains a node that the gang has ranks on.
+    /// Evicts a gang from a node that is being drained.
     EvictGang(EvictGang),
-    /// A member says where it is; it must belong to the cluster.
+    /// An existing member announces its address and version.
     AnnounceMember(AnnounceMember),
-    /// A member is to join.
+    /// Adds a member to the coordinator.
     AddMember(AddMember),
-    /// A member is to leave.
+    /// Starts the removal of a member.
     RemoveMember(RemoveMember),
-    /// A member that was to leave has neither vote nor log any more.
+    /// A leaving member has been removed from the Raft configuration.
     MemberLeft(MemberLeft),
-    /// A token is to count.
+    /// Creates a token.
     CreateToken(CreateToken),
-    /// A token is to count no more.
+    /// Removes a token.
     RemoveToken(RemoveToken),
-    /// A machine wants to join with a token.
+    /// A machine uses a token to join.
     UseToken(UseToken),
-    /// Certificates are taken back.
+    /// Revokes a subject's certificates.
     Revoke(Revoke),
-    /// An object is to be kept as it was sent.
+    /// Creates or updates an API object.
     PutObject(PutObject),
-    /// Such an object is to go.
+    /// Deletes an API object.
     DeleteObject(DeleteObject),
-    /// The status of such an object is to be another.
+    /// Updates the status of an API object.
     PutStatus(PutStatus),
-    /// A controller has looked at an object and at what it owns.
+    /// Applies the result of a controller's reconciliation of an object.
     Reconcile(Box<Reconcile>),
-    /// Nobody is left who owns these.
+    /// Garbage-collects jobs and objects whose owners are all gone.
     Collect(Collect),
-    /// These are to go, whoever owns them. What is gone already, or on its way, is no fault.
+    /// Deletes jobs and objects regardless of their owners. Ignores those that are gone or already
+    /// being deleted.
     DeleteAll(Vec<Owned>),
-    /// The nodes of a gang were checked.
-    Checked(Checked),
-    /// An all-reduce has measured nodes.
+    /// The preflight check of a gang's nodes has finished.
+    PreflightFinished(PreflightFinished),
+    /// An all-reduce has measured the bandwidth between nodes.
     NodesMeasured(NodesMeasured),
-    /// An agent says how its node's devices are connected.
+    /// An agent reports how its node's devices are connected.
     NodeTopology(NodeTopology),
     /// A lighthouse has found a new quorum.
     ChangeQuorum(ChangeQuorum),
-    /// Somebody wants a checkpoint of a job now.
+    /// Requests an immediate checkpoint of a job.
     RequestCheckpoint(JobId),
-    /// Checkpoints are to count no more.
+    /// Removes checkpoints from a job's records.
     RemoveCheckpoints(RemoveCheckpoints),
     /// A timer is due.
     Tick,
 }
 
-/// What one manifest does.
+/// The operation for one manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Apply {
-    /// A new job.
+    /// Creates a job.
     Create(Box<CreateJob>),
-    /// A changed manifest of a job that exists.
+    /// Updates an existing job.
     Update(Box<UpdateJob>),
-    /// An object that is kept as it was sent.
-    Keep(Box<PutObject>),
+    /// Creates or updates an API object.
+    PutObject(Box<PutObject>),
 }
 
 /// See [`Apply::Create`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateJob {
-    /// Its kind, namespace and name.
+    /// The job's kind, namespace and name.
     pub key: JobKey,
-    /// Its uid, drawn by the leader.
+    /// The job's uid, generated by the leader.
     pub uid: Uid,
     /// The manifest as stored.
     pub manifest: String,
     /// See [`crate::Job::managed`].
     pub managed: String,
-    /// What it means.
+    /// The gang that the manifest describes.
     pub gang: GangSpec,
     /// See [`muster_model::LaunchSpec::submit_dir`].
     pub submit_dir: Option<String>,
-    /// Whether another controller manages it.
+    /// Whether another controller manages the job.
     pub external: bool,
     /// See [`crate::Job::held`].
     pub held: bool,
-    /// What admission found worth a warning; becomes events.
+    /// Warnings from admission, which are recorded as events.
     pub warnings: Vec<String>,
 }
 
 /// See [`Apply::Update`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdateJob {
-    /// The job.
     pub key: JobKey,
-    /// The version that the change was made from; a job that has changed since is refused.
+    /// The resource version that the update is based on. The update is refused if the job has
+    /// changed since.
     pub based_on: Index,
     /// The new manifest.
     pub manifest: String,
-    /// See [`crate::Job::managed`]; none: as before.
+    /// See [`crate::Job::managed`]. `None` keeps the current value.
     pub managed: Option<String>,
-    /// What it means.
+    /// The gang that the new manifest describes.
     pub gang: GangSpec,
-    /// Whether `spec` differs from before, and not only metadata.
+    /// Whether `spec` has changed, as opposed to metadata only.
     pub spec_changed: bool,
     /// See [`crate::Job::held`].
     pub held: bool,
@@ -158,9 +160,8 @@ pub struct UpdateJob {
 /// See [`Body::PutStatus`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct PutStatus {
-    /// Which object.
     pub key: ObjectKey,
-    /// The version that the change was made from.
+    /// The resource version that the update is based on.
     pub based_on: Index,
     /// The status in JSON.
     pub status: String,
@@ -169,114 +170,104 @@ pub struct PutStatus {
 /// See [`Body::Reconcile`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reconcile {
-    /// Which object.
     pub object: ObjectKey,
-    /// Its uid.
     pub uid: Uid,
-    /// The version of it that was looked at.
+    /// The resource version that the controller read.
     pub based_on: Index,
-    /// What follows.
     pub step: Step,
 }
 
-/// What follows from an object: all of it happens, or nothing.
+/// The actions that a controller takes for an object. They are applied atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Step {
-    /// Jobs that are missing.
+    /// Jobs to create.
     pub create: Vec<CreateJob>,
-    /// Objects that are missing, or are to be others than they are.
+    /// Objects to create or update.
     pub put: Vec<PutOwned>,
-    /// What is too much. What is gone already, or on its way, is no fault.
+    /// Jobs and objects to delete. Those that are gone or already being deleted are ignored.
     pub delete: Vec<Owned>,
     /// The new status of the object in JSON, if it has one.
     pub status: Option<String>,
     /// See [`crate::Object::phase`]; written with the status.
     pub phase: String,
-    /// What its owner should know.
+    /// Events to record on the object.
     pub events: Vec<Notice>,
-    /// The object itself is being deleted, and nothing of it is left.
+    /// Whether to finish the object's deletion, because all its dependents are gone.
     pub release: bool,
 }
 
 /// See [`Step::put`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutOwned {
-    /// What it says.
     pub object: PutObject,
-    /// See [`crate::Object::status`]; none: as before.
+    /// See [`crate::Object::status`]. `None` keeps the current value.
     pub status: Option<String>,
 }
 
-/// An event that is to be.
+/// An event to record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// How much it matters.
     pub severity: Severity,
-    /// Its cause.
+    /// The machine-readable cause.
     pub reason: EventReason,
-    /// Its cause as a sentence.
+    /// The human-readable cause.
     pub message: String,
 }
 
 /// See [`Body::Collect`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Collect {
-    /// Each with the owners that it had, none of whom is there.
+    /// Each orphan, with the uids of its former owners.
     pub orphans: Vec<(Owned, Vec<Uid>)>,
 }
 
 /// See [`Body::DeleteJob`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteJob {
-    /// The job.
     pub key: JobKey,
-    /// The uid that it must have, if the caller cares.
+    /// Precondition: the job must have this uid.
     pub uid: Option<Uid>,
-    /// The index after which it must not have changed, if the caller cares.
+    /// Precondition: the job must not have changed after this index.
     pub unchanged_since: Option<Index>,
-    /// How long its ranks have to end, if not as long as they say.
+    /// Overrides the termination grace period of the job's replicas.
     pub grace: Option<Millis>,
 }
 
-/// See [`Body::Checked`].
+/// See [`Body::PreflightFinished`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checked {
+pub struct PreflightFinished {
     /// The gang's job.
     pub job: JobId,
-    /// The placement and generation that waited for it.
+    /// The attempt and generation that the check ran for.
     pub fence: Fence,
-    /// What came of it.
     pub outcome: Preflight,
-    /// The evidence.
+    /// The measurements or errors behind the outcome.
     pub message: String,
 }
 
-/// What came of a preflight.
+/// The outcome of a preflight check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Preflight {
     /// The all-reduce passed.
     Passed,
-    /// It failed or was not run, and no node is to blame.
+    /// The check failed or did not run, and no node could be identified as the cause.
     Inconclusive,
-    /// These nodes make it fail.
+    /// These nodes caused the check to fail.
     Bad(Vec<NodeId>),
 }
 
 /// See [`Body::NodesMeasured`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodesMeasured {
-    /// Those that took part.
+    /// The nodes that took part.
     pub nodes: Vec<NodeId>,
-    /// The result.
     pub measurement: Measurement,
 }
 
 /// See [`Body::NodeTopology`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeTopology {
-    /// The node.
     pub node: NodeId,
-    /// What its agent has found.
     pub topology: Topology,
 }
 
@@ -285,23 +276,22 @@ pub struct NodeTopology {
 pub struct ChangeQuorum {
     /// `NAMESPACE/NAME`.
     pub lighthouse: String,
-    /// With [`crate::State::next_quorum_id`] of the state that it was found in.
+    /// The new quorum. Its id is [`crate::State::next_quorum_id`] of the state that it was computed
+    /// from.
     pub quorum: Quorum,
 }
 
 /// See [`Body::RemoveCheckpoints`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveCheckpoints {
-    /// Their job.
     pub job: JobId,
-    /// Which.
     pub checkpoints: Vec<CheckpointId>,
 }
 
 /// See [`Body::BindGang`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BindGang {
-    /// The place of every rank.
+    /// The node of every rank.
     pub placement: Placement,
 }
 
@@ -310,61 +300,56 @@ pub struct BindGang {
 pub struct ReportReplicas {
     /// The node that reports; a report about another node's replica is dropped.
     pub node: NodeId,
-    /// What it reports, in the order in which it happened.
+    /// The reports, in chronological order.
     pub reports: Vec<ReplicaReport>,
 }
 
 /// One thing that happened to a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaReport {
-    /// The replica.
     pub id: ReplicaId,
-    /// The fence under which it was ordered.
+    /// The fence of the order that started the replica.
     pub fence: Fence,
-    /// What happened.
-    pub what: Reported,
+    pub change: Reported,
 }
 
-/// What an agent can report of a replica.
+/// A change of a replica, as reported by its agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reported {
-    /// It is prepared.
+    /// The replica is prepared.
     Ready {
-        /// The rendezvous store's port, when it holds it.
+        /// The rendezvous store's port, if this replica hosts the store.
         store_port: Option<u16>,
-        /// A port that its program may bind, likewise.
+        /// A port that is reserved for the program, if it needs one.
         free_port: Option<u16>,
     },
-    /// Its process runs.
+    /// The replica's process is running.
     Running,
-    /// It ended.
+    /// The replica has exited.
     Exited(Exit),
-    /// Whether its readiness probes say that it is ready for others. Until they do, it is not.
+    /// The result of the replica's readiness probes. A replica is not ready until they succeed.
     Serving(bool),
-    /// What its program says of its progress. Agents tell it now and then, and not each time.
+    /// The program's latest progress report. Agents forward these periodically and may skip some.
     Progress(Progress),
-    /// What its program measures, all of it.
+    /// All metrics that the program has produced.
     Metrics(Vec<Metric>),
-    /// What it returns as a step of a pipeline.
+    /// The replica's outputs as a step of a pipeline.
     Outputs(StepOutputs),
-    /// How its training stands.
+    /// The state of the replica's training processes.
     Training(Box<TrainingReport>),
-    /// Something its owner should know.
+    /// A warning for the job's owner.
     Notice(String),
 }
 
 /// See [`Body::RegisterNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterNode {
-    /// Its name.
     pub name: NodeName,
     /// See [`crate::Node::address`].
     pub address: String,
-    /// What it has.
     pub capacity: Resources,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its agent's version.
+    /// The agent's version.
     pub version: String,
     /// See [`crate::Node::agent`].
     pub agent: String,
@@ -376,10 +361,9 @@ pub struct RegisterNode {
     pub members: Vec<String>,
 }
 
-/// See [`Body::NodeKnows`].
+/// See [`Body::NodeMembers`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeKnows {
-    /// The node.
+pub struct NodeMembers {
     pub node: NodeId,
     /// See [`crate::Node::members`].
     pub members: Vec<String>,
@@ -388,56 +372,50 @@ pub struct NodeKnows {
 /// See [`Body::NodeUnreachable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeUnreachable {
-    /// The node.
     pub node: NodeId,
 }
 
 /// See [`Body::CutOff`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CutOff {
-    /// The node.
     pub node: NodeId,
-    /// Since when it was unreachable when that was found: had it been back in between, nothing follows.
+    /// When the node became unreachable. The command is ignored if the node has reconnected since.
     pub since: Timestamp,
-    /// The jobs.
+    /// The jobs whose replicas on the node have stopped.
     pub jobs: Vec<JobId>,
 }
 
 /// See [`Body::RemoveNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveNode {
-    /// Its name.
     pub name: String,
 }
 
 /// See [`Body::CordonNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CordonNode {
-    /// Its name.
     pub name: String,
-    /// Whether new gangs are kept away.
+    /// `true` cordons the node, `false` uncordons it.
     pub cordon: bool,
 }
 
 /// See [`Body::LabelNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelNode {
-    /// Its name.
     pub name: String,
-    /// The new values; `None` takes a label away.
+    /// The new values. `None` removes a label.
     pub labels: BTreeMap<String, Option<String>>,
-    /// Whether a label that has another value is changed instead of refused.
+    /// Whether to replace existing values instead of refusing the command.
     pub overwrite: bool,
 }
 
 /// See [`Body::TaintNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaintNode {
-    /// Its name.
     pub name: String,
-    /// What changes: all of it, or nothing.
+    /// The changes, which are applied atomically.
     pub changes: Vec<TaintChange>,
-    /// Whether a taint that has another value is changed instead of refused.
+    /// Whether to replace existing values instead of refusing the command.
     pub overwrite: bool,
 }
 
@@ -450,14 +428,13 @@ pub struct EvictGang {
     pub node: String,
     /// See [`crate::Gang::stop_grace`].
     pub grace: Option<Millis>,
-    /// Whether a gang leaves even though its `restartPolicy` is `Never`.
+    /// Whether to evict the gang even if its `restartPolicy` is `Never`.
     pub force: bool,
 }
 
 /// See [`Body::AnnounceMember`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnounceMember {
-    /// The member.
     pub id: MemberId,
     /// See [`crate::Member::address`].
     pub address: String,
@@ -477,38 +454,33 @@ pub struct AddMember {
 /// See [`Body::RemoveMember`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveMember {
-    /// The member.
     pub id: MemberId,
 }
 
 /// See [`Body::CreateToken`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateToken {
-    /// What it is known by.
     pub id: TokenId,
     /// See [`crate::Token::hash`].
     pub hash: [u8; 32],
-    /// What it is for.
     pub purpose: TokenPurpose,
-    /// How long it counts; none: for ever.
-    pub life: Option<Millis>,
+    /// How long the token is valid. `None` means that it never expires.
+    pub ttl: Option<Millis>,
 }
 
 /// See [`Body::RemoveToken`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveToken {
-    /// Which.
     pub id: TokenId,
 }
 
 /// See [`Body::UseToken`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UseToken {
-    /// Which.
     pub id: TokenId,
-    /// The hash of the secret that was shown.
+    /// The hash of the secret that the machine presented.
     pub hash: [u8; 32],
-    /// What the machine wants to be.
+    /// The role that the machine requests.
     pub role: JoinRole,
     /// SHA-256 of the machine's public key.
     pub key: [u8; 32],
@@ -517,18 +489,18 @@ pub struct UseToken {
 /// See [`Body::Revoke`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revoke {
-    /// Whose certificates, as in the certificate: `agent/<node>/<agent>` and the like.
+    /// The subject as written in its certificates, such as `agent/<node>/<agent>`.
     pub subject: String,
 }
 
 /// See [`Body::PutObject`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct PutObject {
-    /// Its name.
     pub key: ObjectKey,
-    /// The version that the change was made from; none: it must be new.
+    /// The resource version that the update is based on. `None` means that the object must not
+    /// exist yet.
     pub based_on: Option<Index>,
-    /// The uid of a new one, drawn by the leader.
+    /// The uid to use if the object is created, generated by the leader.
     pub uid: Uid,
     /// See [`crate::Object::json`].
     pub json: String,
@@ -545,7 +517,7 @@ impl fmt::Debug for PutStatus {
     }
 }
 
-/// Without what it says, which may be a secret.
+/// Omits the contents, which may be secret.
 impl fmt::Debug for PutObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { key, based_on, uid, json, .. } = self;
@@ -556,69 +528,67 @@ impl fmt::Debug for PutObject {
 /// See [`Body::DeleteObject`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteObject {
-    /// Its name.
     pub key: ObjectKey,
-    /// The uid that it must have, if the caller cares.
+    /// Precondition: the object must have this uid.
     pub uid: Option<Uid>,
-    /// The index after which it must not have changed, if the caller cares.
+    /// Precondition: the object must not have changed after this index.
     pub unchanged_since: Option<Index>,
-    /// Whether what held it has let go.
+    /// Whether to delete the object even if it has finalizers.
     pub released: bool,
 }
 
 /// See [`Body::MemberLeft`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberLeft {
-    /// The member.
     pub id: MemberId,
 }
 
-/// What decide() says to a command.
+/// The result of [`decide`](crate::decide()).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// The answer, to be given once the changes are committed.
+    /// The reply to send once the changes are committed.
     pub reply: Reply,
-    /// What changes. Empty when the command was refused or has no effect.
+    /// The changes to commit. Empty if the command was refused or has no effect.
     pub changes: Changes,
 }
 
-/// The answer to a command.
+/// The reply to a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// Done.
+    /// The command was accepted.
     Accepted(Accepted),
-    /// Refused; nothing has changed.
+    /// The command was refused, and nothing has changed.
     Rejected(Reason),
 }
 
-/// What was done.
+/// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Accepted {
-    /// These jobs were created or changed, in the order of the manifests; now, or earlier by the
-    /// same request.
+    /// The jobs that were created or updated, in the order of the manifests. A retried request
+    /// returns the same jobs.
     Applied(Vec<JobId>),
-    /// A job goes or is gone.
+    /// The job is deleted or being deleted.
     Deleted(JobId),
     /// A gang is placed.
     Bound(JobId),
     /// A node is registered.
     Registered(NodeId),
-    /// A node is as an operator wants it.
+    /// The node has the requested settings.
     NodeChanged {
-        /// Whether it was not so before.
+        /// Whether the command changed the node.
         changed: bool,
     },
-    /// A member has this id.
+    /// The id of the affected member.
     Member(MemberId),
-    /// Nothing more to say.
+    /// The command has no result.
     Done,
 }
 
 impl Reply {
-    /// The answer as a result.
+    /// Converts the reply into a `Result`.
     ///
     /// # Errors
-    /// The reason of a refusal.
+    /// The command was refused.
     pub fn into_result(self) -> Result<Accepted, Reason> {
         match self {
             Self::Accepted(accepted) => Ok(accepted),

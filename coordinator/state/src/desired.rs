@@ -1,5 +1,5 @@
-//! What every agent should do, computed from the state alone. Orders are level-triggered: the same order may
-//! be given any number of times, and after a failover they are computed anew.
+//! Computes the agents' orders from the state alone. Orders are level-triggered: an order may be
+//! repeated any number of times, and a new leader recomputes them after a failover.
 
 use std::collections::BTreeSet;
 
@@ -17,54 +17,56 @@ use crate::training::Training;
 /// What an agent should do with one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Prepare it, report ready, and wait.
+    /// Prepare the replica, report that it is ready, and wait.
     Prepare(Box<LaunchSpec>),
-    /// Its generation is open: run it. An agent that knows nothing of it reports it lost.
+    /// Run the replica, because its generation is open. An agent that does not know the replica
+    /// reports it as lost.
     Run(GenerationContext),
-    /// Stop it within the grace period and report its end.
+    /// Stop the replica within the grace period and report its exit.
     Stop {
         /// The time between SIGTERM and SIGKILL.
         grace: Millis,
     },
-    /// Its end is known, or it is not known at all: clean up.
+    /// Clean up the replica, which has exited or is unknown to the coordinator.
     Clear,
 }
 
-/// An order and whom it is for.
+/// An order for a specific replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ordered {
-    /// The replica.
+pub struct ReplicaOrder {
     pub id: ReplicaId,
     /// The placement and generation that the order belongs to.
     pub fence: Fence,
-    /// The order.
     pub order: Order,
-    /// What its training processes have to know, before the order is obeyed.
+    /// The order for the replica's training processes. It is delivered before `order` is carried
+    /// out.
     pub training: Option<Box<TrainingOrder>>,
 }
 
-/// See [`State::held_up`].
+/// The jobs that an unreachable node blocks. See [`State::blocked_jobs`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldUp {
-    /// Since when the node is unreachable.
+pub struct BlockedJobs {
+    /// When the node became unreachable.
     pub since: Timestamp,
     /// See [`crate::Node::cut_off`].
     pub cut_off: Millis,
-    /// The jobs of which something may still run there, each with the witnesses of the node.
+    /// The jobs that may still have replicas on the node, each with the node's witnesses.
     pub jobs: Vec<(JobId, Vec<NodeId>)>,
 }
 
-/// A cut-off agent must reach all of its witnesses to go on without members, and the leader must hear one of them all the
-/// while to give it up: few enough to be asked at once, and enough that one of them lives.
-const MOST_WITNESSES: usize = 8;
+/// Limit for the witnesses of a node. A partitioned agent must reach all its witnesses to keep
+/// running without members, and the leader must stay in contact with one of them to declare it
+/// fenced. The limit is low enough to query them all at once, and high enough that one is likely to
+/// be alive.
+const MAX_WITNESSES: usize = 8;
 
-/// How many nodes one passes an image on to.
-const SERVED: u32 = 4;
+/// The number of nodes to which each node forwards an image.
+const IMAGE_FAN_OUT: u32 = 4;
 
 impl State {
     /// The order for a replica and the node that it goes to; `None` when the replica is gone.
     #[must_use]
-    pub fn order(&self, id: ReplicaId) -> Option<(NodeId, Ordered)> {
+    pub fn order(&self, id: ReplicaId) -> Option<(NodeId, ReplicaOrder)> {
         let replica = self.replica(id)?;
         let order = self.order_of(id, replica)?;
         let training = match order {
@@ -73,12 +75,13 @@ impl State {
         };
         let recovery = recovery(self.gang(id.job)?, replica);
         let training = training.map(|order| Box::new(TrainingOrder { recovery, ..order }));
-        Some((replica.node, Ordered { id, fence: replica.fence, order, training }))
+        Some((replica.node, ReplicaOrder { id, fence: replica.fence, order, training }))
     }
 
-    /// Whether a job can have checkpoints: every member reads them, and its replicas run together.
+    /// Whether a job can have checkpoints: every member supports them, and the job's replicas run
+    /// together.
     pub(crate) fn has_barriers(&self, job: JobId) -> bool {
-        let runs_together = |job: &Job| job.gang.at_a_time.is_none() || job.gang.size() == 1;
+        let runs_together = |job: &Job| job.gang.parallelism.is_none() || job.gang.size() == 1;
         self.meta().level.supports(Feature::Checkpoints) && self.job(job).is_some_and(runs_together)
     }
 
@@ -87,77 +90,80 @@ impl State {
         self.has_barriers(job).then(|| training.map(Training::order).unwrap_or_default())
     }
 
-    /// Every order for a node that is not Clear, in the order of replicas: with the rule that
-    /// what is not listed is to be cleared, this is all that a node must know.
+    /// Returns a node's orders except `Clear`, sorted by replica. This is complete, because an
+    /// agent clears every replica that is not listed.
     #[must_use]
-    pub fn orders_for(&self, node: NodeId) -> Vec<Ordered> {
+    pub fn orders_for(&self, node: NodeId) -> Vec<ReplicaOrder> {
         self.replicas_on(node)
             .filter_map(|id| self.order(id).map(|(_, ordered)| ordered))
             .filter(|ordered| ordered.order != Order::Clear)
             .collect()
     }
 
-    /// The other nodes of a gang whose agents one of its nodes asks whether they hear a leader: those of the ranks that
-    /// follow on its own, in the order of ranks, and `MOST_WITNESSES` at most. None for a gang on a single node.
+    /// Returns the other nodes of a gang that `node` asks whether they can reach a leader: the
+    /// nodes of the following ranks, in rank order, up to `MAX_WITNESSES`. Empty for a gang on a
+    /// single node.
     #[must_use]
     pub fn witnesses(&self, job: JobId, node: NodeId) -> Vec<NodeId> {
         let own = self.replicas_on(node).find(|id| id.job == job).map_or(Rank(0), |id| id.rank);
         let id = |rank| ReplicaId { job, rank: Rank(rank) };
         let replicas = &self.tables().replicas;
         let after = replicas.range(id(own.0)..=id(u32::MAX));
-        let mut found: Vec<NodeId> = Vec::new();
+        let mut witnesses: Vec<NodeId> = Vec::new();
         for (_, replica) in after.chain(replicas.range(id(0)..id(own.0))) {
-            if replica.node != node && !found.contains(&replica.node) {
-                found.push(replica.node);
-                if found.len() == MOST_WITNESSES {
+            if replica.node != node && !witnesses.contains(&replica.node) {
+                witnesses.push(replica.node);
+                if witnesses.len() == MAX_WITNESSES {
                     break;
                 }
             }
         }
-        found
+        witnesses
     }
 
-    /// The node that passes the image of a replica on to its node: that of an earlier replica of the role. `None`: the node
-    /// itself is the first.
+    /// Returns the node from which a replica's node fetches the image: that of an earlier replica
+    /// of the role. `None` means that the node pulls the image itself.
     fn fetch_from(&self, job: JobId, replica: &Replica, spec: &GangSpec) -> Option<NodeId> {
         let is_of_role = |id: &ReplicaId| {
             id.job == job && self.replica(*id).is_some_and(|other| other.role == replica.role)
         };
         let first = self.replicas_on(replica.node).find(is_of_role)?.rank;
         let (_, index) = spec.place(first)?;
-        let earlier = ReplicaId { job, rank: Rank(first.0 - index + index / SERVED) };
-        // A survivor pulls nothing.
-        Some(self.replica(earlier).filter(|one| one.kept_for.is_none())?.node)
+        let earlier = ReplicaId { job, rank: Rank(first.0 - index + index / IMAGE_FAN_OUT) };
+        // The node of a surviving replica does not pull the image.
+        Some(self.replica(earlier).filter(|source| source.adopted_fence.is_none())?.node)
             .filter(|node| *node != replica.node)
     }
 
-    /// What an unreachable node holds up, and what its agent has promised; `None` when it can be reached, is gone, has
-    /// promised nothing, or would not ask the members of today for a leader.
+    /// Returns the jobs that an unreachable node blocks, and its self-fencing timeout. Returns
+    /// `None` if the node is reachable or gone, or if its agent has no such timeout or does not
+    /// know the current members.
     #[must_use]
-    pub fn held_up(&self, id: NodeId) -> Option<HeldUp> {
-        let (since, cut_off) = self.promise_of_lost(id)?;
+    pub fn blocked_jobs(&self, id: NodeId) -> Option<BlockedJobs> {
+        let (since, cut_off) = self.fencing_timeout(id)?;
         let live = |id: &ReplicaId| self.replica(*id).is_some_and(|r| !r.phase.is_exited());
         let mut jobs: Vec<JobId> =
             self.replicas_on(id).filter(live).map(|replica| replica.job).collect();
         jobs.dedup();
         let jobs = jobs.into_iter().map(|job| (job, self.witnesses(job, id))).collect();
-        Some(HeldUp { since, cut_off, jobs })
+        Some(BlockedJobs { since, cut_off, jobs })
     }
 
-    /// Since when a node is unreachable, and after which span its agent has stopped everything. `None` as for
-    /// [`State::held_up`].
-    pub(crate) fn promise_of_lost(&self, id: NodeId) -> Option<(Timestamp, Millis)> {
+    /// Returns when a node became unreachable, and its self-fencing timeout. Returns `None` in the
+    /// same cases as [`State::blocked_jobs`].
+    pub(crate) fn fencing_timeout(&self, id: NodeId) -> Option<(Timestamp, Millis)> {
         let node = self.node(id)?;
         let NodePhase::Unreachable { since } = node.phase else { return None };
-        // One that would ask others might find all of them gone, take that for an outage, and let its replicas run.
-        let asks_members = node.members == self.member_addresses();
-        Some((since, node.cut_off.filter(|_| asks_members)?))
+        // An agent with an outdated member list might reach none of them, assume a coordinator
+        // outage, and keep its replicas running.
+        let knows_members = node.members == self.member_addresses();
+        if knows_members { Some((since, node.cut_off?)) } else { None }
     }
 
-    /// The addresses of the members, in order.
+    /// Returns the sorted addresses of the members.
     fn member_addresses(&self) -> Vec<String> {
         let members = self.tables().members.iter();
-        let members: BTreeSet<String> = members.map(|(_, one)| one.address.clone()).collect();
+        let members: BTreeSet<String> = members.map(|(_, member)| member.address.clone()).collect();
         members.into_iter().collect()
     }
 
@@ -166,15 +172,16 @@ impl State {
         if replica.phase.is_exited() {
             return Some(Order::Clear);
         }
-        if pauses(gang, replica) {
-            // To its agent it runs on, and was started long ago.
+        if should_pause(gang, replica) {
+            // The agent treats a paused replica as running. It was started earlier and needs no
+            // context.
             return Some(Order::Run(GenerationContext::default()));
         }
         Some(match gang.phase {
             GangPhase::Preparing => Order::Prepare(Box::new(self.launch_spec(id, replica, job))),
-            // It has taken the place of one that has succeeded.
+            // With limited parallelism, this replica takes the slot of one that has succeeded.
             GangPhase::Running
-                if job.gang.at_a_time.is_some() && replica.phase == ReplicaPhase::Assigned =>
+                if job.gang.parallelism.is_some() && replica.phase == ReplicaPhase::Assigned =>
             {
                 Order::Prepare(Box::new(self.launch_spec(id, replica, job)))
             }
@@ -195,11 +202,14 @@ impl State {
         let others = self.witnesses(id.job, replica.node).into_iter();
         let peer_address =
             |node| self.node(node).map(|node| node.peer_address.clone()).unwrap_or_default();
-        let taken = self.tables().contents.get(&id.job).into_iter().flat_map(|all| &all.of);
+        let contents =
+            self.tables().contents.get(&id.job).into_iter().flat_map(|stored| &stored.objects);
         let references = role.pod.references();
-        let holds = |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds);
-        let neighbours =
-            self.replicas_on(replica.node).filter(|other| other.job == id.job && holds(other));
+        let holds_resources =
+            |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds_resources);
+        let neighbours = self
+            .replicas_on(replica.node)
+            .filter(|other| other.job == id.job && holds_resources(other));
         let deadline = TimerKey { job: id.job, kind: TimerKind::Deadline };
         let mut launched = role.clone();
         let training = self.tables().trainings.get(&id.job);
@@ -227,18 +237,18 @@ impl State {
                 .filter(|address| !address.is_empty()),
             only_node: self.tables().nodes.iter().nth(1).is_none(),
             submit_dir: job.submit_dir.clone(),
-            ends: self.tables().timers.get(&deadline).map(|timer| timer.at),
-            contents: taken.filter_map(|content| content.taken_by(&references)).collect(),
+            deadline: self.tables().timers.get(&deadline).map(|timer| timer.at),
+            contents: contents.filter_map(|content| content.selected_by(&references)).collect(),
             metrics: spec.metrics.clone().filter(|metrics| metrics.rank == id.rank),
         }
     }
 }
 
-/// Whether a replica is to wait for the next generation instead of stopping.
-fn pauses(gang: &Gang, replica: &Replica) -> bool {
+/// Whether a replica should pause until the next generation instead of stopping.
+fn should_pause(gang: &Gang, replica: &Replica) -> bool {
     let restarts = matches!(
         gang.phase,
-        GangPhase::Stopping { next: AfterStop::Judge }
+        GangPhase::Stopping { next: AfterStop::EvaluateFailure }
             | GangPhase::Backoff { .. }
             | GangPhase::Preparing
     );
@@ -246,7 +256,7 @@ fn pauses(gang: &Gang, replica: &Replica) -> bool {
 }
 
 fn recovery(gang: &Gang, replica: &Replica) -> Option<Recovery> {
-    if pauses(gang, replica) {
+    if should_pause(gang, replica) {
         Some(Recovery::Pause(gang.generation))
     } else if replica.survivor == Survivor::Paused && gang.phase == GangPhase::Running {
         Some(Recovery::Adopt { attempt: gang.attempt, context: context(gang)? })

@@ -1,9 +1,9 @@
 //! A digest of the whole state that every change updates in constant time.
 //!
-//! It is the sum of the hashes of all records, so it does not depend on the order in which they
-//! were written, and a put or delete only adds or takes away its own. Two nodes with equal digests
-//! at the same index hold the same state; the converse of a cryptographic proof is not needed,
-//! because members trust each other and only accidents have to be found.
+//! The digest is the sum of the hashes of all records, so it does not depend on the order of
+//! writes, and a put or delete only adds or subtracts one hash. Two members with equal digests at
+//! the same index hold the same state. The hash need not be cryptographic, because members trust
+//! each other and only accidental divergence has to be detected.
 
 use std::fmt;
 
@@ -23,8 +23,8 @@ impl Digest {
         self.set(self.value().wrapping_add(hash));
     }
 
-    /// Takes a record's hash away.
-    pub(crate) fn take(&mut self, hash: u128) {
+    /// Subtracts a record's hash.
+    pub(crate) fn subtract(&mut self, hash: u128) {
         self.set(self.value().wrapping_sub(hash));
     }
 

@@ -1,8 +1,8 @@
-//! A draft: the state as it would be after the changes that a decision has made so far.
+//! A copy-on-write view of the state that collects the changes of one decision.
 //!
-//! decide() reads the state through a draft and writes into it; what was written leaves it as the
-//! list of changes, in an order that apply() relies on: puts table by table, jobs before their replicas,
-//! then deletes the other way round.
+//! `decide` reads and writes the state through a draft. The draft then yields its changes in the
+//! order that `apply` relies on: first the puts table by table, jobs before their replicas, then
+//! the deletes in reverse order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::state::State;
 use crate::table::{Table, TableKey};
 use crate::training::{Timeline, Training};
 
-/// Changed records of one table over the table itself.
+/// A table with uncommitted changes layered on top.
 #[derive(Debug)]
 struct Overlay<'a, K: TableKey, V> {
     base: &'a Table<K, V>,
@@ -50,13 +50,13 @@ impl<'a, K: TableKey, V: Clone + Eq> Overlay<'a, K, V> {
         self.changed.insert(key, value);
     }
 
-    /// The records as they are now.
+    /// Returns all records, including the uncommitted changes.
     fn values(&self) -> impl Iterator<Item = &V> {
-        let same = self.base.iter().filter(|(key, _)| !self.changed.contains_key(key));
-        same.map(|(_, value)| value).chain(self.changed.values().flatten())
+        let unchanged = self.base.iter().filter(|(key, _)| !self.changed.contains_key(key));
+        unchanged.map(|(_, value)| value).chain(self.changed.values().flatten())
     }
 
-    /// What really differs from the base, by key.
+    /// Returns the records that differ from the base table, sorted by key.
     fn differences(self) -> impl DoubleEndedIterator<Item = (K, Option<Arc<V>>)> {
         let base = self.base;
         self.changed
@@ -66,12 +66,11 @@ impl<'a, K: TableKey, V: Clone + Eq> Overlay<'a, K, V> {
     }
 }
 
-/// See the module's documentation.
+/// The state with the changes that a decision has made so far.
 #[derive(Debug)]
 pub(crate) struct Draft<'a> {
     /// The state that the decision started from.
     pub(crate) base: &'a State,
-    /// The leader's numbers.
     pub(crate) policy: &'a Policy,
     /// The time of the decision.
     pub(crate) now: Timestamp,
@@ -129,12 +128,13 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// How many records were written.
+    /// Returns the number of changed jobs, replicas and events.
     pub(crate) fn size(&self) -> usize {
         self.jobs.changed.len() + self.replicas.changed.len() + self.events.changed.len()
     }
 
-    /// The changes in the order in which they apply. The clock alone is no change.
+    /// Returns the changes in the order in which they must be applied. A new timestamp alone does
+    /// not count as a change.
     pub(crate) fn finish(self) -> Changes {
         let mut puts = Vec::new();
         let mut deletes = Vec::new();
@@ -173,15 +173,14 @@ impl<'a> Draft<'a> {
         id
     }
 
-    /// The id of a new member.
     pub(crate) fn new_member_id(&mut self) -> MemberId {
         let id = self.meta.last_member.next();
         self.meta.last_member = id;
         id
     }
 
-    /// An id that a member brings along counts as given.
-    pub(crate) fn member_id_is_taken(&mut self, id: MemberId) {
+    /// Ensures that a member's existing id is never allocated again.
+    pub(crate) fn reserve_member_id(&mut self, id: MemberId) {
         self.meta.last_member = self.meta.last_member.max(id);
     }
 
@@ -205,40 +204,42 @@ impl<'a> Draft<'a> {
         self.objects.get(key.clone())
     }
 
-    /// Asks whether something new may come into a namespace.
-    pub(crate) fn admits_to(&self, namespace: &str) -> Result<(), Reason> {
+    /// Refuses to create something in a namespace that is being deleted.
+    pub(crate) fn check_namespace_active(&self, namespace: &str) -> Result<(), Reason> {
         let (resource, name) = ("namespaces".into(), namespace.to_owned());
         let key = ObjectKey { resource, namespace: String::new(), name };
         match self.object(&key).is_some_and(|namespace| namespace.deleting.is_some()) {
-            true => Err(Reason::NamespaceEnding { namespace: namespace.to_owned() }),
+            true => Err(Reason::NamespaceTerminating { namespace: namespace.to_owned() }),
             false => Ok(()),
         }
     }
 
-    /// Refuses what would exceed a quota of a namespace.
-    pub(crate) fn within_quotas(&self, namespace: &Namespace, new: &Usage) -> Result<(), Reason> {
-        let is_here = |key: &ObjectKey| {
+    /// Refuses additional usage that would exceed a quota of the namespace.
+    pub(crate) fn check_quotas(&self, namespace: &Namespace, new: &Usage) -> Result<(), Reason> {
+        let is_namespace_quota = |key: &ObjectKey| {
             key.resource == "resourcequotas" && key.namespace == namespace.as_str()
         };
-        let same = self.base.quotas(namespace.as_str());
-        let same = same.filter(|(key, _)| !self.objects.changed.contains_key(key));
-        let changed = self.objects.changed.iter().filter(|(key, _)| is_here(key));
-        let changed = changed.filter_map(|(key, one)| Some((key, one.as_ref()?.quota.as_ref()?)));
-        let mut quotas = same.chain(changed).peekable();
+        let unchanged = self.base.quotas(namespace.as_str());
+        let unchanged = unchanged.filter(|(key, _)| !self.objects.changed.contains_key(key));
+        let changed = self.objects.changed.iter().filter(|(key, _)| is_namespace_quota(key));
+        let changed =
+            changed.filter_map(|(key, object)| Some((key, object.as_ref()?.quota.as_ref()?)));
+        let mut quotas = unchanged.chain(changed).peekable();
         if quotas.peek().is_none() {
             return Ok(());
         }
         let mut used = self.base.usage(namespace).cloned().unwrap_or_default();
         let tables = self.base.tables();
-        let here = |job: &&Job| job.key.namespace == *namespace;
+        let in_namespace = |job: &&Job| job.key.namespace == *namespace;
         let changed = self.jobs.changed.keys().chain(self.statuses.changed.keys());
         for id in changed.collect::<BTreeSet<_>>() {
             if let Some((job, status)) =
-                tables.jobs.get(id).filter(here).zip(tables.statuses.get(id))
+                tables.jobs.get(id).filter(in_namespace).zip(tables.statuses.get(id))
             {
                 used.discount(job, status);
             }
-            if let Some((job, status)) = self.jobs.get(*id).filter(here).zip(self.statuses.get(*id))
+            if let Some((job, status)) =
+                self.jobs.get(*id).filter(in_namespace).zip(self.statuses.get(*id))
             {
                 used.count(job, status);
             }
@@ -261,8 +262,9 @@ impl<'a> Draft<'a> {
         self.objects.set(key, object);
     }
 
-    /// Adds an event to a resource, or counts it when it repeats the last one. The oldest goes when there are many. Before
-    /// every member can read them there are none.
+    /// Adds an event to a resource, or increments the count of the last event if it is identical.
+    /// Drops the oldest event at the limit. Does nothing until every member supports resource
+    /// events.
     pub(crate) fn object_event(&mut self, key: &ObjectKey, uid: &Uid, notice: &Notice) {
         if !self.supports(Feature::ResourceEvents) {
             return;
@@ -272,17 +274,17 @@ impl<'a> Draft<'a> {
         let stored = self.object_events.base.range(range.clone());
         let drafted = self.object_events.changed.range(range);
         let drafted = drafted.filter_map(|(key, event)| Some((key, event.as_ref()?)));
-        let all: BTreeMap<_, _> = stored.chain(drafted).collect();
-        let oldest = all.keys().next().map(|key| (*key).clone());
-        let is_full = all.len() >= self.policy.events_per_job;
-        let last = all.into_iter().next_back();
+        let events: BTreeMap<_, _> = stored.chain(drafted).collect();
+        let oldest = events.keys().next().map(|key| (*key).clone());
+        let is_full = events.len() >= self.policy.events_per_job;
+        let last = events.into_iter().next_back();
         let repeated = last.filter(|(_, last)| {
             (last.severity, &last.reason, &last.message) == (severity, &reason, &message)
         });
         if let Some((id, last)) = repeated {
-            let again = ObjectEvent { last: self.now, count: last.count + 1, ..last.clone() };
+            let updated = ObjectEvent { last: self.now, count: last.count + 1, ..last.clone() };
             let id = id.clone();
-            self.object_events.set(id, Some(again));
+            self.object_events.set(id, Some(updated));
             return;
         }
         if let Some(oldest) = oldest.filter(|_| is_full) {
@@ -295,8 +297,8 @@ impl<'a> Draft<'a> {
         self.object_events.set((key.clone(), id), Some(event));
     }
 
-    /// Removes from a gang what some member cannot read, and returns the features that were removed. Until the first
-    /// member has announced itself, the only member is the one that decides.
+    /// Removes the features that some member cannot read from a gang, and returns them. Removes
+    /// nothing before the first member has announced itself, because that member is the only one.
     pub(crate) fn restrict(&self, gang: &mut GangSpec) -> Vec<Feature> {
         if self.has_members() { self.meta.level.restrict(gang) } else { Vec::new() }
     }
@@ -333,14 +335,14 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Members or their versions have changed: what all can read may be more now.
+    /// Raises the feature level to the highest one that all members support.
     pub(crate) fn raise_level(&mut self) {
         let levels = self.members.values().map(|member| Level::of_version(&member.version));
         self.meta.level = self.meta.level.max(levels.min().unwrap_or_default());
     }
 
-    /// Refuses a member that cannot read what is there.
-    pub(crate) fn admits_version(&self, version: &str) -> Result<(), Reason> {
+    /// Refuses a member whose version cannot read the stored data.
+    pub(crate) fn check_member_version(&self, version: &str) -> Result<(), Reason> {
         self.meta.level.admit_member(version)
     }
 
@@ -348,8 +350,8 @@ impl<'a> Draft<'a> {
         self.contents.set(job, contents);
     }
 
-    pub(crate) fn set_metrics(&mut self, of: Uid, metrics: Option<Vec<Metric>>) {
-        self.metrics.set(of, metrics);
+    pub(crate) fn set_metrics(&mut self, owner: Uid, metrics: Option<Vec<Metric>>) {
+        self.metrics.set(owner, metrics);
     }
 
     pub(crate) fn set_outputs(&mut self, job: JobId, outputs: Option<StepOutputs>) {
@@ -395,7 +397,7 @@ impl<'a> Draft<'a> {
         drafted.chain(stored).any(|node| !node.taints.is_empty())
     }
 
-    /// The id of a job by its key, also of one that this draft creates.
+    /// Returns the id of a job, including jobs created in this draft.
     pub(crate) fn job_id(&self, key: &JobKey) -> Option<JobId> {
         let drafted = self.jobs.changed.values().flatten().find(|job| job.key == *key);
         drafted.map(|job| job.id).or_else(|| self.base.job_id(key))
@@ -405,8 +407,8 @@ impl<'a> Draft<'a> {
         self.jobs.get(id)
     }
 
-    /// A job that is known to be there.
-    pub(crate) fn the_job(&self, id: JobId) -> &Job {
+    /// Returns a job that must exist.
+    pub(crate) fn expect_job(&self, id: JobId) -> &Job {
         self.jobs.get(id).expect("every gang, status and timer belongs to a job that exists")
     }
 
@@ -414,8 +416,8 @@ impl<'a> Draft<'a> {
         self.jobs.set(id, job);
     }
 
-    /// The status of a job that is known to be there.
-    pub(crate) fn the_status(&self, id: JobId) -> &JobStatus {
+    /// Returns the status of a job that must exist.
+    pub(crate) fn expect_status(&self, id: JobId) -> &JobStatus {
         self.statuses.get(id).expect("every job has a status from its creation to its end")
     }
 
@@ -423,8 +425,8 @@ impl<'a> Draft<'a> {
         self.statuses.set(id, status);
     }
 
-    /// The gang of a job that is known to be there.
-    pub(crate) fn the_gang(&self, id: JobId) -> &Gang {
+    /// Returns the gang of a job that must exist.
+    pub(crate) fn expect_gang(&self, id: JobId) -> &Gang {
         self.gangs.get(id).expect("every job has a gang from its creation to its end")
     }
 
@@ -444,18 +446,18 @@ impl<'a> Draft<'a> {
         self.replicas.set(id, replica);
     }
 
-    /// What is reserved on each node.
+    /// Returns the resources that are reserved on each node.
     pub(crate) fn ledger(&self) -> imbl::OrdMap<NodeId, Resources> {
         let mut ledger = self.base.indexes().reserved.clone();
         for (id, new) in &self.replicas.changed {
             if let Some((old, job)) =
-                self.base.replica(*id).filter(|old| old.holds).zip(self.base.job(id.job))
+                self.base.replica(*id).filter(|old| old.holds_resources).zip(self.base.job(id.job))
             {
                 let sum = ledger.entry(old.node).or_default();
                 *sum = sum.saturating_sub(&job.gang.role(old.role).pod.request());
             }
-            if let Some(new) = new.as_ref().filter(|new| new.holds) {
-                let request = self.the_job(id.job).gang.role(new.role).pod.request();
+            if let Some(new) = new.as_ref().filter(|new| new.holds_resources) {
+                let request = self.expect_job(id.job).gang.role(new.role).pod.request();
                 ledger.entry(new.node).or_default().add(&request);
             }
         }
@@ -464,7 +466,7 @@ impl<'a> Draft<'a> {
 
     /// The ids of all replicas that a job has, in the order of ranks.
     pub(crate) fn replica_ids(&self, job: JobId) -> Vec<ReplicaId> {
-        let size = self.the_job(job).gang.size();
+        let size = self.expect_job(job).gang.size();
         (0..size)
             .map(|rank| ReplicaId { job, rank: Rank(rank) })
             .filter(|id| self.replica(*id).is_some())
@@ -487,18 +489,23 @@ impl<'a> Draft<'a> {
         self.requests.get(id)
     }
 
-    /// Remembers what a request was about and forgets the oldest ones whose time has passed.
-    pub(crate) fn remember(&mut self, id: RequestId, jobs: Vec<JobId>, member: Option<MemberId>) {
+    /// Records a request's outcome for deduplication, and prunes a few expired records.
+    pub(crate) fn record_request(
+        &mut self,
+        id: RequestId,
+        jobs: Vec<JobId>,
+        member: Option<MemberId>,
+    ) {
         let now = self.now;
         self.requests.set(id, Some(RequestRecord { at: now, jobs, member }));
-        let memory = self.policy.request_memory;
+        let retention = self.policy.request_retention;
         let old = self.base.indexes().request_times.iter();
-        for (_, id) in old.take_while(|(at, _)| now.since(*at) > memory).take(8) {
+        for (_, id) in old.take_while(|(at, _)| now.since(*at) > retention).take(8) {
             self.requests.set(*id, None);
         }
     }
 
-    /// Adds an event to a job, or counts it when it repeats the job's last one.
+    /// Adds an event to a job, or increments the count of the job's last event if it is identical.
     pub(crate) fn event(
         &mut self,
         job: JobId,
@@ -533,7 +540,7 @@ impl<'a> Draft<'a> {
         self.drop_old_events(job);
     }
 
-    /// Counts an event once more.
+    /// Increments an event's count.
     pub(crate) fn repeat_event(&mut self, event: Event) {
         let repeated = Event { last: self.now, count: event.count + 1, ..event };
         self.events.set((repeated.job, repeated.id), Some(repeated));
@@ -548,18 +555,18 @@ impl<'a> Draft<'a> {
         keys.into_iter().rev().filter_map(|key| self.events.get(*key)).collect()
     }
 
-    /// Keeps the newest events of a job, also when one decision makes many: a gang of ten thousand ranks that fail at
-    /// once.
+    /// Enforces the limit of events per job, even if a single decision creates many, as when ten
+    /// thousand ranks fail at once.
     fn drop_old_events(&mut self, job: JobId) {
         let range = (job, EventId(0))..=(job, EventId(u64::MAX));
         let is_gone = |key: &(JobId, EventId)| matches!(self.events.changed.get(key), Some(None));
         let stored = self.events.base.range(range.clone()).map(|(key, _)| *key);
-        let mut all: Vec<_> = stored.filter(|key| !is_gone(key)).collect();
+        let mut keys: Vec<_> = stored.filter(|key| !is_gone(key)).collect();
         let drafted = self.events.changed.range(range).filter(|(_, event)| event.is_some());
         let base = self.events.base;
-        all.extend(drafted.map(|(key, _)| *key).filter(|key| base.get(key).is_none()));
-        let surplus = all.len().saturating_sub(self.policy.events_per_job);
-        for key in all.into_iter().take(surplus) {
+        keys.extend(drafted.map(|(key, _)| *key).filter(|key| base.get(key).is_none()));
+        let surplus = keys.len().saturating_sub(self.policy.events_per_job);
+        for key in keys.into_iter().take(surplus) {
             if base.get(&key).is_some() {
                 self.events.set(key, None);
             } else {
@@ -597,7 +604,7 @@ impl<'a> Draft<'a> {
         self.set_gang(job, None);
         self.set_status(job, None);
         if let Some(job) = self.base.job(job)
-            && self.base.measured_for(job) == job.uid
+            && self.base.metrics_owner(job) == job.uid
         {
             self.set_metrics(job.uid.clone(), None);
         }

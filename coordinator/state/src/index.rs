@@ -1,6 +1,7 @@
-//! What can be computed from the tables and is kept ready: look-ups and the ledger.
+//! Secondary indexes and the resource ledger, derived from the tables.
 //!
-//! Never stored; `apply` keeps it in step, and an invariant recomputes and compares it.
+//! They are never stored. `apply` keeps them up to date, and an invariant recomputes and compares
+//! them.
 
 use std::sync::Arc;
 
@@ -17,26 +18,25 @@ use crate::record::{
 };
 use crate::table::Index;
 
-/// Look-ups and the ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Indexes {
     pub(crate) job_by_key: OrdMap<Arc<JobKey>, JobId>,
     pub(crate) job_by_uid: OrdMap<Arc<Uid>, JobId>,
     pub(crate) node_by_name: OrdMap<Arc<str>, NodeId>,
     pub(crate) replicas_by_node: OrdMap<NodeId, OrdSet<ReplicaId>>,
-    /// The ledger: what is reserved on each node.
+    /// The ledger: the resources that are reserved on each node.
     pub(crate) reserved: OrdMap<NodeId, Resources>,
     pub(crate) waiting: OrdSet<JobId>,
     pub(crate) due: OrdSet<(Timestamp, TimerKey)>,
     pub(crate) request_times: OrdSet<RequestTime>,
     pub(crate) object_by_uid: OrdMap<Uid, Arc<ObjectKey>>,
     pub(crate) owners: Owners,
-    /// What counts against the quotas of each namespace.
+    /// The quota usage of each namespace.
     pub(crate) usage: OrdMap<Namespace, Usage>,
 }
 
-/// A job as quotas see it.
-pub(crate) type Counted<'j> = Option<(&'j Job, &'j JobStatus)>;
+/// The records that determine a job's quota usage.
+pub(crate) type JobRecords<'j> = Option<(&'j Job, &'j JobStatus)>;
 
 impl Indexes {
     pub(crate) fn node(&mut self, id: NodeId, old: Option<&Node>, new: Option<&Node>) {
@@ -59,8 +59,8 @@ impl Indexes {
         }
     }
 
-    /// A job or its status has changed.
-    pub(crate) fn usage(&mut self, old: Counted<'_>, new: Counted<'_>) {
+    /// Updates the quota usage after a job or its status has changed.
+    pub(crate) fn usage(&mut self, old: JobRecords<'_>, new: JobRecords<'_>) {
         let Some((job, _)) = old.or(new) else { return };
         // A job's namespace does not change.
         let mut usage = self.usage.remove(&job.key.namespace).unwrap_or_default();
@@ -75,7 +75,7 @@ impl Indexes {
         }
     }
 
-    /// With the indexes that wrote them.
+    /// Updates the indexes of an object. Each version comes with the Raft index that wrote it.
     pub(crate) fn object(
         &mut self,
         key: &ObjectKey,
@@ -119,14 +119,14 @@ impl Indexes {
                     self.replicas_by_node.remove(&old.node);
                 }
             }
-            if old.holds {
+            if old.holds_resources {
                 let rest = self.reserved.remove(&old.node).unwrap_or_default();
                 self.reserve(old.node, rest.saturating_sub(&request(old)));
             }
         }
         if let Some(new) = new {
             self.replicas_by_node.entry(new.node).or_default().insert(id);
-            if new.holds {
+            if new.holds_resources {
                 let mut sum = self.reserved.remove(&new.node).unwrap_or_default();
                 sum.add(&request(new));
                 self.reserve(new.node, sum);

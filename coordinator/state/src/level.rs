@@ -60,7 +60,7 @@ impl Level {
     pub(crate) fn restrict(self, gang: &mut GangSpec) -> Vec<Feature> {
         let mut removed = Vec::new();
         self.clear(Feature::ElasticScaling, &mut gang.elastic, &mut removed);
-        self.clear(Feature::LimitedParallelism, &mut gang.at_a_time, &mut removed);
+        self.clear(Feature::LimitedParallelism, &mut gang.parallelism, &mut removed);
         self.clear(Feature::Metrics, &mut gang.metrics, &mut removed);
         for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
             for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
@@ -115,7 +115,7 @@ pub enum Feature {
     ResourceStatus,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
     StepOutputs,
-    /// What a replica says about its own end.
+    /// The termination message of a replica.
     TerminationMessages,
     /// The cause of a failed start and the rank behind an event, as data beside their messages.
     TypedCauses,

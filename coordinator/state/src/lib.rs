@@ -3,14 +3,14 @@
 //! ```text
 //!  command --> decide(&State, &Policy, &Command) --> Decision { reply, changes }
 //!                                                        |
-//!                       one Raft entry = Changes <-------+      (nothing is half done before this)
+//!                       one Raft entry = Changes <-------+      (applied atomically)
 //!                                                        |
 //!              apply(&mut State, index, &Changes) <------ committed, on every node
 //! ```
 //!
-//! The leader alone judges; what is replicated are puts and deletes of typed records, which apply
-//! mechanically. A refused command is a value and leaves no change; a committed entry cannot fail.
-//! Time, randomness and ids drawn at random arrive inside the command. See
+//! Only the leader makes decisions. Raft replicates puts and deletes of typed records, which apply
+//! mechanically. A refused command changes nothing, and applying a committed entry cannot fail.
+//! The time and all random values arrive inside the command. See
 //! `docs/architecture.md` for the whole picture.
 
 mod change;
@@ -26,7 +26,7 @@ mod index;
 pub mod invariants;
 mod level;
 mod lifecycle;
-mod narrate;
+mod messages;
 mod owners;
 mod policy;
 mod quorum;
@@ -37,22 +37,22 @@ mod table;
 mod training;
 mod view;
 
-pub use change::{Change, Changes, REQUESTS, Write};
+pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{
-    Accepted, AddMember, AnnounceMember, Apply, BindGang, Body, ChangeQuorum, Checked, Collect,
-    Command, CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject,
-    EvictGang, LabelNode, MemberLeft, NodeKnows, NodeTopology, NodeUnreachable, NodesMeasured,
-    Notice, Preflight, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode, RemoveCheckpoints,
-    RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas, Reported, Revoke,
-    Step, TaintNode, UpdateJob, UseToken,
+    Accepted, AddMember, AnnounceMember, Apply, BindGang, Body, ChangeQuorum, Collect, Command,
+    CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang,
+    LabelNode, MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice,
+    Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode,
+    RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas,
+    Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
 };
 pub use decide::decide;
-pub use desired::{HeldUp, Order, Ordered};
+pub use desired::{BlockedJobs, Order, ReplicaOrder};
 pub use digest::Digest;
 pub use effect::{Effect, effects};
 pub use level::{Feature, Level};
-pub use owners::{Owned, Possessions};
+pub use owners::{Owned, OwnedIndex};
 pub use policy::Policy;
 pub use quorum::{GroupHost, Quorum};
 pub use quota::{Quota, Usage, limit_of};
@@ -63,4 +63,4 @@ pub use record::{
 };
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};
-pub use training::{Answered, End, Ending, FirstFault, Goodput, Span, Timeline, Training};
+pub use training::{End, Ending, FirstFault, Goodput, SaveOutcome, Span, Timeline, Training};

@@ -1,4 +1,4 @@
-//! Who owns what, as `metadata.ownerReferences` of jobs and resources say.
+//! An index of the `metadata.ownerReferences` of jobs and resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,29 +19,29 @@ pub enum Owned {
     Object(ObjectKey),
 }
 
-/// What one owner has. Jobs and objects stand by phase, so that the few that are on their way are found, and the many that
-/// have ended are counted, without a look at each.
+/// The dependents of one owner. They are grouped by phase, so that the few active ones can be
+/// listed and the many finished ones counted without visiting each.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Possessions {
+pub struct OwnedIndex {
     jobs: BTreeMap<JobPhase, OrdSet<(Index, JobId)>>,
-    objects: BTreeMap<Shelf, OrdSet<(Index, Arc<ObjectKey>)>>,
+    objects: BTreeMap<GroupKey, OrdSet<(Index, Arc<ObjectKey>)>>,
 }
 
-/// Objects of one resource in one phase.
+/// Identifies the objects of one resource in one phase.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Shelf {
+struct GroupKey {
     resource: String,
     phase: String,
 }
 
-impl Possessions {
+impl OwnedIndex {
     /// How many jobs are in a phase.
     #[must_use]
     pub fn count(&self, phase: JobPhase) -> usize {
         self.jobs.get(&phase).map_or(0, OrdSet::len)
     }
 
-    /// The jobs in a phase whose status has changed since an index, the longest ago first.
+    /// Returns the jobs in a phase whose status has changed after `since`, oldest change first.
     pub fn jobs_since(&self, phase: JobPhase, since: Index) -> impl Iterator<Item = JobId> {
         let first = (Index(since.0 + 1), JobId(0));
         let jobs = self.jobs.get(&phase).into_iter();
@@ -56,33 +56,34 @@ impl Possessions {
     /// How many objects of a resource are in a phase.
     #[must_use]
     pub fn count_objects(&self, resource: &str, phase: &str) -> usize {
-        self.shelf(resource, phase).map_or(0, OrdSet::len)
+        self.group(resource, phase).map_or(0, OrdSet::len)
     }
 
-    /// The objects of a resource in a phase that have changed since an index, the longest ago first.
+    /// Returns the objects of a resource in a phase that have changed after `since`, oldest change
+    /// first.
     pub fn objects_since(
         &self,
         resource: &str,
         phase: &str,
         since: Index,
     ) -> impl DoubleEndedIterator<Item = &ObjectKey> {
-        let none = String::new;
-        let least = ObjectKey { resource: none(), namespace: none(), name: none() };
-        let first = (Index(since.0 + 1), Arc::new(least));
-        let objects = self.shelf(resource, phase).into_iter();
+        let empty = String::new;
+        let first_key = ObjectKey { resource: empty(), namespace: empty(), name: empty() };
+        let first = (Index(since.0 + 1), Arc::new(first_key));
+        let objects = self.group(resource, phase).into_iter();
         objects.flat_map(move |objects| objects.range(first.clone()..)).map(|(_, key)| &**key)
     }
 
-    /// The objects.
+    /// Returns all owned objects.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectKey> {
         self.objects.values().flatten().map(|(_, key)| &**key)
     }
 
-    fn shelf(&self, resource: &str, phase: &str) -> Option<&OrdSet<(Index, Arc<ObjectKey>)>> {
-        self.objects.get(&Shelf { resource: resource.into(), phase: phase.into() })
+    fn group(&self, resource: &str, phase: &str) -> Option<&OrdSet<(Index, Arc<ObjectKey>)>> {
+        self.objects.get(&GroupKey { resource: resource.into(), phase: phase.into() })
     }
 
-    /// Everything.
+    /// Returns all owned jobs and objects.
     pub fn iter(&self) -> impl Iterator<Item = Owned> {
         let jobs = self.jobs.values().flatten().map(|(_, job)| Owned::Job(*job));
         jobs.chain(self.objects().map(|key| Owned::Object(key.clone())))
@@ -93,29 +94,29 @@ impl Possessions {
     }
 }
 
-/// The phase that a job is in, and the index that last wrote its status.
-type Standing = Option<(JobPhase, Index)>;
+/// A job's phase, and the index that last wrote its status.
+type VersionedPhase = Option<(JobPhase, Index)>;
 
-/// See the module.
+/// Maps dependents to their owners, and owners to their dependents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Owners {
-    /// Only of jobs that have any.
+    /// Contains only jobs that have owners.
     of_jobs: OrdMap<JobId, Arc<[Uid]>>,
     of_objects: OrdMap<Arc<ObjectKey>, Arc<[Uid]>>,
-    pub(crate) owned: OrdMap<Uid, Possessions>,
+    pub(crate) owned: OrdMap<Uid, OwnedIndex>,
 }
 
 impl Owners {
-    pub(crate) fn of(&self, thing: &Owned) -> &[Uid] {
-        match thing {
+    pub(crate) fn of(&self, dependent: &Owned) -> &[Uid] {
+        match dependent {
             Owned::Job(job) => self.of_jobs.get(job),
             Owned::Object(key) => self.of_objects.get(key),
         }
         .map_or(&[], |owners| owners)
     }
 
-    /// A job's manifest was written, or it is gone.
-    pub(crate) fn job(&mut self, id: JobId, manifest: Option<&str>, status: Standing) {
+    /// Updates the index after a job was written or deleted.
+    pub(crate) fn job(&mut self, id: JobId, manifest: Option<&str>, status: VersionedPhase) {
         let owners = manifest.map(owners_in).unwrap_or_default();
         if *self.of(&Owned::Job(id)) == *owners {
             return;
@@ -129,8 +130,8 @@ impl Owners {
         self.status(id, None, status);
     }
 
-    /// A job's status was written.
-    pub(crate) fn status(&mut self, id: JobId, old: Standing, new: Standing) {
+    /// Updates the index after a job's status was written.
+    pub(crate) fn status(&mut self, id: JobId, old: VersionedPhase, new: VersionedPhase) {
         let Some(owners) = self.of_jobs.get(&id).cloned() else { return };
         for owner in &*owners {
             self.change(owner, |owned| {
@@ -149,7 +150,7 @@ impl Owners {
         }
     }
 
-    /// A resource was written, or is gone.
+    /// Updates the index after a resource was written or deleted.
     pub(crate) fn object(
         &mut self,
         key: &Arc<ObjectKey>,
@@ -158,20 +159,22 @@ impl Owners {
     ) {
         let old = self.of_objects.get(key).cloned().unwrap_or_else(|| [].into());
         let owners: Arc<[Uid]> = match (before, now) {
-            // To read it again would take longer than to write it.
+            // Avoid parsing unchanged JSON, which would dominate the cost of the write.
             (Some((before, _)), Some((now, _))) if before.json == now.json => Arc::clone(&old),
             (_, now) => now.map(|(now, _)| owners_in(&now.json)).unwrap_or_default().into(),
         };
-        let shelf =
-            |object: &Object| Shelf { resource: key.resource.clone(), phase: object.phase.clone() };
+        let group = |object: &Object| GroupKey {
+            resource: key.resource.clone(),
+            phase: object.phase.clone(),
+        };
         for owner in &*old {
             let Some((before, index)) = before else { continue };
             self.change(owner, |owned| {
-                let shelf = shelf(before);
-                if let Some(objects) = owned.objects.get_mut(&shelf) {
+                let group = group(before);
+                if let Some(objects) = owned.objects.get_mut(&group) {
                     objects.remove(&(index, Arc::clone(key)));
                     if objects.is_empty() {
-                        owned.objects.remove(&shelf);
+                        owned.objects.remove(&group);
                     }
                 }
             });
@@ -179,7 +182,7 @@ impl Owners {
         for owner in &*owners {
             let Some((now, index)) = now else { continue };
             self.change(owner, |owned| {
-                owned.objects.entry(shelf(now)).or_default().insert((index, Arc::clone(key)));
+                owned.objects.entry(group(now)).or_default().insert((index, Arc::clone(key)));
             });
         }
         if owners.is_empty() {
@@ -189,7 +192,7 @@ impl Owners {
         }
     }
 
-    fn change(&mut self, owner: &Uid, change: impl FnOnce(&mut Possessions)) {
+    fn change(&mut self, owner: &Uid, change: impl FnOnce(&mut OwnedIndex)) {
         let mut owned = self.owned.remove(owner).unwrap_or_default();
         change(&mut owned);
         if !owned.is_empty() {
@@ -198,7 +201,7 @@ impl Owners {
     }
 }
 
-/// The uids of the owners that an object in JSON names, each once.
+/// Returns the distinct owner uids in an object's JSON.
 fn owners_in(json: &str) -> Vec<Uid> {
     #[derive(Deserialize)]
     struct Reference {
@@ -214,13 +217,14 @@ fn owners_in(json: &str) -> Vec<Uid> {
     struct Object {
         metadata: Metadata,
     }
-    // Hardly any has owners, and to read all would take longer than to write them.
+    // Few objects have owners, and parsing every object would dominate the cost of a write.
     if !json.contains("\"ownerReferences\"") {
         return Vec::new();
     }
-    // What does not read so was refused when it came.
+    // Admission has already refused objects that do not parse.
     let owners = serde_json::from_str(json).map(|object: Object| object.metadata.owner_references);
-    let mut owners: Vec<Uid> = owners.unwrap_or_default().into_iter().map(|one| one.uid).collect();
+    let mut owners: Vec<Uid> =
+        owners.unwrap_or_default().into_iter().map(|owner| owner.uid).collect();
     owners.sort();
     owners.dedup();
     owners

@@ -1,24 +1,26 @@
-//! The numbers that decide() judges by. They belong to the leader: because only it decides, two
-//! versions of the program may differ in them.
+//! The limits and intervals that `decide` uses. Only the leader decides, so they may differ between
+//! versions.
 
 use muster_model::Millis;
 
-/// How failures are judged and how long things are kept.
+/// Settings for restarts and retention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Without an explicit `backoffLimit`: how many failures in a row that the program itself caused are
-    /// followed by a restart. Failures caused by the surroundings are not limited then.
+    /// The number of consecutive program failures that are retried if there is no `backoffLimit`.
+    /// Infrastructure failures are then retried without limit.
     pub program_restarts: u32,
-    /// A generation that ran this long ends a row of failures.
+    /// A generation that runs this long resets the count of consecutive failures.
     pub stable_after: Millis,
-    /// The delay before the second restart in a row; the first has none. Doubles with each more.
+    /// The delay before the second consecutive restart; the first has none. It doubles with each
+    /// further restart.
     pub backoff_base: Millis,
     /// The longest delay before a restart.
     pub backoff_cap: Millis,
-    /// How often an elastic gang that is too small looks for room. Nodes that come together cost it one restart.
-    pub grow_every: Millis,
+    /// How often an undersized elastic gang looks for room. Nodes that join within one interval
+    /// cause a single restart.
+    pub grow_interval: Millis,
     /// How long the outcome of a request is remembered.
-    pub request_memory: Millis,
+    pub request_retention: Millis,
     /// How many events a job keeps.
     pub events_per_job: usize,
 }
@@ -30,8 +32,8 @@ impl Default for Policy {
             stable_after: Millis::from_secs(600),
             backoff_base: Millis::from_secs(1),
             backoff_cap: Millis::from_secs(60),
-            grow_every: Millis::from_secs(10),
-            request_memory: Millis::from_secs(900),
+            grow_interval: Millis::from_secs(10),
+            request_retention: Millis::from_secs(900),
             events_per_job: 64,
         }
     }
@@ -43,10 +45,11 @@ impl Policy {
     pub fn backoff(&self, streak: u32) -> Millis {
         match streak {
             0 | 1 => Millis(0),
-            more => {
-                let doubled = self.backoff_base.0.checked_shl(more - 2).unwrap_or(u64::MAX);
-                // A shift that loses bits reads as smaller than it is: past 20 doublings it is the cap anyway.
-                let doubled = if more > 22 { u64::MAX } else { doubled };
+            streak => {
+                let doubled = self.backoff_base.0.checked_shl(streak - 2).unwrap_or(u64::MAX);
+                // A shift can silently lose bits. After 20 doublings the delay has reached the cap
+                // anyway.
+                let doubled = if streak > 22 { u64::MAX } else { doubled };
                 Millis(doubled.min(self.backoff_cap.0))
             }
         }

@@ -10,21 +10,19 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::state::State;
 
-/// The replica groups that train together. It goes with the last of their jobs.
+/// The replica groups that train together. The record is deleted with the last of their jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quorum {
-    /// Groups connect anew when it changes.
+    /// Groups reconnect when the id changes.
     pub id: QuorumId,
-    /// By torchft's `replica_id`.
+    /// The host of each group, by torchft's `replica_id`.
     pub groups: BTreeMap<String, GroupHost>,
 }
 
 /// The replica in which the manager of a replica group runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GroupHost {
-    /// The replica.
     pub id: ReplicaId,
-    /// Its generation.
     pub fence: Fence,
 }
 
@@ -35,18 +33,19 @@ impl Quorum {
 }
 
 impl State {
-    /// The id for a quorum that is proposed now. No earlier one had it, also if its record is gone: an id is at most the
-    /// index of the entry that commits it.
+    /// Returns the id for a new quorum. It is unique even if earlier records were deleted, because
+    /// an id never exceeds the index of the entry that commits it.
     #[must_use]
     pub fn next_quorum_id(&self) -> QuorumId {
         QuorumId(self.applied().0).next()
     }
 
-    /// Whether a replica may still make steps: it has not ended, and no rank of its gang has failed.
+    /// Whether a replica can still train: it has not exited, and no rank of its gang has failed.
     #[must_use]
     pub fn can_step(&self, host: GroupHost) -> bool {
-        let failed = GangPhase::Stopping { next: AfterStop::Judge };
-        self.replica(host.id).is_some_and(|one| one.fence == host.fence && !one.phase.is_exited())
+        let failed = GangPhase::Stopping { next: AfterStop::EvaluateFailure };
+        self.replica(host.id)
+            .is_some_and(|replica| replica.fence == host.fence && !replica.phase.is_exited())
             && self.gang(host.id.job).is_some_and(|gang| gang.phase != failed)
     }
 }
@@ -58,8 +57,8 @@ pub(crate) fn decide(draft: &mut Draft<'_>, change: &ChangeQuorum) -> Result<Acc
     let quorums = &state.tables().quorums;
     let is_outdated = quorums.version(lighthouse).is_some_and(|written| written.0 >= quorum.id.0);
     if is_outdated || !quorum.groups.values().all(|host| state.can_step(*host)) {
-        let why = format!("the groups of lighthouse {lighthouse} have changed meanwhile");
-        return Err(Reason::StalePlan { why });
+        let reason = format!("the groups of lighthouse {lighthouse} have changed meanwhile");
+        return Err(Reason::StalePlan { reason });
     }
     let (old, new) =
         (quorums.get(lighthouse).map(Quorum::hosts).unwrap_or_default(), quorum.hosts());

@@ -1,7 +1,8 @@
-//! Quotas: what everything in a namespace may come to.
+//! Resource quotas of namespaces.
 //!
-//! A gang counts from its submission to its end, except while it is suspended: it is placed as a whole, so that what waits will be used
-//! as it stands. What is there when a quota is made stays.
+//! A gang counts against quotas from its submission to its end, except while it is suspended.
+//! Queued gangs count too, because a gang is placed as a whole. A new quota does not affect
+//! existing jobs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,44 +12,44 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::{Job, JobStatus};
 
-/// The limits of a quota; what it does not name is not limited.
+/// The limits of a quota. Anything that it does not list is unlimited.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Quota {
-    /// Resources that gangs ask for, in base units; and, see [`limit_of`], their limits.
+    /// Limits for resource requests in base units, and for container limits under the names from
+    /// [`limit_of`].
     pub requests: BTreeMap<ResourceName, u64>,
-    /// Replicas, which count as pods.
+    /// Limit for replicas, which count as pods.
     pub replicas: Option<u64>,
-    /// Jobs of a kind, also those that have ended.
+    /// Limits for jobs by kind, including finished jobs.
     pub jobs: BTreeMap<JobKind, u64>,
 }
 
-/// What counts against quotas.
+/// The amounts that count against quotas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Resources that gangs ask for.
+    /// The total resource requests of the gangs.
     pub requests: Resources,
-    /// Replicas.
     pub replicas: u64,
     /// Jobs by kind.
     pub jobs: BTreeMap<JobKind, u64>,
 }
 
 impl Usage {
-    /// A job is there.
+    /// Adds a job's usage.
     pub(crate) fn count(&mut self, job: &Job, status: &JobStatus) {
         *self.jobs.entry(job.key.kind.clone()).or_default() += 1;
-        if holds(job, status) {
+        if counts_gang(job, status) {
             self.add(&job.gang);
         }
     }
 
-    /// A job that was counted is gone, or another one.
+    /// Subtracts the usage of a job that was deleted or is being replaced.
     pub(crate) fn discount(&mut self, job: &Job, status: &JobStatus) {
         let left = self.jobs.remove(&job.key.kind).unwrap_or_default().saturating_sub(1);
         if left > 0 {
             self.jobs.insert(job.key.kind.clone(), left);
         }
-        if holds(job, status) {
+        if counts_gang(job, status) {
             let mut gang = Self::default();
             gang.add(&job.gang);
             self.requests = self.requests.saturating_sub(&gang.requests);
@@ -56,7 +57,7 @@ impl Usage {
         }
     }
 
-    /// What a changed gang comes to beyond what it did.
+    /// Returns the additional usage of a changed gang.
     pub(crate) fn growth(old: &GangSpec, new: &GangSpec) -> Self {
         let (mut before, mut after) = (Self::default(), Self::default());
         before.add(old);
@@ -66,22 +67,22 @@ impl Usage {
         after
     }
 
-    /// What one more gang comes to.
+    /// Adds a gang's usage.
     pub(crate) fn add(&mut self, gang: &GangSpec) {
         for (index, role) in gang.roles.iter().enumerate() {
-            let wanted = gang.elastic_of(RoleIndex(index)).map(|elastic| elastic.wanted);
-            let replicas = u64::from(wanted.unwrap_or(role.replicas.min(gang.places(0))));
-            let one = role.pod.request();
-            for (name, amount) in one.iter() {
-                let all = amount.saturating_mul(replicas);
-                let sum = self.requests.get(name).saturating_add(all);
+            let desired = gang.elastic_of(RoleIndex(index)).map(|elastic| elastic.desired);
+            let replicas = u64::from(desired.unwrap_or(role.replicas.min(gang.places(0))));
+            let request = role.pod.request();
+            for (name, amount) in request.iter() {
+                let total = amount.saturating_mul(replicas);
+                let sum = self.requests.get(name).saturating_add(total);
                 self.requests.set(name.clone(), sum);
             }
             for container in &role.pod.containers {
                 for name in [ResourceName::cpu(), ResourceName::memory()] {
-                    let all = container.limits.get(&name).saturating_mul(replicas);
+                    let total = container.limits.get(&name).saturating_mul(replicas);
                     let name = limit_of(&name);
-                    let sum = self.requests.get(&name).saturating_add(all);
+                    let sum = self.requests.get(&name).saturating_add(total);
                     self.requests.set(name, sum);
                 }
             }
@@ -90,42 +91,43 @@ impl Usage {
     }
 }
 
-const LIMIT: &str = "limits.";
+const LIMITS_PREFIX: &str = "limits.";
 
 /// The name under which the limits of containers are counted beside their requests.
 #[must_use]
 pub fn limit_of(resource: &ResourceName) -> ResourceName {
-    ResourceName(format!("{LIMIT}{resource}"))
+    ResourceName(format!("{LIMITS_PREFIX}{resource}"))
 }
 
-/// Whether a job's gang counts.
-fn holds(job: &Job, status: &JobStatus) -> bool {
+/// Whether a job's gang counts against quotas.
+fn counts_gang(job: &Job, status: &JobStatus) -> bool {
     !status.phase.is_final() && !job.gang.run_policy.suspend && !job.external
 }
 
 impl Quota {
-    /// Refuses what would exceed it.
+    /// Refuses `new` if it would exceed the quota together with `used`.
     pub(crate) fn check(&self, name: &str, used: &Usage, new: &Usage) -> Result<(), Reason> {
         let mut over = Vec::new();
-        let mut compare =
-            |what: String, (wanted, used, limit): (u64, u64, u64), show: &dyn Fn(u64) -> String| {
-                if wanted > 0 && used.saturating_add(wanted) > limit {
-                    let mut text = String::new();
-                    let (wanted, used, limit) = (show(wanted), show(used), show(limit));
-                    let _ = write!(
-                        text,
-                        "requested: {what}={wanted}, used: {what}={used}, limited: {what}={limit}"
-                    );
-                    over.push(text);
-                }
-            };
+        let mut compare = |label: String,
+                           (requested, used, limit): (u64, u64, u64),
+                           show: &dyn Fn(u64) -> String| {
+            if requested > 0 && used.saturating_add(requested) > limit {
+                let mut text = String::new();
+                let (requested, used, limit) = (show(requested), show(used), show(limit));
+                let _ = write!(
+                    text,
+                    "requested: {label}={requested}, used: {label}={used}, limited: {label}={limit}"
+                );
+                over.push(text);
+            }
+        };
         for (resource, limit) in &self.requests {
             let amounts = (new.requests.get(resource), used.requests.get(resource), *limit);
-            let (what, resource) = match resource.0.strip_prefix(LIMIT) {
+            let (label, resource) = match resource.0.strip_prefix(LIMITS_PREFIX) {
                 Some(limited) => (resource.to_string(), ResourceName(limited.to_owned())),
                 None => (format!("requests.{resource}"), resource.clone()),
             };
-            compare(what, amounts, &|amount| resource.quantity(amount));
+            compare(label, amounts, &|amount| resource.quantity(amount));
         }
         if let Some(limit) = self.replicas {
             compare("pods".into(), (new.replicas, used.replicas, limit), &|amount| {
@@ -133,8 +135,10 @@ impl Quota {
             });
         }
         for (kind, limit) in &self.jobs {
-            let of = |usage: &Usage| usage.jobs.get(kind).copied().unwrap_or(0);
-            compare(kind.to_string(), (of(new), of(used), *limit), &|amount| amount.to_string());
+            let jobs_in = |usage: &Usage| usage.jobs.get(kind).copied().unwrap_or(0);
+            compare(kind.to_string(), (jobs_in(new), jobs_in(used), *limit), &|amount| {
+                amount.to_string()
+            });
         }
         if over.is_empty() {
             return Ok(());
@@ -168,7 +172,7 @@ mod tests {
         assert_eq!(over.len(), 2);
         let gpus = "requested: requests.nvidia.com/gpu=2, used: requests.nvidia.com/gpu=3, limited: requests.nvidia.com/gpu=4";
         assert_eq!(over[0], gpus);
-        // What is there already may be more than a new quota allows.
+        // Existing usage may exceed a new quota.
         assert_eq!(quota.check("q", &usage(9, 9), &usage(0, 0)), Ok(()));
     }
 }

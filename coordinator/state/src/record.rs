@@ -1,5 +1,5 @@
-//! The typed records that the state is made of. Fields are added with a default and never
-//! reused: a record written by an older version must still decode.
+//! The typed records of the state. A record written by an older version must still decode, so new
+//! fields have defaults and field names are never reused.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::level::Level;
 use crate::quota::Quota;
 
-/// Counters and facts of the cluster. There is one.
+/// The singleton record with cluster-wide counters.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Meta {
     /// The id of the next job.
@@ -28,19 +28,17 @@ pub struct Meta {
     /// The greatest id that a member ever had.
     #[serde(default)]
     pub last_member: MemberId,
-    /// What every member can read.
+    /// The feature level that every member supports.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
-    /// The latest time that any command carried; time never goes back in the state.
+    /// The latest timestamp of any command. Time in the state never decreases.
     pub now: Timestamp,
 }
 
 /// A job as it was submitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// Its id.
     pub id: JobId,
-    /// Its uid.
     pub uid: Uid,
     /// Its kind, namespace and name.
     pub key: JobKey,
@@ -48,75 +46,73 @@ pub struct Job {
     pub created: Timestamp,
     /// The manifest as stored, JSON.
     pub manifest: String,
-    /// Who has set which field of it: `metadata.managedFields` in JSON, or nothing.
+    /// `metadata.managedFields` as JSON, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub managed: String,
     /// Counts the changes of the manifest's spec (`metadata.generation`).
     pub spec_generation: u64,
-    /// What the manifest means.
+    /// The gang that the manifest describes.
     pub gang: GangSpec,
     /// See [`muster_model::LaunchSpec::submit_dir`].
     pub submit_dir: Option<String>,
-    /// Whether another controller manages it (`managedBy`): it is stored and never acted on.
+    /// Whether another controller manages the job (`managedBy`). Such a job is stored but never
+    /// run.
     pub external: bool,
-    /// When its deletion was asked for; it goes once its gang holds nothing, and nothing holds it.
+    /// When deletion was requested. The job is purged once its gang is released and it has no
+    /// finalizer.
     pub deleting: Option<Timestamp>,
-    /// Whether a finalizer holds it: then it stays, without its gang, until that lets go.
+    /// Whether the job has a finalizer, which keeps the record after deletion until it is removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
 }
 
-/// A job's progress as its owner sees it.
+/// The user-visible status of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobStatus {
-    /// Where the job is.
     pub phase: JobPhase,
-    /// Its conditions.
     pub conditions: Conditions,
-    /// When its gang was first placed since it was created or resumed.
+    /// When the job became active after it was created or last resumed.
     pub started: Option<Timestamp>,
     /// When it ended.
     pub completed: Option<Timestamp>,
     /// How often the gang was restarted after a failure.
     pub restarts: u32,
-    /// How many failures came in a row without a stable run between them.
+    /// The number of consecutive failures without a stable run between them.
     pub streak: u32,
-    /// How many of those the program itself caused.
+    /// The number of failures in `streak` that the program caused.
     pub program_streak: u32,
     /// The last generations that have failed, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailedGeneration>,
-    /// What its program last said of its progress.
+    /// The program's latest progress report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
 }
 
-/// A job's gang: the machine that drives its agents.
+/// The state of a job's gang, from which the agents' orders are derived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gang {
     /// The current placement.
     pub attempt: Attempt,
     /// The current generation.
     pub generation: Generation,
-    /// Where the gang is.
     pub phase: GangPhase,
-    /// Since when it is there.
+    /// When the gang entered its phase.
     pub since: Timestamp,
     /// When the current generation opened.
     pub opened: Option<Timestamp>,
-    /// What the ranks of the current generation find each other through.
+    /// The addresses through which the ranks of the current generation find each other.
     pub rendezvous: Option<OpenRendezvous>,
-    /// How many replicas of each role are where; in the order of roles.
+    /// The replica counts by phase, for each role in order.
     pub tally: Vec<RoleTally>,
-    /// The failure that the current generation ended with, until it is judged.
+    /// The failure that ended the current generation, until it is evaluated.
     pub failure: Option<Failure>,
-    /// How long its ranks have between SIGTERM and SIGKILL while it is evicted, where an operator has said so. Otherwise
-    /// the pod templates say it.
+    /// Overrides the pod templates' time between SIGTERM and SIGKILL, as during an eviction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace: Option<Millis>,
-    /// Whether its nodes still have to pass a preflight.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unchecked: bool,
+    /// Whether the gang's nodes still have to pass a preflight check.
+    #[serde(rename = "unchecked", default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_preflight: bool,
     /// How many of its replicas are [`Survivor::Paused`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: u32,
@@ -127,42 +123,43 @@ pub struct Gang {
 pub struct OpenRendezvous {
     /// The address of rank 0's node.
     pub leader_address: String,
-    /// The rendezvous store's port there.
+    /// The rendezvous store's port on that node.
     pub store_port: Option<u16>,
-    /// A port there that the program may bind.
+    /// A port on that node that the program may bind.
     pub free_port: Option<u16>,
-    /// Where all replicas are, by role and index; empty for a big gang whose templates do not ask.
+    /// The addresses of all replicas, by role and index. Empty for a large gang whose templates do
+    /// not use them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<Vec<Peer>>,
 }
 
-/// How many replicas of a role are in which phase.
+/// The number of a role's replicas in each phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RoleTally {
-    /// Being prepared.
+    /// Replicas that are being prepared.
     pub assigned: u32,
-    /// Prepared.
+    /// Replicas that are prepared and waiting to start.
     pub ready: u32,
-    /// Running.
     pub running: u32,
-    /// Ended well, and by themselves.
+    /// Replicas that exited successfully by themselves.
     pub succeeded: u32,
-    /// Ended badly by themselves.
+    /// Replicas that failed by themselves.
     pub failed: u32,
-    /// Ended because they were told to, however.
+    /// Replicas that exited after a stop order, with any status.
     pub stopped: u32,
 }
 
 /// Why a generation ended before its job did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// The rank that is blamed: the first that failed, unless it has only noticed the end of a later one.
+    /// The blamed rank: the first that failed, unless it only reacted to the failure of a later
+    /// one.
     pub rank: Rank,
-    /// How it ended.
+    /// The blamed rank's exit status.
     pub status: ExitStatus,
     /// How many ranks failed by themselves, the blamed one included.
     pub count: u32,
-    /// The beginning of what the blamed rank said at its end.
+    /// The start of the blamed rank's termination message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -170,54 +167,53 @@ pub struct Failure {
 /// A generation that has ended with a failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedGeneration {
-    /// Which.
     pub generation: Generation,
     /// The rank that is blamed.
     pub rank: Rank,
-    /// What happened, in a sentence.
+    /// A description of the failure.
     pub cause: String,
     /// See [`Failure::message`].
     pub message: Option<String>,
-    /// When.
+    /// When the generation failed.
     pub at: Timestamp,
-    /// How long it ran, if it was started.
+    /// How long the generation ran, if it was started.
     pub lasted: Option<Millis>,
 }
 
 /// One replica of a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Its role.
     pub role: RoleIndex,
-    /// Its node.
     pub node: NodeId,
     /// The placement and generation for which it was started.
     pub fence: Fence,
-    /// Where it is.
     pub phase: ReplicaPhase,
-    /// Whether what it asks for is reserved on its node.
-    pub holds: bool,
-    /// Whether its readiness probes say that it is ready for others. It has to have some
+    /// Whether the replica's resource request is reserved on its node.
+    #[serde(rename = "holds")]
+    pub holds_resources: bool,
+    /// Whether the replica's readiness probes succeed. Only meaningful if it has any
     /// ([`muster_model::PodSpec::decides_readiness`]).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serving: bool,
     /// Whether its processes outlive a generation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub survivor: Survivor,
-    /// The gang's fence, if the replica has outlived its own. Its agent goes on knowing it by that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept_for: Option<Fence>,
+    /// The gang's current fence, if the replica has survived from an earlier generation. Its agent
+    /// still identifies it by `fence`.
+    #[serde(rename = "kept_for", default, skip_serializing_if = "Option::is_none")]
+    pub adopted_fence: Option<Fence>,
 }
 
 /// Whether the processes of a replica outlive a generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Survivor {
-    /// They are stopped.
+    /// The processes stop with their generation.
     #[default]
     No,
-    /// They are asked to pause when another replica fails.
+    /// The processes are ordered to pause when another replica fails.
     Able,
-    /// They have left one generation and not yet acknowledged the next. The replica is ready.
+    /// The processes have left one generation and not yet acknowledged the next. The replica's
+    /// phase is `Ready`.
     Paused,
 }
 
@@ -230,16 +226,17 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub struct Node {
     /// Its unique name.
     pub name: NodeName,
-    /// The address at which its replicas can be reached from other nodes, bare.
+    /// The address at which other nodes reach this node's replicas, without brackets or port.
     pub address: String,
-    /// What its replicas may use together.
+    /// The total resources available to replicas.
     pub capacity: Resources,
     /// The labels that its agent registered with; the next registration replaces them.
     pub labels: BTreeMap<String, String>,
-    /// What operators have set over those: a value, or nothing to hide the agent's label. Registrations leave it alone.
+    /// Operators' overrides of `labels`. `None` hides the agent's label. Registrations do not
+    /// change them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub set_labels: BTreeMap<String, Option<String>>,
-    /// Since when an operator keeps new gangs away; `None`: they are welcome.
+    /// When the node was cordoned; `None` if it is schedulable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cordoned: Option<Timestamp>,
     /// Its taints, in the order of keys and effects.
@@ -247,24 +244,25 @@ pub struct Node {
     pub taints: Vec<NodeTaint>,
     /// The version of its agent.
     pub version: String,
-    /// The id that its agent drew when its data directory was made: what tells it from another machine of the same
-    /// name. Empty in a record of before there were such ids.
+    /// The random id of the agent's data directory, which distinguishes it from another machine
+    /// with the same name. Empty in records that predate these ids.
     #[serde(default)]
     pub agent: String,
-    /// So long after the last word of a leader its agent has stopped everything there, unless it is sure that nobody leads.
-    /// `None`: it promises nothing, and what it ran may run for ever.
+    /// Self-fencing timeout: the agent stops its replicas this long after the leader's last reply,
+    /// unless it has confirmed that there is no leader. With `None`, the replicas may run
+    /// indefinitely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut_off: Option<Millis>,
-    /// Where its agent answers other agents, as HOST:PORT; empty when it does not.
+    /// The HOST:PORT at which the agent serves other agents, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty", rename = "witness")]
     pub peer_address: String,
-    /// The addresses of members that its agent would ask for a leader, in order.
+    /// The sorted member addresses that the agent contacts to find a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
     /// How its devices are connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology: Option<Topology>,
-    /// The latest checks that it took part in, newest first.
+    /// The latest bandwidth measurements that included this node, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub all_reduces: Vec<Measurement>,
     /// When it first registered.
@@ -276,48 +274,45 @@ pub struct Node {
 /// A taint of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTaint {
-    /// The taint.
     pub taint: Taint,
-    /// Since when.
+    /// When the taint was added.
     pub added: Timestamp,
 }
 
-/// A member of the replicated coordinator. Who votes is consensus' own business and follows from these records.
+/// A member of the replicated coordinator. The consensus layer derives the set of voters from these
+/// records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Where its gRPC API can be reached by the others, by agents and by clients, as HOST:PORT.
+    /// The HOST:PORT at which other members, agents and clients reach the member's gRPC API.
     pub address: String,
-    /// The version of its program.
+    /// The version of Muster that the member runs.
     pub version: String,
     /// When it was added.
     pub joined: Timestamp,
-    /// Whether it shall stay.
     pub phase: MemberPhase,
 }
 
-/// A token that somebody may be let in with. The secret itself is nowhere.
+/// An authentication token. Its secret is never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// SHA-256 of what it is for, its id and its secret.
+    /// SHA-256 of the token's purpose, id and secret.
     pub hash: [u8; 32],
-    /// What it is for.
     pub purpose: TokenPurpose,
-    /// When it was made.
     pub created: Timestamp,
-    /// Until when it counts; none: for ever.
+    /// When the token expires; `None` if it never does.
     pub expires: Option<Timestamp>,
 }
 
-/// An event of a resource. Equal events in a row are counted, not repeated. Jobs have [`muster_model::Event`].
+/// An event of a resource. Consecutive identical events are merged and counted. Jobs use
+/// [`muster_model::Event`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectEvent {
     /// The uid of the resource.
     pub uid: Uid,
-    /// How much it matters.
     pub severity: Severity,
-    /// Its cause.
+    /// The machine-readable cause.
     pub reason: EventReason,
-    /// Its cause as a sentence.
+    /// The human-readable cause.
     pub message: String,
     /// When it first happened.
     pub first: Timestamp,
@@ -327,30 +322,30 @@ pub struct ObjectEvent {
     pub count: u32,
 }
 
-/// An object that is kept as it was sent: a config map, a secret, a runtime.
+/// An API object that is stored as it was submitted, such as a ConfigMap, a Secret or a runtime.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
-    /// Its uid.
     pub uid: Uid,
     /// When it was created.
     pub created: Timestamp,
-    /// Counts the changes of what it says.
+    /// Counts the updates of the object, excluding status updates.
     pub generation: u64,
-    /// The object in JSON, without what only a server writes.
+    /// The object as JSON, without the fields that the server manages.
     pub json: String,
-    /// Whether something holds it, such as a finalizer: it is gone only once nothing does.
+    /// Whether something such as a finalizer delays the object's deletion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// Since when it is being deleted.
+    /// When deletion was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleting: Option<Timestamp>,
-    /// What it allows in its namespace, if it is a quota.
+    /// The parsed limits, if the object is a ResourceQuota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
-    /// What a controller makes of it, in JSON.
+    /// The status written by the object's controller, as JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
-    /// Where it stands, in a word of its controller: its owner finds and counts it by that. Empty: nobody has said.
+    /// The phase set by the object's controller, or empty. Owners list and count their dependents
+    /// by phase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub phase: String,
 }
@@ -367,45 +362,47 @@ impl Object {
     }
 }
 
-/// What the replicas of a gang take from ConfigMaps and Secrets. Only while they prepare.
+/// The ConfigMap and Secret data of a gang. It is stored only while the gang is preparing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// One for each object.
-    pub of: Vec<Content>,
+    /// One element per referenced object.
+    #[serde(rename = "of")]
+    pub objects: Vec<Content>,
 }
 
 /// What a token is for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenPurpose {
-    /// A machine may join with it.
+    /// Lets machines join the cluster.
     Join {
-        /// As what.
+        /// The role that they join with.
         role: JoinRole,
-        /// How many machines.
+        /// The maximum number of machines.
         uses: u32,
-        /// SHA-256 of the keys of those that have: one whose answer was lost asks again.
+        /// SHA-256 of the keys of the machines that have joined, so that a retry does not count
+        /// again.
         used_by: Vec<[u8; 32]>,
     },
-    /// It is a user.
+    /// Authenticates a user.
     User {
-        /// What the user may do.
+        /// The user's permissions.
         grants: Vec<Grant>,
     },
 }
 
-/// A subject's certificates that were made before do not count any more.
+/// Revokes a subject's certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// Before when.
+    /// Certificates issued before this time are invalid.
     pub before: Timestamp,
 }
 
-/// Whether a member shall stay.
+/// Whether a member is being removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberPhase {
-    /// It belongs to the cluster: without a vote until it has caught up, then with one.
+    /// The member belongs to the cluster: as a learner until it has caught up, then as a voter.
     Staying,
-    /// It is on its way out; the record goes once it has neither vote nor log.
+    /// The member is being removed. Its record is deleted once it has left the Raft configuration.
     Leaving,
 }
 
@@ -413,15 +410,10 @@ pub enum MemberPhase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodePhase {
     /// Its agent has a session.
-    Ready {
-        /// Since when.
-        since: Timestamp,
-    },
-    /// Its agent's session ended and was not renewed within its lease. What it ran may still run.
-    Unreachable {
-        /// Since when.
-        since: Timestamp,
-    },
+    Ready { since: Timestamp },
+    /// The agent's session ended and was not renewed within its lease. Its replicas may still be
+    /// running.
+    Unreachable { since: Timestamp },
 }
 
 /// What a timer is for. One of each kind per job.
@@ -433,7 +425,7 @@ pub enum TimerKind {
     TimeToLive,
     /// The end of a restart's delay.
     Backoff,
-    /// The end of the time that leftover ranks of a succeeded job have.
+    /// The end of the grace period for the remaining ranks of a succeeded job.
     Drain,
     /// A `NoExecute` taint is no longer tolerated.
     Evict,
@@ -443,12 +435,11 @@ pub enum TimerKind {
     Resize,
 }
 
-/// A timer's name.
+/// Identifies a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TimerKey {
     /// The job that it belongs to.
     pub job: JobId,
-    /// What it is for.
     pub kind: TimerKind,
 }
 
@@ -459,19 +450,19 @@ pub struct Timer {
     pub at: Timestamp,
 }
 
-/// What became of a request, so that its retry is answered alike.
+/// The outcome of a request, stored so that a retry gets the same reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestRecord {
     /// When it was decided.
     pub at: Timestamp,
-    /// The jobs that it was about.
+    /// The jobs that the request affected.
     pub jobs: Vec<JobId>,
-    /// The member that it was about.
+    /// The member that the request affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberId>,
 }
 
-/// Without what it says, which may be a secret.
+/// Omits the contents, which may be secret.
 impl fmt::Debug for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { uid, created, generation, json, .. } = self;
@@ -480,16 +471,25 @@ impl fmt::Debug for Object {
 }
 
 impl Replica {
-    /// One that its agent is yet to prepare.
+    /// Creates a replica that its agent has yet to prepare.
     pub(crate) fn assigned(role: RoleIndex, node: NodeId, fence: Fence) -> Self {
         let (phase, survivor) = (ReplicaPhase::Assigned, Survivor::No);
-        Self { role, node, fence, phase, holds: true, serving: false, survivor, kept_for: None }
+        Self {
+            role,
+            node,
+            fence,
+            phase,
+            holds_resources: true,
+            serving: false,
+            survivor,
+            adopted_fence: None,
+        }
     }
 
-    /// The placement and generation that it is part of.
+    /// Returns the fence of the generation that the replica currently belongs to.
     #[must_use]
     pub fn current_fence(&self) -> Fence {
-        self.kept_for.unwrap_or(self.fence)
+        self.adopted_fence.unwrap_or(self.fence)
     }
 }
 
@@ -500,20 +500,20 @@ impl RoleTally {
             ReplicaPhase::Assigned => &mut self.assigned,
             ReplicaPhase::Ready { .. } => &mut self.ready,
             ReplicaPhase::Running { .. } => &mut self.running,
-            // A program that ends with 0 because it was told to stop has not finished its work.
+            // A program that exits with 0 after a stop order has not finished its work.
             ReplicaPhase::Exited { exit, .. } if exit.after_stop => &mut self.stopped,
             ReplicaPhase::Exited { exit, .. } if exit.status.is_success() => &mut self.succeeded,
             ReplicaPhase::Exited { .. } => &mut self.failed,
         }
     }
 
-    /// How many have ended.
+    /// Returns the number of exited replicas.
     #[must_use]
     pub fn exited(&self) -> u32 {
         self.succeeded + self.failed + self.stopped
     }
 
-    /// How many there are.
+    /// Returns the number of replicas.
     #[must_use]
     pub fn total(&self) -> u32 {
         self.assigned + self.ready + self.running + self.exited()
@@ -533,21 +533,21 @@ impl Gang {
         self.tally.iter().all(|role| role.exited() == role.total())
     }
 
-    /// Whether every replica has ended or paused.
-    pub(crate) fn all_left(&self) -> bool {
+    /// Whether every replica has exited or paused.
+    pub(crate) fn all_exited_or_paused(&self) -> bool {
         self.tally.iter().map(|role| role.total() - role.exited()).sum::<u32>() == self.paused
     }
 
     /// Whether every replica is prepared; those that keep their success from an earlier generation need not be.
     #[must_use]
     pub fn all_ready(&self, spec: &GangSpec) -> bool {
-        let done = |role: &RoleTally| if spec.at_a_time.is_some() { role.succeeded } else { 0 };
+        let done = |role: &RoleTally| if spec.parallelism.is_some() { role.succeeded } else { 0 };
         self.tally.iter().all(|role| role.ready + done(role) == role.total())
     }
 }
 
 impl Node {
-    /// The labels that selectors see: the agent's, with what operators have set over them.
+    /// Returns the labels that selectors match: the agent's, with the operators' overrides applied.
     #[must_use]
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
@@ -560,13 +560,13 @@ impl Node {
         labels
     }
 
-    /// One of those labels.
+    /// Returns one label of [`Self::all_labels`].
     #[must_use]
     pub fn label(&self, key: &str) -> Option<&String> {
         self.set_labels.get(key).map_or_else(|| self.labels.get(key), Option::as_ref)
     }
 
-    /// What keeps a role off the node, whatever is free there.
+    /// Returns why a role cannot use this node, regardless of free resources.
     #[must_use]
     pub fn obstacle(&self, rules: &NodeRules) -> Option<Obstacle> {
         if !self.phase.is_ready() {
@@ -575,7 +575,8 @@ impl Node {
         if self.cordoned.is_some() {
             return Some(Obstacle::Cordoned);
         }
-        let taints: Vec<Taint> = self.taints.iter().map(|mark| mark.taint.clone()).collect();
+        let taints: Vec<Taint> =
+            self.taints.iter().map(|node_taint| node_taint.taint.clone()).collect();
         let labels = self.all_labels();
         rules.obstacle(NodeFacts { name: &self.name, labels: &labels, taints: &taints })
     }

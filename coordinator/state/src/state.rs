@@ -11,17 +11,18 @@ use crate::change::{Change, Changes, Write};
 use crate::codec::CodecError;
 use crate::digest::{self, Digest};
 use crate::index::Indexes;
-use crate::owners::{Owned, Possessions};
+use crate::owners::{Owned, OwnedIndex};
 use crate::quota::{Quota, Usage};
 use crate::record::{Gang, Job, JobStatus, Member, Meta, Node, Object, Replica, TimerKey};
 use crate::table::{Index, Row};
 
 pub use crate::change::Tables;
 
-/// Everything that Muster knows, at one Raft index.
+/// The replicated state at one Raft index.
 ///
-/// Equal on every member at equal index: `apply` is the only mutation, and it is mechanical. A copy takes constant time and
-/// shares what neither side changes: it is a snapshot.
+/// All members have the same state at the same index, because `apply` is deterministic and is the
+/// only mutation. Cloning takes constant time and shares unchanged data, so a clone serves as a
+/// snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct State {
     tables: Tables,
@@ -48,7 +49,7 @@ impl State {
         }
     }
 
-    /// Puts or deletes a record, and keeps digest and look-ups in step.
+    /// Puts or deletes a record, and updates the digest and the indexes.
     fn write(&mut self, change: &Change, (version, hash): Stamp) {
         macro_rules! replace {
             ($table:ident, $key:expr, $new:expr) => {{
@@ -61,7 +62,7 @@ impl State {
                     None => self.tables.$table.remove($key),
                 };
                 if let Some(old) = &old {
-                    self.digest.take(old.hash);
+                    self.digest.subtract(old.hash);
                 }
                 old
             }};
@@ -190,10 +191,11 @@ impl State {
         self.tables.jobs.get(&id)
     }
 
-    /// Whose metrics those of a job are: its first owner's, such as a trial's, which stays when the job is gone. What a step of a
-    /// pipeline gives is its own, because a run has many.
+    /// Returns the uid under which a job's metrics are stored. This is its first owner, such as a
+    /// trial, so that the metrics outlive the job. A pipeline step uses its own uid, because a run
+    /// has many steps.
     #[must_use]
-    pub fn measured_for(&self, job: &Job) -> Uid {
+    pub fn metrics_owner(&self, job: &Job) -> Uid {
         if job.gang.has_outputs() {
             return job.uid.clone();
         }
@@ -209,7 +211,7 @@ impl State {
         self.tables.outputs.get(&job.id).cloned().or_else(stored_as_metrics).unwrap_or_default()
     }
 
-    /// What counts against the quotas of a namespace; `None`: nothing.
+    /// Returns the quota usage of a namespace, or `None` if it has no jobs.
     #[must_use]
     pub fn usage(&self, namespace: &Namespace) -> Option<&Usage> {
         self.indexes.usage.get(namespace)
@@ -252,18 +254,18 @@ impl State {
         self.indexes.object_by_uid.get(uid).map(|key| &**key)
     }
 
-    /// What somebody owns; `None`: nothing.
+    /// Returns the index of an owner's dependents, or `None` if it has none.
     #[must_use]
-    pub fn possessions(&self, owner: &Uid) -> Option<&Possessions> {
+    pub fn owned_index(&self, owner: &Uid) -> Option<&OwnedIndex> {
         self.indexes.owners.owned.get(owner)
     }
 
-    /// What somebody owns.
+    /// Returns an owner's dependents.
     pub fn owned(&self, owner: &Uid) -> impl Iterator<Item = Owned> {
-        self.possessions(owner).into_iter().flat_map(Possessions::iter)
+        self.owned_index(owner).into_iter().flat_map(OwnedIndex::iter)
     }
 
-    /// What the pods of a job's replicas own: their uids begin with the job's.
+    /// Returns the dependents of a job's pods, whose uids start with the job's uid.
     pub fn owned_by_replicas(&self, job: &Uid) -> impl Iterator<Item = Owned> {
         let first = Uid(format!("{job}-"));
         let prefix = first.0.clone();
@@ -272,36 +274,37 @@ impl State {
         owned.flat_map(|(_, owned)| owned.iter())
     }
 
-    /// Everybody who owns something, whether they are there or not.
+    /// Returns the uids of all owners, including those that no longer exist.
     pub fn owners(&self) -> impl Iterator<Item = &Uid> {
         self.indexes.owners.owned.keys()
     }
 
     /// The owners of a job or a resource.
     #[must_use]
-    pub fn owners_of(&self, thing: &Owned) -> &[Uid] {
-        self.indexes.owners.of(thing)
+    pub fn owners_of(&self, dependent: &Owned) -> &[Uid] {
+        self.indexes.owners.of(dependent)
     }
 
     /// The jobs and resources in a namespace.
     pub fn in_namespace(&self, namespace: &Namespace) -> impl Iterator<Item = Owned> {
         let name = JobName::new("a").expect("a letter is a name");
         let first = JobKey { namespace: namespace.clone(), kind: JobKind(String::new()), name };
-        let (of_jobs, of_objects) = (namespace.clone(), namespace.clone());
+        let (job_namespace, object_namespace) = (namespace.clone(), namespace.clone());
         let jobs = self.indexes.job_by_key.range::<_, JobKey>(first..);
-        let jobs = jobs.take_while(move |(key, _)| key.namespace == of_jobs);
+        let jobs = jobs.take_while(move |(key, _)| key.namespace == job_namespace);
         let jobs = jobs.map(|(_, id)| Owned::Job(*id));
         let resources = self.resources().into_iter();
-        let objects =
-            resources.flat_map(move |resource| self.objects_in(&resource, of_objects.as_str()));
+        let objects = resources
+            .flat_map(move |resource| self.objects_in(&resource, object_namespace.as_str()));
         jobs.chain(objects.map(|(key, _)| Owned::Object(key.clone())))
     }
 
-    /// The resources that there are objects of.
+    /// Returns the names of the resources that have objects.
     fn resources(&self) -> Vec<String> {
         let mut found: Vec<String> = Vec::new();
         loop {
-            // Behind everything of the last one: no name has a character that sorts after this.
+            // Skip the objects of the previous resource: appending a NUL gives the next string in
+            // sort order.
             let resource = found.last().map_or_else(String::new, |last| format!("{last}\0"));
             match self.tables.objects.range(first_key(&resource, "")..).next() {
                 Some((key, _)) => found.push(key.resource.clone()),
@@ -310,7 +313,7 @@ impl State {
         }
     }
 
-    /// A job's progress.
+    /// A job's status.
     #[must_use]
     pub fn status(&self, id: JobId) -> Option<&JobStatus> {
         self.tables.statuses.get(&id)
@@ -357,7 +360,7 @@ impl State {
         self.indexes.replicas_by_node.get(&node).into_iter().flatten().copied()
     }
 
-    /// What is reserved on a node: the sum over the replicas that hold their request.
+    /// Returns the sum of the reservations on a node.
     #[must_use]
     pub fn reserved(&self, node: NodeId) -> Resources {
         self.indexes.reserved.get(&node).cloned().unwrap_or_default()
@@ -374,7 +377,7 @@ impl State {
         self.indexes.due.iter().take_while(move |(at, _)| *at <= now).map(|(_, key)| *key)
     }
 
-    /// The latest index that changed anything of what a job's object shows: its resource version.
+    /// Returns a job's resource version: the latest index that changed its API object.
     #[must_use]
     pub fn job_version(&self, id: JobId) -> Index {
         let tables = &self.tables;
@@ -385,16 +388,16 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// Every record as the put that would write it, with the index that did. What a snapshot and
-    /// a rebuilt record store hold.
+    /// Returns every record as a put, with the index that wrote it. Used for snapshots and to
+    /// rebuild the record store.
     pub fn export(&self) -> impl Iterator<Item = (Index, Write)> + '_ {
         self.tables.export()
     }
 
-    /// The state that `rows`, in the order of their tables and keys, make up at index `applied`.
+    /// Builds the state at index `applied` from `rows`, which must be sorted by table and key.
     ///
     /// # Errors
-    /// When a row does not decode.
+    /// A row cannot be decoded.
     pub fn import(
         applied: Index,
         rows: impl IntoIterator<Item = (Index, Write)>,

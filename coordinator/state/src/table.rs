@@ -1,7 +1,7 @@
-//! Tables: ordered maps whose entries know the Raft index that wrote them.
+//! Tables: ordered maps that store the Raft index of each record's last write.
 //!
-//! They are persistent maps: a copy takes constant time and shares what neither side changes, so that a snapshot of the
-//! state can be handed out after every entry.
+//! They are persistent maps. Cloning takes constant time and shares unchanged data, so a snapshot
+//! of the state can be published after every entry.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -30,7 +30,7 @@ impl fmt::Display for Index {
     }
 }
 
-/// The number by which a table is known on disk and in the log; never reused.
+/// A table's id on disk and in the log. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableId(pub u8);
 
@@ -50,7 +50,7 @@ impl<V> Clone for Row<V> {
 
 /// The key of a table. The nodes of a persistent map are copied with their keys, so keys that own memory are shared.
 pub trait TableKey: Ord + Clone + fmt::Debug {
-    /// What the table keeps of a key.
+    /// The form in which the table stores a key.
     type Stored: Borrow<Self> + From<Self> + Ord + Clone + fmt::Debug;
 }
 
@@ -124,20 +124,20 @@ impl<K: TableKey, V> Table<K, V> {
         self.rows.get(key)
     }
 
-    /// Writes a record and gives back what stood there.
+    /// Writes a record and returns the previous one.
     pub(crate) fn put(&mut self, key: K, row: Row<V>) -> Option<Row<V>> {
         self.rows.insert(key.into(), row)
     }
 
-    /// Removes a record and gives it back.
+    /// Removes a record and returns it.
     pub(crate) fn remove(&mut self, key: &K) -> Option<Row<V>> {
         self.rows.remove(key)
     }
 }
 
 impl<K: TableKey, V: Eq> Table<K, V> {
-    /// The keys whose records differ from those of an older copy of this table. Takes time for what differs, not for what
-    /// there is.
+    /// Returns the keys whose records differ from those in an older clone of this table. The cost
+    /// is proportional to the difference, not to the table's size.
     pub fn changed_since<'t>(&'t self, older: &'t Self) -> impl Iterator<Item = &'t K> {
         older.rows.diff(&self.rows).map(|item| match item {
             DiffItem::Add(key, _) | DiffItem::Remove(key, _) => key.borrow(),

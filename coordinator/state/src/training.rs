@@ -1,7 +1,9 @@
-//! Jobs whose programs report their steps: checkpoint barriers, requests for checkpoints, hangs and goodput.
+//! Jobs whose programs report their steps: checkpoint barriers, checkpoint requests, hang detection
+//! and goodput.
 //!
-//! A job has these records from the first report of one of its replicas on. This file is what the rest of the state
-//! machine calls; every call loads the record, changes it, and stores it with the timer that follows from it.
+//! A job gets these records with the first training report of one of its replicas. This file is the
+//! interface to the rest of the state machine. Each function loads the record, changes it, stores
+//! it and updates its timer.
 
 mod barrier;
 mod copies;
@@ -19,16 +21,16 @@ use muster_model::{
     TrainingReport,
 };
 
-pub use record::{Answered, Training};
+pub use record::{SaveOutcome, Training};
 pub use timeline::{End, Ending, FirstFault, Goodput, Span, Timeline};
-pub(crate) use timeline::{ended, first_fault, has_advanced, repeats_fault};
+pub(crate) use timeline::{end_span, first_fault, has_advanced, repeats_fault};
 
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::TimerKind;
 
-/// The record of a job while it is changed.
+/// A job's training record while it is being changed.
 struct Edit<'d, 'a> {
     draft: &'d mut Draft<'a>,
     job: JobId,
@@ -53,10 +55,11 @@ fn edit<T>(
     Some(outcome)
 }
 
-/// Takes the report of a live replica of the current generation.
-pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingReport) {
-    // A survivor speaks of the generation that it has left until it has adopted this one.
-    let is_current = draft.replica(id).is_some_and(|one| one.kept_for == report.adopted);
+/// Applies the report of a live replica of the current generation.
+pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingReport) {
+    // A survivor reports on its previous generation until it has adopted the current one.
+    let is_current =
+        draft.replica(id).is_some_and(|replica| replica.adopted_fence == report.adopted);
     if !draft.base.has_barriers(id.job) || !is_current {
         return;
     }
@@ -64,90 +67,91 @@ pub(crate) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
         let settings = report.settings.clone();
         draft.set_training(id.job, Some(Training { settings, ..Training::default() }));
     }
-    timeline::reported(draft, id, report);
+    timeline::on_reported(draft, id, report);
     edit(draft, id.job, |edit| {
         if id.rank == Rank(0) {
             edit.training.configure(&report.settings);
         }
-        edit.joined(id.rank);
+        edit.on_joined(id.rank);
         if let Some(ack) = &report.verified {
-            edit.verified(id.rank, ack);
+            edit.on_verified(id.rank, ack);
         }
         if let Some(ack) = &report.saved {
-            edit.saved(id.rank, ack);
+            edit.on_saved(id.rank, ack);
         }
         if let Some(offer) = report.offer {
-            edit.offered(id.rank, offer);
+            edit.on_offered(id.rank, offer);
         }
         if let Some(checkpoint) = report.missed {
-            let why = "it went on without saving; the program has to save when muster.should_save() says so";
-            edit.saved(id.rank, &Ack { checkpoint, shards: Err(why.into()) });
+            let reason = "it went on without saving; the program has to save when muster.should_save() says so";
+            edit.on_saved(id.rank, &Ack { checkpoint, shards: Err(reason.into()) });
         }
         if report.step.is_some() && edit.training.scheduled.is_none() {
             edit.schedule();
         }
-        edit.take_copies(id.rank, &report.copies);
-        edit.take_stacks(id.rank, &report.stacks);
+        edit.apply_copies_report(id.rank, &report.copies);
+        edit.collect_stacks(id.rank, &report.stacks);
     });
-    hang::restart_when_known(draft, id.job);
-    lifecycle::survival_reported(draft, id, report.survival);
+    hang::restart_if_hung(draft, id.job);
+    lifecycle::apply_survival_report(draft, id, report.survival);
 }
 
-/// A generation is being prepared.
-pub(crate) fn generation_begins(draft: &mut Draft<'_>, job: JobId) {
+/// Called when a generation starts preparing.
+pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
     timeline::begin(draft, job);
     edit(draft, job, |edit| edit.begin_restore());
 }
 
-/// Its processes start.
-pub(crate) fn generation_opens(draft: &mut Draft<'_>, job: JobId) {
-    edit(draft, job, |edit| match edit.draft.the_status(job).phase {
+/// Called when a generation's processes start.
+pub(crate) fn on_generation_opened(draft: &mut Draft<'_>, job: JobId) {
+    edit(draft, job, |edit| match edit.draft.expect_status(job).phase {
         JobPhase::Restarting => edit.await_replicas(),
-        // After a suspension it may be another program.
+        // The program may have been replaced while the job was suspended.
         _ => edit.training.settings.hang_after = None,
     });
 }
 
-/// The gang wants another size.
-pub(crate) fn scaled(draft: &mut Draft<'_>, job: JobId) {
+/// Records that the gang's desired size has changed.
+pub(crate) fn on_scaled(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| edit.training.scaled = Some(edit.draft.now));
 }
 
-/// Whether the gang can do without some of its nodes. Where their disks hold its checkpoints, one from after it was scaled
-/// has to be uploaded first.
+/// Whether the gang can give up nodes. If its checkpoints are on local disks, a checkpoint from
+/// after the scaling request must be uploaded first.
 pub(crate) fn may_shrink(draft: &Draft<'_>, job: JobId) -> bool {
     draft.training(job).is_none_or(|training| {
-        training.settings.upload.is_none() || has_since_scaled(training, Durability::Uploaded)
+        training.settings.upload.is_none()
+            || has_checkpoint_since_scaling(training, Durability::Uploaded)
     })
 }
 
-/// Asks for that checkpoint.
-pub(crate) fn save_to_shrink(draft: &mut Draft<'_>, job: JobId) {
+/// Requests the checkpoint that [`may_shrink`] waits for.
+pub(crate) fn request_checkpoint_to_shrink(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| {
-        if !has_since_scaled(&edit.training, Durability::Written) {
-            // What stands against it now may be gone the next time.
+        if !has_checkpoint_since_scaling(&edit.training, Durability::Written) {
+            // A refused request is retried at the next resize attempt.
             let _ = edit.request();
         }
     });
 }
 
-fn has_since_scaled(training: &Training, least: Durability) -> bool {
-    training
-        .kept
-        .iter()
-        .any(|one| Some(one.committed) >= training.scaled && one.durability >= least)
+fn has_checkpoint_since_scaling(training: &Training, minimum: Durability) -> bool {
+    training.kept.iter().any(|checkpoint| {
+        Some(checkpoint.committed) >= training.scaled && checkpoint.durability >= minimum
+    })
 }
 
-/// The gang is about to be told to stop. One that is suspended, evicted or resized saves first.
-pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
+/// Called before the gang is ordered to stop. A gang that is suspended, evicted or resized saves a
+/// checkpoint first.
+pub(crate) fn on_stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     edit(draft, job, |edit| {
-        let comes_back = matches!(next, AfterStop::Requeue | AfterStop::Resize)
-            || edit.draft.the_status(job).phase == JobPhase::Suspended;
-        if comes_back && edit.draft.the_job(job).deleting.is_none() {
-            // One that cannot save stops all the same.
+        let will_resume = matches!(next, AfterStop::Requeue | AfterStop::Resize)
+            || edit.draft.expect_status(job).phase == JobPhase::Suspended;
+        if will_resume && edit.draft.expect_job(job).deleting.is_none() {
+            // The gang stops even if it cannot save.
             let _ = edit.request();
         } else {
-            edit.answer(Err("the gang stops".into()));
+            edit.complete_request(Err("the gang stops".into()));
         }
         edit.training.scheduled = None;
         edit.training.hang = None;
@@ -155,55 +159,55 @@ pub(crate) fn stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     });
 }
 
-/// A replica has ended or paused: nothing that waits for it can be completed.
+/// Aborts everything that waits for a replica that has exited or paused.
 pub(crate) fn replica_exited(draft: &mut Draft<'_>, id: ReplicaId) {
     edit(draft, id.job, |edit| {
         edit.training.scheduled = None;
-        edit.give_up_transfers(id.rank);
+        edit.abandon_transfers(id.rank);
         edit.training.joining = None;
-        edit.training.hang.take_if(|_| edit.draft.the_gang(id.job).all_exited());
+        edit.training.hang.take_if(|_| edit.draft.expect_gang(id.job).all_exited());
         if !edit.training.barrier.as_ref().is_some_and(|open| open.arrived.contains(id.rank)) {
-            let why = format!("{} has ended", edit.name(id.rank));
-            edit.abort(&why);
-            edit.answer(Err(why));
+            let reason = format!("{} has ended", edit.name(id.rank));
+            edit.abort(&reason);
+            edit.complete_request(Err(reason));
         }
     });
 }
 
-/// The job's timer is due.
+/// Handles the job's training timer.
 pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| {
         edit.expire_barrier();
         edit.expire_request();
     });
-    hang::restart_when_known(draft, job);
+    hang::restart_if_hung(draft, job);
 }
 
-/// Somebody wants a checkpoint now.
+/// Requests an immediate checkpoint.
 pub(crate) fn request_checkpoint(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
     draft.require(Feature::Checkpoints)?;
-    let refusal = Reason::CannotCheckpoint { why: muster_model::NoCheckpoint::NoSteps };
+    let refusal = Reason::CannotCheckpoint { reason: muster_model::NoCheckpoint::NoSteps };
     edit(draft, job, |edit| edit.request()).unwrap_or(Err(refusal))
 }
 
-/// Forgets checkpoints. Those that are forgotten already are no fault.
+/// Removes checkpoints from the record. Unknown ids are ignored.
 pub(crate) fn remove_checkpoints(
     draft: &mut Draft<'_>,
     job: JobId,
-    gone: &[CheckpointId],
+    ids: &[CheckpointId],
 ) -> Result<(), Reason> {
     let removed = edit(draft, job, |edit| {
-        let phase = edit.draft.the_gang(job).phase;
+        let phase = edit.draft.expect_gang(job).phase;
         let is_idle =
             matches!(phase, GangPhase::Waiting | GangPhase::Backoff { .. } | GangPhase::Released);
-        // Some ranks would resume from it and some from the one before.
+        // Otherwise some ranks could resume from this checkpoint and others from the previous one.
         if let Some(latest) =
-            edit.training.latest().filter(|one| !is_idle && gone.contains(&one.id))
+            edit.training.latest().filter(|checkpoint| !is_idle && ids.contains(&checkpoint.id))
         {
             return Err(Reason::CheckpointInUse { checkpoint: latest.id });
         }
-        edit.training.kept.retain(|one| !gone.contains(&one.id));
-        edit.forget_transfers(gone);
+        edit.training.kept.retain(|checkpoint| !ids.contains(&checkpoint.id));
+        edit.replan_after_removal(ids);
         Ok(())
     });
     removed.unwrap_or(Ok(()))

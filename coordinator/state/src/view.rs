@@ -1,8 +1,8 @@
-//! What the scheduler plans on.
+//! Builds the scheduler's view of the state.
 
 use muster_model::{GangView, NodeId, NodeView, ReplicaId, RoleIndex, RoleView, View};
 
-use crate::contents::{Seen, lacks};
+use crate::contents::{KeyCache, missing_refs};
 use crate::state::State;
 
 impl State {
@@ -15,23 +15,24 @@ impl State {
             labels: node.all_labels(),
             capacity: node.capacity.clone(),
             free: node.capacity.saturating_sub(&self.reserved(*id)),
-            replicas: self.holding_on(*id),
+            replicas: self.reserved_replica_count(*id),
             usable: node.phase.is_ready(),
             cordoned: node.cordoned.is_some(),
-            taints: node.taints.iter().map(|mark| mark.taint.clone()).collect(),
+            taints: node.taints.iter().map(|node_taint| node_taint.taint.clone()).collect(),
         });
-        let mut seen = Seen::new();
+        let mut key_cache = KeyCache::new();
         let waiting = self.indexes().waiting.iter().filter_map(|id| {
             let (job, gang) = (self.job(*id)?, self.gang(*id)?);
-            // What is left of a waiting gang are replicas that have succeeded and need not run again.
-            let succeeded = match job.gang.at_a_time {
+            // The only replicas of a waiting gang are those that have succeeded and need not run
+            // again.
+            let succeeded = match job.gang.parallelism {
                 Some(_) => self.replicas_of(*id).count() as u32,
                 None => 0,
             };
             let roles = job.gang.roles.iter().enumerate().map(|(index, role)| RoleView {
                 name: role.name.clone(),
                 replicas: match job.gang.elastic_of(RoleIndex(index)) {
-                    Some(elastic) => elastic.least,
+                    Some(elastic) => elastic.min,
                     None => role.replicas.min(job.gang.places(succeeded)),
                 },
                 request: role.pod.request(),
@@ -43,16 +44,25 @@ impl State {
                 attempt: gang.attempt,
                 since: gang.since,
                 roles: roles.collect(),
-                optional: job.gang.elastic.as_ref().map_or(0, |one| one.wanted - one.least),
-                lacks: lacks(job, |key| self.tables().objects.get(key), &mut seen),
+                optional: job
+                    .gang
+                    .elastic
+                    .as_ref()
+                    .map_or(0, |elastic| elastic.desired - elastic.min),
+                missing_refs: missing_refs(
+                    job,
+                    |key| self.tables().objects.get(key),
+                    &mut key_cache,
+                ),
             })
         });
         View { nodes: nodes.collect(), waiting: waiting.collect() }
     }
 
-    fn holding_on(&self, node: NodeId) -> u32 {
-        let holds = |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds);
-        self.replicas_on(node).filter(holds).count() as u32
+    fn reserved_replica_count(&self, node: NodeId) -> u32 {
+        let holds_resources =
+            |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds_resources);
+        self.replicas_on(node).filter(holds_resources).count() as u32
     }
 
     /// Whether any gang waits for a placement.

@@ -1,4 +1,5 @@
-//! A member is to join the coordinator. Consensus takes it in as a learner and gives it a vote once it has caught up.
+//! Adds a member to the coordinator. Raft adds it as a learner and promotes it to a voter once it
+//! has caught up.
 
 use muster_model::Reason;
 
@@ -6,7 +7,8 @@ use crate::command::{Accepted, AddMember};
 use crate::draft::Draft;
 use crate::record::{Member, MemberPhase};
 
-/// More members make every commit slower and no cluster safer (Raft thesis, section 2.1: five tolerate two failures).
+/// More members only slow down commits (Raft thesis, section 2.1: five members tolerate two
+/// failures).
 const MAX_MEMBERS: usize = 9;
 
 pub(super) fn decide(draft: &mut Draft<'_>, add: &AddMember) -> Result<Accepted, Reason> {
@@ -17,7 +19,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, add: &AddMember) -> Result<Accepted,
     if members.iter().count() >= MAX_MEMBERS {
         return Err(Reason::TooManyMembers { limit: MAX_MEMBERS });
     }
-    draft.admits_version(&add.version)?;
+    draft.check_member_version(&add.version)?;
     let id = draft.new_member_id();
     let member = Member {
         address: add.address.clone(),

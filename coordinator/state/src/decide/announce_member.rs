@@ -1,4 +1,5 @@
-//! A member tells where it is: the first one of a new cluster, and any one that starts with another address or version.
+//! Records a member's address and version. Sent by the first member of a new cluster, and by any
+//! member that starts with a different address or version.
 
 use muster_model::Reason;
 
@@ -9,7 +10,7 @@ use crate::record::{Member, MemberPhase};
 pub(super) fn decide(draft: &mut Draft<'_>, announce: &AnnounceMember) -> Result<Accepted, Reason> {
     let id = announce.id;
     let old = draft.member(id).cloned();
-    // Only the first member of a new cluster comes without having been added.
+    // Only the first member of a new cluster may announce itself without having been added.
     let is_first = draft.base.tables().members.iter().next().is_none();
     if old.is_none() && !is_first {
         return Err(Reason::MemberNotFound { member: id });
@@ -19,7 +20,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, announce: &AnnounceMember) -> Result
         let address = announce.address.clone();
         return Err(Reason::MemberAddressTaken { member: *other, address });
     }
-    draft.admits_version(&announce.version)?;
+    draft.check_member_version(&announce.version)?;
     let member = Member {
         address: announce.address.clone(),
         version: announce.version.clone(),
@@ -27,7 +28,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, announce: &AnnounceMember) -> Result
         phase: old.map_or(MemberPhase::Staying, |old| old.phase),
     };
     draft.set_member(id, Some(member));
-    draft.member_id_is_taken(id);
+    draft.reserve_member_id(id);
     draft.raise_level();
     Ok(Accepted::Member(id))
 }

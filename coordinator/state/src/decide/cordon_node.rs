@@ -1,4 +1,4 @@
-//! An operator keeps new gangs off a node, or lets them on it again. What runs there goes on.
+//! Cordons or uncordons a node. Replicas that already run there are not affected.
 
 use muster_model::Reason;
 
@@ -9,7 +9,7 @@ use crate::record::Node;
 
 pub(super) fn decide(draft: &mut Draft<'_>, cordon: &CordonNode) -> Result<Accepted, Reason> {
     let (id, node) = named_node(draft, &cordon.name)?;
-    // Who asks twice does not make it start anew.
+    // Cordoning a node again keeps the original timestamp.
     let cordoned = cordon.cordon.then(|| node.cordoned.unwrap_or(draft.now));
     let changed = cordoned != node.cordoned;
     draft.set_node(id, Some(Node { cordoned, ..node }));

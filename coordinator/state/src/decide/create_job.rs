@@ -1,4 +1,4 @@
-//! A new job: stored, and its gang waits for a place unless it is suspended.
+//! Creates a job. Its gang is queued unless the job is suspended.
 
 use muster_model::{Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, Reason, Severity};
 
@@ -6,25 +6,25 @@ use crate::command::CreateJob;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
-use crate::narrate;
+use crate::messages;
 use crate::quota::Usage;
 use crate::record::{Gang, Job, JobStatus, RoleTally};
 
 pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId, Reason> {
     if let Some(old) = draft.job_id(&create.key) {
         let job = create.key.clone();
-        return Err(if draft.the_job(old).deleting.is_some() {
+        return Err(if draft.expect_job(old).deleting.is_some() {
             Reason::BeingDeleted { job }
         } else {
             Reason::AlreadyExists { job }
         });
     }
-    draft.admits_to(create.key.namespace.as_str())?;
+    draft.check_namespace_active(create.key.namespace.as_str())?;
     let mut new = Usage { jobs: [(create.key.kind.clone(), 1)].into(), ..Usage::default() };
     if !create.external && !create.gang.run_policy.suspend {
         new.add(&create.gang);
     }
-    draft.within_quotas(&create.key.namespace, &new)?;
+    draft.check_quotas(&create.key.namespace, &new)?;
     if create.held {
         draft.require(Feature::JobFinalizers)?;
     }
@@ -81,7 +81,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             tally: vec![RoleTally::default(); create.gang.roles.len()],
             failure: None,
             stop_grace: None,
-            unchecked: false,
+            awaits_preflight: false,
             paused: 0,
         }),
     );
@@ -89,9 +89,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
         lifecycle::activate(draft, id);
     }
     if !create.external {
-        narrate::created(draft, id);
+        messages::created(draft, id);
         if is_suspended {
-            narrate::suspended(draft, id);
+            messages::suspended(draft, id);
         }
     }
     for warning in &create.warnings {

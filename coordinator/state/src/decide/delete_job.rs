@@ -1,4 +1,4 @@
-//! A job goes: at once when it holds nothing, else as soon as all its ranks have stopped.
+//! Deletes a job: immediately if it has no live replicas, otherwise once they have all stopped.
 
 use std::fmt::Display;
 
@@ -12,25 +12,25 @@ use crate::table::Index;
 pub(super) fn decide(draft: &mut Draft<'_>, delete: &DeleteJob) -> Result<Accepted, Reason> {
     let not_found = || Reason::JobNotFound { job: delete.key.clone() };
     let id = draft.base.job_id(&delete.key).ok_or_else(not_found)?;
-    if delete.uid.as_ref().is_some_and(|uid| *uid != draft.the_job(id).uid) {
+    if delete.uid.as_ref().is_some_and(|uid| *uid != draft.expect_job(id).uid) {
         return Err(not_found());
     }
-    is_unchanged(&delete.key, draft.base.job_version(id), delete.unchanged_since)?;
+    check_unchanged(&delete.key, draft.base.job_version(id), delete.unchanged_since)?;
     lifecycle::delete(draft, id, delete.grace);
     Ok(Accepted::Deleted(id))
 }
 
-/// Refuses to delete what was changed after the version that the caller has seen.
-pub(super) fn is_unchanged(
-    what: &impl Display,
+/// Refuses the deletion if the resource has changed since the version that the caller read.
+pub(super) fn check_unchanged(
+    resource: &impl Display,
     version: Index,
     since: Option<Index>,
 ) -> Result<(), Reason> {
     match since.filter(|since| version > *since) {
         None => Ok(()),
         Some(since) => Err(Reason::StalePlan {
-            why: format!(
-                "{what} was changed by somebody else meanwhile (version {version}, expected {since}); read it again \
+            reason: format!(
+                "{resource} was changed concurrently (version {version}, expected {since}); read it again \
                  before you delete it"
             ),
         }),

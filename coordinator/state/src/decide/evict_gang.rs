@@ -1,7 +1,7 @@
-//! An operator drains a node: one gang that has ranks there leaves it, and with it all its other nodes.
+//! Evicts a gang from a node that is being drained. The gang leaves all its other nodes too.
 //!
-//! The node must be cordoned, or the gang might come straight back. A gang without a live rank there is left alone, so that
-//! a repeated order does not hit the gang in its next place.
+//! The node must be cordoned, or the gang could return immediately. A gang without a live replica
+//! on the node is left alone, so that a repeated command does not evict it from its next placement.
 
 use muster_model::{GangPhase, Reason, RestartPolicy};
 
@@ -16,20 +16,21 @@ pub(super) fn decide(draft: &mut Draft<'_>, evict: &EvictGang) -> Result<Accepte
         return Err(Reason::NodeNotCordoned { node: node.name });
     }
     let mut on_node = draft.base.replicas_on(id).filter(|replica| replica.job == evict.job);
-    let lives = on_node.any(|id| draft.replica(id).is_some_and(|r| !r.phase.is_exited()));
-    if !lives {
+    let has_live_replica =
+        on_node.any(|id| draft.replica(id).is_some_and(|r| !r.phase.is_exited()));
+    if !has_live_replica {
         return Ok(Accepted::Done);
     }
-    let job = draft.the_job(evict.job);
-    let never = job.gang.roles.iter().any(|role| role.restart == RestartPolicy::Never);
+    let job = draft.expect_job(evict.job);
+    let forbids_restart = job.gang.roles.iter().any(|role| role.restart == RestartPolicy::Never);
     let would_restart = !matches!(
-        draft.the_gang(evict.job).phase,
+        draft.expect_gang(evict.job).phase,
         GangPhase::Draining { .. } | GangPhase::Stopping { .. }
     );
-    if never && would_restart && !evict.force {
-        return Err(Reason::NotToRestart { job: job.key.clone() });
+    if forbids_restart && would_restart && !evict.force {
+        return Err(Reason::RestartForbidden { job: job.key.clone() });
     }
-    let why = format!("node {} is drained", node.name);
-    lifecycle::evict(draft, evict.job, why, evict.grace);
+    let reason = format!("node {} is drained", node.name);
+    lifecycle::evict(draft, evict.job, reason, evict.grace);
     Ok(Accepted::Done)
 }

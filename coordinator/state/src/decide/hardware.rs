@@ -9,11 +9,11 @@ use crate::level::Feature;
 /// How many measurements a node keeps.
 const MAX_MEASUREMENTS: usize = 16;
 
-pub(super) fn topology(draft: &mut Draft<'_>, told: &NodeTopology) -> Result<Accepted, Reason> {
+pub(super) fn topology(draft: &mut Draft<'_>, report: &NodeTopology) -> Result<Accepted, Reason> {
     draft.require(Feature::NodeHardware)?;
-    if let Some(mut node) = draft.node(told.node).cloned() {
-        node.topology = Some(told.topology.clone());
-        draft.set_node(told.node, Some(node));
+    if let Some(mut node) = draft.node(report.node).cloned() {
+        node.topology = Some(report.topology.clone());
+        draft.set_node(report.node, Some(node));
     }
     Ok(Accepted::Done)
 }

@@ -1,5 +1,5 @@
-//! An operator sets labels of a node, or takes them away. They lie over those that the agent registers with, so that they
-//! survive its next registration; a label of the agent that is taken away is hidden.
+//! Sets or removes labels of a node. They override the labels that the agent registers with, so
+//! they survive its next registration. Removing one of the agent's labels hides it.
 
 use muster_model::Reason;
 
@@ -9,13 +9,13 @@ use crate::draft::Draft;
 
 pub(super) fn decide(draft: &mut Draft<'_>, change: &LabelNode) -> Result<Accepted, Reason> {
     let (id, mut node) = named_node(draft, &change.name)?;
-    let taken = change.labels.iter().filter_map(|(key, new)| {
+    let conflicts = change.labels.iter().filter_map(|(key, new)| {
         let (old, new) = (node.label(key)?, new.as_ref()?);
         (old != new).then(|| format!("label {key} (it is {old:?}, not {new:?})"))
     });
-    let taken: Vec<String> = if change.overwrite { Vec::new() } else { taken.collect() };
-    if !taken.is_empty() {
-        return Err(Reason::NodeHasOther { node: node.name, what: taken });
+    let conflicts: Vec<String> = if change.overwrite { Vec::new() } else { conflicts.collect() };
+    if !conflicts.is_empty() {
+        return Err(Reason::NodeValueConflict { node: node.name, existing: conflicts });
     }
     let changed = change.labels.iter().any(|(key, new)| node.label(key) != new.as_ref());
     for (key, value) in &change.labels {

@@ -1,4 +1,4 @@
-//! A member that was to leave has neither vote nor log any more.
+//! Deletes the record of a leaving member once it has been removed from the Raft configuration.
 
 use crate::command::{Accepted, MemberLeft};
 use crate::draft::Draft;

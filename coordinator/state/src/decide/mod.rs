@@ -1,9 +1,8 @@
-//! decide(): the leader's judgement, one file per command.
+//! The leader's handling of commands, with one file per command.
 
 mod add_member;
 mod announce_member;
 mod bind_gang;
-mod checked;
 mod cordon_node;
 mod create_job;
 mod cut_off;
@@ -12,8 +11,9 @@ mod evict_gang;
 mod hardware;
 mod label_node;
 mod member_left;
-mod node_knows;
+mod node_members;
 mod object;
+mod preflight;
 mod reconcile;
 mod register_node;
 mod remove_member;
@@ -37,20 +37,21 @@ use crate::record::{Node, RequestRecord};
 use crate::state::State;
 use crate::training;
 
-/// What a command does to the state. Total and pure: it reads the state, refuses with a typed
-/// reason or answers with the changes, and equal inputs give equal outputs.
+/// Validates a command against the state and returns the reply and the changes to commit.
+///
+/// This function is total and deterministic, and does not modify the state.
 #[must_use]
 pub fn decide(state: &State, policy: &Policy, command: &Command) -> Decision {
     let mut draft = Draft::new(state, policy, command.at);
-    if let Some(done) = command.request.and_then(|request| draft.request(request)) {
-        let reply = Reply::Accepted(again(&command.body, done));
+    if let Some(record) = command.request.and_then(|request| draft.request(request)) {
+        let reply = Reply::Accepted(replayed_reply(&command.body, record));
         return Decision { reply, changes: Changes::default() };
     }
-    match judge(&mut draft, &command.body) {
+    match dispatch(&mut draft, &command.body) {
         Ok(accepted) => {
             if let Some(request) = command.request {
-                let (jobs, member) = about(&accepted);
-                draft.remember(request, jobs, member);
+                let (jobs, member) = affected(&accepted);
+                draft.record_request(request, jobs, member);
             }
             Decision { reply: Reply::Accepted(accepted), changes: draft.finish() }
         }
@@ -58,7 +59,7 @@ pub fn decide(state: &State, policy: &Policy, command: &Command) -> Decision {
     }
 }
 
-fn judge(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
+fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
     match body {
         Body::Apply(manifests) => {
             let ids = manifests.iter().map(|manifest| apply(draft, manifest));
@@ -69,7 +70,7 @@ fn judge(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::BindGang(bind) => bind_gang::decide(draft, bind),
         Body::ReportReplicas(reports) => Ok(report_replicas::decide(draft, reports)),
         Body::RegisterNode(register) => register_node::decide(draft, register),
-        Body::NodeKnows(knows) => Ok(node_knows::decide(draft, knows)),
+        Body::NodeMembers(update) => Ok(node_members::decide(draft, update)),
         Body::CutOff(cut) => Ok(cut_off::decide(draft, cut)),
         Body::NodeUnreachable(node) => Ok(unreachable_node::decide(draft, node)),
         Body::RemoveNode(remove) => remove_node::decide(draft, remove),
@@ -90,7 +91,7 @@ fn judge(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::PutStatus(put) => object::put_status(draft, put),
         Body::Reconcile(reconcile) => reconcile::decide(draft, reconcile),
         Body::Collect(collect) => Ok(reconcile::collect(draft, collect)),
-        Body::DeleteAll(things) => Ok(reconcile::delete_all(draft, things)),
+        Body::DeleteAll(targets) => Ok(reconcile::delete_all(draft, targets)),
         Body::RequestCheckpoint(job) => {
             training::request_checkpoint(draft, *job).map(|()| Accepted::Done)
         }
@@ -98,32 +99,32 @@ fn judge(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             training::remove_checkpoints(draft, remove.job, &remove.checkpoints)
                 .map(|()| Accepted::Done)
         }
-        Body::Checked(checked) => Ok(checked::decide(draft, checked)),
+        Body::PreflightFinished(preflight) => Ok(preflight::decide(draft, preflight)),
         Body::NodesMeasured(measured) => hardware::measured(draft, measured),
-        Body::NodeTopology(told) => hardware::topology(draft, told),
+        Body::NodeTopology(report) => hardware::topology(draft, report),
         Body::ChangeQuorum(change) => quorum::decide(draft, change),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }
 
-/// Answers the job, if the manifest is one's.
+/// Applies one manifest. Returns the job's id if the manifest describes a job.
 fn apply(draft: &mut Draft<'_>, manifest: &Apply) -> Result<Option<JobId>, Reason> {
     match manifest {
         Apply::Create(create) => create_job::decide(draft, create).map(Some),
         Apply::Update(update) => update_job::decide(draft, update).map(Some),
-        Apply::Keep(put) => object::put(draft, put).map(|_| None),
+        Apply::PutObject(put) => object::put(draft, put).map(|_| None),
     }
 }
 
-/// The node that an operator names.
+/// Looks up a node by name.
 fn named_node(draft: &Draft<'_>, name: &str) -> Result<(NodeId, Node), Reason> {
     let found = draft.base.node_id(name).and_then(|id| Some((id, draft.node(id)?.clone())));
     found.ok_or_else(|| Reason::NodeNotFound { node: name.to_owned() })
 }
 
-/// The answer to the retry of a request that was accepted before.
-fn again(body: &Body, done: &RequestRecord) -> Accepted {
-    match (body, &done.jobs[..], done.member) {
+/// Rebuilds the reply for a retry of a request that was already accepted.
+fn replayed_reply(body: &Body, record: &RequestRecord) -> Accepted {
+    match (body, &record.jobs[..], record.member) {
         (Body::Apply(_), jobs, _) => Accepted::Applied(jobs.to_vec()),
         (Body::DeleteJob(_), [job], _) => Accepted::Deleted(*job),
         (_, _, Some(member)) => Accepted::Member(member),
@@ -131,8 +132,8 @@ fn again(body: &Body, done: &RequestRecord) -> Accepted {
     }
 }
 
-/// The jobs or the member that a client's request was about. Of others it is only to be remembered that they were done.
-fn about(accepted: &Accepted) -> (Vec<JobId>, Option<MemberId>) {
+/// Returns the jobs or the member to record for a request, so that a retry gets the same reply.
+fn affected(accepted: &Accepted) -> (Vec<JobId>, Option<MemberId>) {
     match accepted {
         Accepted::Applied(jobs) => (jobs.clone(), None),
         Accepted::Deleted(job) => (vec![*job], None),

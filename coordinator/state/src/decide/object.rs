@@ -1,8 +1,8 @@
-//! Objects that are kept as they were sent: made, changed, deleted. What they say was judged by the API server.
+//! Creates, updates and deletes API objects. The API server has already validated their contents.
 
 use muster_model::{ObjectKey, Reason};
 
-use super::delete_job::is_unchanged;
+use super::delete_job::check_unchanged;
 use crate::command::{Accepted, DeleteObject, PutObject, PutStatus};
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -16,7 +16,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         (Some(_), None) => return Err(Reason::ObjectExists { object: key.clone() }),
         (None, Some(_)) => return Err(Reason::ObjectNotFound { object: key.clone() }),
         (None, None) => {
-            draft.admits_to(&key.namespace)?;
+            draft.check_namespace_active(&key.namespace)?;
             Object {
                 uid: put.uid.clone(),
                 created: draft.now,
@@ -30,18 +30,18 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
             }
         }
         (Some(old), Some(based_on)) => {
-            is_current(draft, key, based_on)?;
+            check_version(draft, key, based_on)?;
             let (generation, json) = (old.generation + 1, put.json.clone());
             Object { generation, json, held: put.held, quota: put.quota.clone(), ..old }
         }
     };
-    let is_over = new.deleting.is_some() && !new.held;
-    draft.set_object(key.clone(), (!is_over).then_some(new));
+    let is_finalized = new.deleting.is_some() && !new.held;
+    draft.set_object(key.clone(), (!is_finalized).then_some(new));
     Ok(Accepted::Done)
 }
 
-/// Refuses a change that was made from another version than there is.
-pub(super) fn is_current(
+/// Refuses a change that is not based on the object's current version.
+pub(super) fn check_version(
     draft: &Draft<'_>,
     key: &ObjectKey,
     based_on: Index,
@@ -50,18 +50,18 @@ pub(super) fn is_current(
     if version == based_on {
         return Ok(());
     }
-    let why = format!(
-        "{key} was changed by somebody else meanwhile (version {version}, expected {based_on}); read it again and repeat \
+    let reason = format!(
+        "{key} was changed concurrently (version {version}, expected {based_on}); read it again and repeat \
          the change"
     );
-    Err(Reason::StalePlan { why })
+    Err(Reason::StalePlan { reason })
 }
 
 pub(super) fn put_status(draft: &mut Draft<'_>, put: &PutStatus) -> Result<Accepted, Reason> {
     let PutStatus { key, based_on, status } = put;
     let not_found = || Reason::ObjectNotFound { object: key.clone() };
     let old = draft.object(key).cloned().ok_or_else(not_found)?;
-    is_current(draft, key, *based_on)?;
+    check_version(draft, key, *based_on)?;
     draft.require(Feature::ResourceStatus)?;
     draft.set_object(key.clone(), Some(Object { status: Some(status.clone()), ..old }));
     Ok(Accepted::Done)
@@ -74,7 +74,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, delete: &DeleteObject) -> Result<Acc
         return Err(Reason::ObjectNotFound { object: delete.key.clone() });
     };
     let version = draft.base.tables().objects.version(&delete.key).unwrap_or_default();
-    is_unchanged(&delete.key, version, delete.unchanged_since)?;
+    check_unchanged(&delete.key, version, delete.unchanged_since)?;
     if !object.held || delete.released {
         draft.set_object(delete.key.clone(), None);
     } else if object.deleting.is_none() {
@@ -140,8 +140,8 @@ mod tests {
         let object = state.tables().objects.get(&key()).unwrap();
         assert_eq!((&*object.json, object.generation), ("3", 2));
         assert_eq!(object.uid, Uid("uid of 1".into()), "a change keeps the uid");
-        let again = State::import(Index(4), state.export()).unwrap();
-        assert_eq!(again.digest(), state.digest());
+        let imported = State::import(Index(4), state.export()).unwrap();
+        assert_eq!(imported.digest(), state.digest());
     }
 
     #[test]
@@ -194,7 +194,8 @@ mod tests {
         };
         assert!(matches!(step(&mut state, 1, held(None, true)), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 2, delete()), Reply::Accepted(_)));
-        let since = |state: &State| state.tables().objects.get(&key()).map(|one| one.deleting);
+        let since =
+            |state: &State| state.tables().objects.get(&key()).map(|object| object.deleting);
         assert_eq!(since(&state), Some(Some(Timestamp(2))));
         assert!(matches!(step(&mut state, 3, delete()), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 4, held(Some(2), true)), Reply::Accepted(_)));
@@ -224,12 +225,12 @@ mod tests {
             Body::DeleteObject(DeleteObject { key, uid: None, unchanged_since: None, released })
         };
         assert!(matches!(step(&mut state, 3, delete(false)), Reply::Accepted(_)));
-        // What is there can still change, so that it can be let go.
+        // Existing objects can still be updated, so that their finalizers can be removed.
         assert!(matches!(step(&mut state, 4, write(Some(2), "2")), Reply::Accepted(_)));
         let gone = DeleteObject { key: key(), uid: None, unchanged_since: None, released: false };
         assert!(matches!(step(&mut state, 5, Body::DeleteObject(gone)), Reply::Accepted(_)));
         let refused = step(&mut state, 6, write(None, "3"));
-        assert!(matches!(refused, Reply::Rejected(Reason::NamespaceEnding { .. })));
+        assert!(matches!(refused, Reply::Rejected(Reason::NamespaceTerminating { .. })));
         assert!(matches!(step(&mut state, 7, delete(true)), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 8, write(None, "3")), Reply::Accepted(_)));
     }
@@ -245,8 +246,8 @@ mod tests {
         };
         let put = PutObject { quota: Some(quota.clone()), held: true, ..put };
         assert!(matches!(step(&mut state, 1, Body::PutObject(put)), Reply::Accepted(_)));
-        let again = State::import(Index(1), state.export()).unwrap();
-        assert_eq!(again.tables().objects.get(&key()).unwrap().quota, Some(quota));
-        assert_eq!(again.digest(), state.digest());
+        let imported = State::import(Index(1), state.export()).unwrap();
+        assert_eq!(imported.tables().objects.get(&key()).unwrap().quota, Some(quota));
+        assert_eq!(imported.digest(), state.digest());
     }
 }

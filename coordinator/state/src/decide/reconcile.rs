@@ -1,4 +1,4 @@
-//! What a controller has made of an object: all of it, or nothing.
+//! Applies a controller's actions for an object atomically.
 
 use muster_model::{ObjectKey, Reason, Uid, seeded_bug};
 
@@ -14,7 +14,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     let Reconcile { object: key, uid, based_on, step } = reconcile;
     let found = draft.object(key).filter(|object| object.uid == *uid).cloned();
     let old = found.ok_or_else(|| Reason::ObjectNotFound { object: key.clone() })?;
-    object::is_current(draft, key, *based_on)?;
+    object::check_version(draft, key, *based_on)?;
     let Step { create, put, delete, status, phase, events, release } = step;
     for job in create {
         create_job::decide(draft, job)?;
@@ -22,8 +22,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     for owned in put {
         put_owned(draft, owned)?;
     }
-    for thing in delete {
-        drop_thing(draft, thing);
+    for target in delete {
+        start_deletion(draft, target);
     }
     for event in events {
         draft.object_event(key, uid, event);
@@ -31,7 +31,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     if *release {
         release_object(draft, key)?;
     } else if seeded_bug("half_steps") && !create.is_empty() {
-        // What it says of itself is left for another time.
+        // Seeded bug: the status update is dropped.
     } else if status.is_some() && *status != old.status {
         draft.require(Feature::ResourceStatus)?;
         let (status, phase) = (status.clone(), phase.clone());
@@ -50,28 +50,29 @@ fn put_owned(draft: &mut Draft<'_>, owned: &PutOwned) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Deletes what has lost all its owners; what has others than were looked at stays.
+/// Deletes jobs and objects whose owners are all gone. Skips those whose owners have changed since
+/// the controller read them.
 pub(super) fn collect(draft: &mut Draft<'_>, collect: &Collect) -> Accepted {
-    for (thing, owners) in &collect.orphans {
-        let is_back = |uid: &Uid| {
+    for (target, owners) in &collect.orphans {
+        let exists = |uid: &Uid| {
             draft.base.job_by_uid(uid).is_some() || draft.base.object_by_uid(uid).is_some()
         };
-        if draft.base.owners_of(thing) == owners && !owners.iter().any(is_back) {
-            drop_thing(draft, thing);
+        if draft.base.owners_of(target) == owners && !owners.iter().any(exists) {
+            start_deletion(draft, target);
         }
     }
     Accepted::Done
 }
 
-/// Deletes things that are still there.
-pub(super) fn delete_all(draft: &mut Draft<'_>, things: &[Owned]) -> Accepted {
-    things.iter().for_each(|thing| drop_thing(draft, thing));
+/// Deletes the targets that still exist.
+pub(super) fn delete_all(draft: &mut Draft<'_>, targets: &[Owned]) -> Accepted {
+    targets.iter().for_each(|target| start_deletion(draft, target));
     Accepted::Done
 }
 
-/// Begins the deletion of something, if it is there and has not begun.
-fn drop_thing(draft: &mut Draft<'_>, thing: &Owned) {
-    match thing {
+/// Starts deleting a job or an object, unless it is gone or already being deleted.
+fn start_deletion(draft: &mut Draft<'_>, target: &Owned) {
+    match target {
         Owned::Job(id) => {
             if draft.job(*id).is_some_and(|job| job.deleting.is_none()) {
                 lifecycle::delete(draft, *id, None);
@@ -85,18 +86,19 @@ fn drop_thing(draft: &mut Draft<'_>, thing: &Owned) {
                     unchanged_since: None,
                     released: false,
                 };
-                object::delete(draft, &delete).expect("it is there, and any version will do");
+                object::delete(draft, &delete)
+                    .expect("the object exists, and the deletion has no preconditions");
             }
         }
     }
 }
 
-/// A namespace that is being deleted goes once it is empty.
+/// Finishes an object's deletion. A namespace must be empty first.
 fn release_object(draft: &mut Draft<'_>, key: &ObjectKey) -> Result<(), Reason> {
-    let is_left = muster_model::Namespace::new(key.name.as_str())
+    let has_contents = muster_model::Namespace::new(key.name.as_str())
         .is_ok_and(|namespace| draft.base.in_namespace(&namespace).next().is_some());
-    if key.resource == "namespaces" && is_left {
-        return Err(Reason::StalePlan { why: format!("{key} is not empty") });
+    if key.resource == "namespaces" && has_contents {
+        return Err(Reason::StalePlan { reason: format!("{key} is not empty") });
     }
     draft.set_object(key.clone(), None);
     Ok(())

@@ -1,7 +1,8 @@
-//! An agent has opened a session: its node is known and can be used.
+//! Registers a node and marks it ready when its agent opens a session.
 //!
-//! A name belongs to the agent that registered it first, until an operator removes the node. Another machine that
-//! took the name over would be told to clear what runs there, and the first one's replicas would count as its.
+//! A name belongs to the agent that registered it first, until an operator removes the node. If
+//! another machine could take the name, it would be ordered to clear its own replicas, and the
+//! first machine's replicas would be attributed to it.
 
 use muster_model::Reason;
 
@@ -25,17 +26,17 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         Some(NodePhase::Ready { since }) => NodePhase::Ready { since },
         _ => NodePhase::Ready { since: now },
     };
-    let kept = old.cloned();
+    let previous = old.cloned();
     let node = Node {
         name: register.name.clone(),
         address: register.address.clone(),
         capacity: register.capacity.clone(),
         labels: register.labels.clone(),
-        set_labels: kept.as_ref().map(|node| node.set_labels.clone()).unwrap_or_default(),
-        cordoned: kept.as_ref().and_then(|node| node.cordoned),
-        topology: kept.as_ref().and_then(|node| node.topology.clone()),
-        all_reduces: kept.as_ref().map(|node| node.all_reduces.clone()).unwrap_or_default(),
-        taints: kept.map(|node| node.taints).unwrap_or_default(),
+        set_labels: previous.as_ref().map(|node| node.set_labels.clone()).unwrap_or_default(),
+        cordoned: previous.as_ref().and_then(|node| node.cordoned),
+        topology: previous.as_ref().and_then(|node| node.topology.clone()),
+        all_reduces: previous.as_ref().map(|node| node.all_reduces.clone()).unwrap_or_default(),
+        taints: previous.map(|node| node.taints).unwrap_or_default(),
         version: register.version.clone(),
         agent: register.agent.clone(),
         cut_off: register.cut_off,
@@ -48,7 +49,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
     Ok(Accepted::Registered(id))
 }
 
-/// Lists of addresses are compared, so they have one order.
+/// Sorts and deduplicates addresses, so that lists of them can be compared.
 pub(super) fn sorted(members: &[String]) -> Vec<String> {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();

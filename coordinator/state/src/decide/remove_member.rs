@@ -1,4 +1,5 @@
-//! A member is to leave the coordinator. The record goes once consensus has taken it out.
+//! Marks a member as leaving. Its record is deleted once it has been removed from the Raft
+//! configuration.
 
 use muster_model::Reason;
 

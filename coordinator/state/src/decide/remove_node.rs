@@ -1,5 +1,5 @@
-//! An operator says that an unreachable node will not come back and that nothing runs on it any
-//! more. Its replicas count as lost, and their gangs may start elsewhere.
+//! Removes an unreachable node after an operator has confirmed that it will not return and that
+//! nothing runs on it. Its replicas count as lost, and their gangs may restart elsewhere.
 
 use muster_model::{Exit, ExitStatus, Reason, ReplicaPhase};
 
@@ -17,15 +17,16 @@ pub(super) fn decide(draft: &mut Draft<'_>, remove: &RemoveNode) -> Result<Accep
     draft.set_node(id, None);
     let replicas: Vec<_> = draft.base.replicas_on(id).collect();
     for replica in replicas {
-        // The loss of the one before may have moved it to another node.
-        let live =
-            draft.replica(replica).is_some_and(|one| one.node == id && !one.phase.is_exited());
+        // Handling the previous replica's loss may have moved this one to another node.
+        let live = draft
+            .replica(replica)
+            .is_some_and(|record| record.node == id && !record.phase.is_exited());
         if live {
             let exit = Exit { status: ExitStatus::Lost, after_stop: false, message: None };
             let at = draft.now;
-            lifecycle::replica_moved(draft, replica, ReplicaPhase::Exited { exit, at });
+            lifecycle::set_replica_phase(draft, replica, ReplicaPhase::Exited { exit, at });
         }
     }
-    lifecycle::taints_changed(draft, id);
+    lifecycle::update_eviction_timers(draft, id);
     Ok(Accepted::Done)
 }

@@ -1,5 +1,6 @@
-//! What an agent says of its replicas. A report that is about another node's replica or carries
-//! an old fence is dropped: its order has been overtaken, and the agent learns so from its next orders.
+//! Applies an agent's reports about its replicas. A report is dropped if it is about another node's
+//! replica or carries an old fence. Such a report follows an outdated order, and the agent's next
+//! orders correct it.
 
 use muster_model::{
     ExitStatus, JobId, Metric, Progress, ReplicaId, ReplicaPhase, Severity, StepOutputs,
@@ -13,7 +14,7 @@ use crate::record::{JobStatus, Replica, Survivor};
 use crate::training;
 
 /// The reason of events that replicas cause.
-const REASON: &str = "Replica";
+const EVENT_REASON: &str = "Replica";
 
 pub(super) fn decide(draft: &mut Draft<'_>, reports: &ReportReplicas) -> Accepted {
     for report in &reports.reports {
@@ -24,17 +25,17 @@ pub(super) fn decide(draft: &mut Draft<'_>, reports: &ReportReplicas) -> Accepte
                 && !replica.phase.is_exited()
         });
         if current {
-            take(draft, report);
+            apply_report(draft, report);
         }
     }
     Accepted::Done
 }
 
-fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
+fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
     let id = report.id;
-    let is_paused = draft.replica(id).is_some_and(|one| one.survivor == Survivor::Paused);
-    let phase = match &report.what {
-        // Its agent repeats what it saw when the processes started.
+    let is_paused = draft.replica(id).is_some_and(|replica| replica.survivor == Survivor::Paused);
+    let phase = match &report.change {
+        // The agent is repeating reports from before the replica paused.
         Reported::Ready { .. } | Reported::Running if is_paused => return,
         Reported::Ready { store_port, free_port } => {
             ReplicaPhase::Ready { store_port: *store_port, free_port: *free_port }
@@ -44,7 +45,7 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
             let mut exit = exit.clone();
             exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
             if let ExitStatus::StartFailed { cause, .. } = &mut exit.status {
-                // The message says the same, so the job's owner needs no warning.
+                // The message contains the same information, so the job's owner needs no warning.
                 cause.take_if(|_| !draft.supports(Feature::TypedCauses));
             }
             ReplicaPhase::Exited { exit, at: draft.now }
@@ -52,24 +53,25 @@ fn take(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Serving(serving) => return set_serving(draft, id, *serving),
         Reported::Progress(progress) => return set_progress(draft, id.job, progress),
         // Shims and agents of 0.2 report outputs as metrics.
-        Reported::Metrics(metrics) if draft.the_job(id.job).gang.has_outputs() => {
+        Reported::Metrics(metrics) if draft.expect_job(id.job).gang.has_outputs() => {
             return set_outputs(draft, id.job, StepOutputs::from_metrics(metrics));
         }
         Reported::Metrics(metrics) => return set_metrics(draft, id.job, metrics),
         Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
-        Reported::Training(report) => return training::reported(draft, id, report),
+        Reported::Training(report) => return training::on_reported(draft, id, report),
         Reported::Notice(text) => return record_notice(draft, id, text),
     };
-    lifecycle::replica_moved(draft, id, phase);
+    lifecycle::set_replica_phase(draft, id, phase);
 }
 
-/// The same notice from several ranks is one event, which names the first of them.
+/// Records a notice. Identical notices from several ranks are merged into one event, which names
+/// the first rank.
 fn record_notice(draft: &mut Draft<'_>, id: ReplicaId, text: &str) {
-    let gang = &draft.the_job(id.job).gang;
+    let gang = &draft.expect_job(id.job).gang;
     let message_from = |rank| format!("{}: {text}", gang.rank_name(rank));
     let message = message_from(id.rank);
     let mut notices =
-        draft.newest_events(id.job).into_iter().take_while(|event| event.reason.0 == REASON);
+        draft.newest_events(id.job).into_iter().take_while(|event| event.reason.0 == EVENT_REASON);
     match notices
         .find(|event| event.message == message_from(event.rank.unwrap_or(id.rank)))
         .cloned()
@@ -77,7 +79,7 @@ fn record_notice(draft: &mut Draft<'_>, id: ReplicaId, text: &str) {
         Some(earlier) => draft.repeat_event(earlier),
         None => {
             let rank = draft.supports(Feature::TypedCauses).then_some(id.rank);
-            draft.rank_event(id.job, rank, Severity::Warning, REASON.into(), message);
+            draft.rank_event(id.job, rank, Severity::Warning, EVENT_REASON.into(), message);
         }
     }
 }
@@ -89,11 +91,12 @@ fn set_serving(draft: &mut Draft<'_>, id: ReplicaId, serving: bool) {
     }
 }
 
-/// Agents repeat what they know, which is all that was measured since the start of the generation.
+/// Replaces the job's metrics. Each report contains everything measured since the generation
+/// started.
 fn set_metrics(draft: &mut Draft<'_>, job: JobId, metrics: &[Metric]) {
     if draft.supports_or_warn(job, Feature::Metrics) {
-        let of = draft.base.measured_for(draft.the_job(job));
-        draft.set_metrics(of, Some(metrics.to_vec()));
+        let owner = draft.base.metrics_owner(draft.expect_job(job));
+        draft.set_metrics(owner, Some(metrics.to_vec()));
     }
 }
 
@@ -105,9 +108,9 @@ fn set_outputs(draft: &mut Draft<'_>, job: JobId, outputs: StepOutputs) {
     }
 }
 
-/// Any rank may report, and agents repeat what they know: the newest counts.
+/// Keeps the newest progress report. Any rank may send one, and agents repeat them.
 fn set_progress(draft: &mut Draft<'_>, job: JobId, progress: &Progress) {
-    let status = draft.the_status(job);
+    let status = draft.expect_status(job);
     if status.progress.as_ref().is_none_or(|known| known.at < progress.at) {
         let progress = Some(progress.clone());
         let status = JobStatus { progress, ..status.clone() };

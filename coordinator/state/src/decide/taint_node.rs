@@ -1,5 +1,5 @@
-//! An operator taints a node, or takes taints away. Gangs that a new `NoExecute` taint drives away leave when its timer is
-//! due: at once, unless they tolerate it for a while.
+//! Adds or removes taints of a node. A new `NoExecute` taint evicts gangs through a timer, which
+//! fires immediately unless they tolerate the taint for a limited time.
 
 use muster_model::{Reason, TaintChange};
 
@@ -12,14 +12,15 @@ use crate::record::NodeTaint;
 pub(super) fn decide(draft: &mut Draft<'_>, change: &TaintNode) -> Result<Accepted, Reason> {
     let (id, mut node) = named_node(draft, &change.name)?;
     let before = node.taints.clone();
-    let mut taken = Vec::new();
+    let mut conflicts = Vec::new();
     let mut missing = Vec::new();
-    // What goes goes first, so that one change may replace a taint by another.
+    // Apply removals first, so that one command can replace a taint.
     for change in &change.changes {
         let TaintChange::Remove { key, effect } = change else { continue };
         let before = node.taints.len();
-        node.taints.retain(|mark| {
-            mark.taint.key != *key || effect.is_some_and(|effect| mark.taint.effect != effect)
+        node.taints.retain(|existing| {
+            existing.taint.key != *key
+                || effect.is_some_and(|effect| existing.taint.effect != effect)
         });
         if node.taints.len() == before {
             let effect = effect.map(|effect| format!(":{}", effect.as_str())).unwrap_or_default();
@@ -30,24 +31,25 @@ pub(super) fn decide(draft: &mut Draft<'_>, change: &TaintNode) -> Result<Accept
         TaintChange::Set(taint) => Some(taint),
         TaintChange::Remove { .. } => None,
     }) {
-        match node.taints.iter_mut().find(|mark| mark.taint.is_same_mark(taint)) {
-            Some(mark) if mark.taint == *taint => {}
-            Some(mark) if change.overwrite => {
-                *mark = NodeTaint { taint: taint.clone(), added: draft.now };
+        match node.taints.iter_mut().find(|existing| existing.taint.has_same_key_and_effect(taint))
+        {
+            Some(existing) if existing.taint == *taint => {}
+            Some(existing) if change.overwrite => {
+                *existing = NodeTaint { taint: taint.clone(), added: draft.now };
             }
-            Some(mark) => taken.push(format!("taint {}", mark.taint)),
+            Some(existing) => conflicts.push(format!("taint {}", existing.taint)),
             None => node.taints.push(NodeTaint { taint: taint.clone(), added: draft.now }),
         }
     }
     if !missing.is_empty() {
         return Err(Reason::TaintNotFound { node: node.name, taints: missing });
     }
-    if !taken.is_empty() {
-        return Err(Reason::NodeHasOther { node: node.name, what: taken });
+    if !conflicts.is_empty() {
+        return Err(Reason::NodeValueConflict { node: node.name, existing: conflicts });
     }
     node.taints.sort_by(|a, b| (&a.taint.key, a.taint.effect).cmp(&(&b.taint.key, b.taint.effect)));
     let changed = before != node.taints;
     draft.set_node(id, Some(node));
-    lifecycle::taints_changed(draft, id);
+    lifecycle::update_eviction_timers(draft, id);
     Ok(Accepted::NodeChanged { changed })
 }

@@ -1,7 +1,8 @@
-//! Timers that are due.
+//! Fires the timers that are due.
 //!
-//! Only so many at a time: what one tick changes must fit into an entry, and each timer may restart a gang of thousands
-//! of ranks. Those that are left are still due, so that the next tick follows at once.
+//! The work per tick is limited, because its changes must fit into one entry and each timer may
+//! restart a gang of thousands of ranks. The remaining timers are still due, so the next tick
+//! follows immediately.
 
 use muster_model::{AfterStop, GangPhase};
 
@@ -11,7 +12,7 @@ use crate::lifecycle;
 use crate::record::{TimerKey, TimerKind};
 use crate::training;
 
-/// After so many changed records a tick leaves the rest to the next one.
+/// A tick stops firing timers once it has changed this many records.
 const MAX_RECORDS: usize = 10_000;
 
 pub(super) fn decide(draft: &mut Draft<'_>) -> Accepted {
@@ -31,7 +32,7 @@ pub(super) fn decide(draft: &mut Draft<'_>) -> Accepted {
 }
 
 fn fire(draft: &mut Draft<'_>, key: TimerKey) {
-    let phase = draft.the_gang(key.job).phase;
+    let phase = draft.expect_gang(key.job).phase;
     match key.kind {
         TimerKind::Deadline => lifecycle::deadline_passed(draft, key.job),
         TimerKind::TimeToLive => lifecycle::delete(draft, key.job, None),

@@ -1,4 +1,4 @@
-//! Tokens: made, removed, and used up.
+//! Creates, removes and redeems tokens.
 
 use muster_model::{Reason, TokenFault};
 
@@ -6,34 +6,34 @@ use crate::command::{Accepted, CreateToken, RemoveToken, UseToken};
 use crate::draft::Draft;
 use crate::record::{Token, TokenPurpose};
 
-/// Tokens that there may be: each is a record of the state, and whoever makes more does it by accident.
+/// Limits the size of the state if a client creates tokens by accident.
 const MAX_TOKENS: usize = 10_000;
 
-/// A new one. Those that have expired go on this occasion.
+/// Creates a token and deletes those that have expired.
 pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Accepted, Reason> {
     let (base, now) = (draft.base, draft.now);
     let tokens = &base.tables().tokens;
-    let is_over = |token: &Token| token.expires.is_some_and(|end| end <= now);
-    let over: Vec<_> =
-        tokens.iter().filter(|(_, token)| is_over(token)).map(|(id, _)| id.clone()).collect();
-    if let Some(token) = draft.token(&create.id).filter(|token| !is_over(token)) {
-        // Who makes the same token again has not got the answer.
+    let is_expired = |token: &Token| token.expires.is_some_and(|end| end <= now);
+    let expired: Vec<_> =
+        tokens.iter().filter(|(_, token)| is_expired(token)).map(|(id, _)| id.clone()).collect();
+    if let Some(token) = draft.token(&create.id).filter(|token| !is_expired(token)) {
+        // An identical token means that the client is retrying after a lost reply.
         return match token.hash == create.hash {
             true => Ok(Accepted::Done),
             false => Err(Reason::TokenExists { token: create.id.clone() }),
         };
     }
-    if tokens.len() - over.len() >= MAX_TOKENS {
+    if tokens.len() - expired.len() >= MAX_TOKENS {
         return Err(Reason::TooManyTokens { limit: MAX_TOKENS });
     }
-    for id in over {
+    for id in expired {
         draft.set_token(id, None);
     }
     let token = Token {
         hash: create.hash,
         purpose: create.purpose.clone(),
         created: now,
-        expires: create.life.map(|life| now.plus(life)),
+        expires: create.ttl.map(|ttl| now.plus(ttl)),
     };
     draft.set_token(create.id.clone(), Some(token));
     Ok(Accepted::Done)
@@ -47,7 +47,8 @@ pub(super) fn remove(draft: &mut Draft<'_>, remove: &RemoveToken) -> Result<Acce
     Ok(Accepted::Done)
 }
 
-/// A machine joins with it. The same machine may ask again, because an answer can be lost.
+/// Redeems a join token. A retry from the same machine does not count again, because a reply can be
+/// lost.
 pub(super) fn use_once(draft: &mut Draft<'_>, used: &UseToken) -> Result<Accepted, Reason> {
     let refused = |fault| Err(Reason::TokenRefused { fault });
     let Some(mut token) = draft.token(&used.id).cloned() else {
@@ -84,12 +85,12 @@ mod tests {
     use crate::command::{Body, Command, Reply};
     use crate::{Index, Policy, State, decide};
 
-    struct Bench {
+    struct Fixture {
         state: State,
         at: u64,
     }
 
-    impl Bench {
+    impl Fixture {
         fn new() -> Self {
             Self { state: State::default(), at: 1_000 }
         }
@@ -109,8 +110,8 @@ mod tests {
         fn create(&mut self, uses: u32) -> Result<(), Reason> {
             let role = JoinRole::Agent;
             let purpose = TokenPurpose::Join { role, uses, used_by: Vec::new() };
-            let life = Some(Millis(500));
-            self.submit(Body::CreateToken(CreateToken { id: id(), hash: [7; 32], purpose, life }))
+            let ttl = Some(Millis(500));
+            self.submit(Body::CreateToken(CreateToken { id: id(), hash: [7; 32], purpose, ttl }))
         }
 
         fn join(&mut self, hash: u8, key: u8, role: JoinRole) -> Result<(), TokenFault> {
@@ -128,52 +129,52 @@ mod tests {
 
     #[test]
     fn a_token_is_used_as_often_as_it_may_be_and_a_machine_may_ask_again() {
-        let mut bench = Bench::new();
-        assert_eq!(bench.join(7, 1, JoinRole::Agent), Err(TokenFault::Unknown));
-        bench.create(2).unwrap();
-        assert_eq!(bench.join(8, 1, JoinRole::Agent), Err(TokenFault::Unknown), "forged");
-        assert_eq!(bench.join(7, 1, JoinRole::Member), Err(TokenFault::OtherRole));
-        assert_eq!(bench.join(7, 1, JoinRole::Agent), Ok(()));
-        assert_eq!(bench.join(7, 1, JoinRole::Agent), Ok(()), "its answer was lost");
-        assert_eq!(bench.join(7, 2, JoinRole::Agent), Ok(()));
-        assert_eq!(bench.join(7, 3, JoinRole::Agent), Err(TokenFault::Used));
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.join(7, 1, JoinRole::Agent), Err(TokenFault::Unknown));
+        fixture.create(2).unwrap();
+        assert_eq!(fixture.join(8, 1, JoinRole::Agent), Err(TokenFault::Unknown), "forged");
+        assert_eq!(fixture.join(7, 1, JoinRole::Member), Err(TokenFault::OtherRole));
+        assert_eq!(fixture.join(7, 1, JoinRole::Agent), Ok(()));
+        assert_eq!(fixture.join(7, 1, JoinRole::Agent), Ok(()), "its answer was lost");
+        assert_eq!(fixture.join(7, 2, JoinRole::Agent), Ok(()));
+        assert_eq!(fixture.join(7, 3, JoinRole::Agent), Err(TokenFault::Used));
     }
 
     #[test]
     fn an_expired_token_lets_nobody_in_and_goes_with_the_next_one() {
-        let mut bench = Bench::new();
-        bench.create(1).unwrap();
-        bench.at += 500;
-        assert_eq!(bench.join(7, 1, JoinRole::Agent), Err(TokenFault::Expired));
+        let mut fixture = Fixture::new();
+        fixture.create(1).unwrap();
+        fixture.at += 500;
+        assert_eq!(fixture.join(7, 1, JoinRole::Agent), Err(TokenFault::Expired));
         let purpose = TokenPurpose::User { grants: vec![Grant::everything()] };
         let other = TokenId("user-ada".into());
-        let create = CreateToken { id: other.clone(), hash: [1; 32], purpose, life: None };
-        bench.submit(Body::CreateToken(create)).unwrap();
-        let left: Vec<_> = bench.state.tables().tokens.iter().map(|(id, _)| id.clone()).collect();
+        let create = CreateToken { id: other.clone(), hash: [1; 32], purpose, ttl: None };
+        fixture.submit(Body::CreateToken(create)).unwrap();
+        let left: Vec<_> = fixture.state.tables().tokens.iter().map(|(id, _)| id.clone()).collect();
         assert_eq!(left, std::slice::from_ref(&other));
-        bench.submit(Body::RemoveToken(RemoveToken { id: other.clone() })).unwrap();
-        let gone = bench.submit(Body::RemoveToken(RemoveToken { id: other }));
+        fixture.submit(Body::RemoveToken(RemoveToken { id: other.clone() })).unwrap();
+        let gone = fixture.submit(Body::RemoveToken(RemoveToken { id: other }));
         assert!(matches!(gone, Err(Reason::TokenNotFound { .. })));
     }
 
     #[test]
     fn who_makes_the_same_token_again_has_not_got_the_answer() {
-        let mut bench = Bench::new();
-        bench.create(1).unwrap();
-        bench.create(1).unwrap();
-        assert_eq!(bench.state.tables().tokens.len(), 1);
+        let mut fixture = Fixture::new();
+        fixture.create(1).unwrap();
+        fixture.create(1).unwrap();
+        assert_eq!(fixture.state.tables().tokens.len(), 1);
         let purpose = TokenPurpose::User { grants: vec![Grant::everything()] };
-        let other = CreateToken { id: id(), hash: [8; 32], purpose, life: None };
-        let refused = bench.submit(Body::CreateToken(other));
+        let other = CreateToken { id: id(), hash: [8; 32], purpose, ttl: None };
+        let refused = fixture.submit(Body::CreateToken(other));
         assert!(matches!(refused, Err(Reason::TokenExists { .. })));
     }
 
     #[test]
     fn a_users_token_lets_no_machine_join() {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         let purpose = TokenPurpose::User { grants: vec![Grant::everything()] };
-        let create = CreateToken { id: id(), hash: [7; 32], purpose, life: None };
-        bench.submit(Body::CreateToken(create)).unwrap();
-        assert_eq!(bench.join(7, 1, JoinRole::Agent), Err(TokenFault::OtherRole));
+        let create = CreateToken { id: id(), hash: [7; 32], purpose, ttl: None };
+        fixture.submit(Body::CreateToken(create)).unwrap();
+        assert_eq!(fixture.join(7, 1, JoinRole::Agent), Err(TokenFault::OtherRole));
     }
 }

@@ -1,4 +1,5 @@
-//! A changed manifest. What may change was checked by the API server; here it takes effect.
+//! Applies an updated manifest to a job. The API server has already checked that the changes are
+//! allowed.
 
 use muster_model::{GangPhase, GangSpec, JobId, Reason, RunPolicy};
 
@@ -12,8 +13,8 @@ use crate::training;
 pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId, Reason> {
     let id =
         draft.job_id(&update.key).ok_or_else(|| Reason::JobNotFound { job: update.key.clone() })?;
-    let mut job = draft.the_job(id).clone();
-    // A finalizer that lets go changes metadata.
+    let mut job = draft.expect_job(id).clone();
+    // Removing a finalizer is a metadata update, so it is allowed during deletion.
     if job.deleting.is_some() && (update.spec_changed || !job.held) {
         return Err(Reason::BeingDeleted { job: job.key });
     }
@@ -23,15 +24,15 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let version = draft.base.tables().jobs.version(&id).unwrap_or_default();
     if version != update.based_on {
         return Err(Reason::StalePlan {
-            why: format!(
-                "{} was changed by somebody else meanwhile (version {version}, expected {}); \
+            reason: format!(
+                "{} was changed concurrently (version {version}, expected {}); \
                  read it again and repeat the change",
                 job.key, update.based_on
             ),
         });
     }
     let (old, new) = (job.gang.run_policy.clone(), update.gang.run_policy.clone());
-    let is_final = draft.the_status(id).phase.is_final();
+    let is_final = draft.expect_status(id).phase.is_final();
     job.gang.run_policy = new.clone();
     if is_final && (!old.suspend && new.suspend || job.gang != update.gang) {
         return Err(Reason::Finished { job: job.key });
@@ -43,19 +44,20 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     if is_scaled {
         if !old.suspend && !new.suspend && !job.external {
-            draft.within_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
+            draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
         }
         job.gang = scaled;
     } else if job.gang != update.gang {
-        job.gang = replaced(draft, id, &job.gang, &update.gang).ok_or_else(|| {
-            let why = format!("replicas of {} are still being stopped; repeat the change", job.key);
-            Reason::StalePlan { why }
+        job.gang = replacement_gang(draft, id, &job.gang, &update.gang).ok_or_else(|| {
+            let reason =
+                format!("replicas of {} are still being stopped; repeat the change", job.key);
+            Reason::StalePlan { reason }
         })?;
     }
     if old.suspend && !new.suspend && !job.external {
         let mut resumed = Usage::default();
         resumed.add(&job.gang);
-        draft.within_quotas(&job.key.namespace, &resumed)?;
+        draft.check_quotas(&job.key.namespace, &resumed)?;
     }
     job.manifest.clone_from(&update.manifest);
     if let Some(managed) = &update.managed {
@@ -66,34 +68,39 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let (external, is_deleting) = (job.external, job.deleting.is_some());
     draft.set_job(id, Some(job));
     if is_deleting {
-        lifecycle::let_go(draft, id);
+        lifecycle::purge_if_released(draft, id);
         return Ok(id);
     }
     if !external {
-        take_effect(draft, id, &old, &new);
+        apply_run_policy(draft, id, &old, &new);
     }
     if is_scaled {
-        training::scaled(draft, id);
+        training::on_scaled(draft, id);
         lifecycle::resize(draft, id);
     }
     Ok(id)
 }
 
-/// The gang that takes the place of a suspended job's; `None` while replicas of the old one are there. Those that have
-/// succeeded for good count on.
-fn replaced(draft: &mut Draft<'_>, id: JobId, old: &GangSpec, new: &GangSpec) -> Option<GangSpec> {
+/// Returns the gang that replaces a suspended job's gang, or `None` while old replicas remain. With
+/// limited parallelism, replicas that have succeeded still count.
+fn replacement_gang(
+    draft: &mut Draft<'_>,
+    id: JobId,
+    old: &GangSpec,
+    new: &GangSpec,
+) -> Option<GangSpec> {
     let mut gang = new.clone();
     for feature in draft.restrict(&mut gang) {
         draft.warn_unsupported(id, feature);
     }
     if !draft.replica_ids(id).is_empty() {
-        old.at_a_time.filter(|_| old.size() == new.size())?;
-        gang.at_a_time.get_or_insert(new.size());
+        old.parallelism.filter(|_| old.size() == new.size())?;
+        gang.parallelism.get_or_insert(new.size());
     }
-    (draft.the_gang(id).phase == GangPhase::Released).then_some(gang)
+    (draft.expect_gang(id).phase == GangPhase::Released).then_some(gang)
 }
 
-fn take_effect(draft: &mut Draft<'_>, id: JobId, old: &RunPolicy, new: &RunPolicy) {
+fn apply_run_policy(draft: &mut Draft<'_>, id: JobId, old: &RunPolicy, new: &RunPolicy) {
     if old.active_deadline != new.active_deadline {
         lifecycle::set_deadline(draft, id);
     }

@@ -1,4 +1,4 @@
-//! Nothing is sold twice: no node has more reserved than it has.
+//! No node is overcommitted: its reservations never exceed its capacity.
 
 use super::{Violation, violated};
 use crate::state::State;
@@ -8,7 +8,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let reserved = state.reserved(*id);
         if !node.capacity.covers(&reserved) {
             return violated(
-                "nothing is sold twice",
+                "no node is overcommitted",
                 format!("node {} has {} and {reserved} is reserved", node.name, node.capacity),
             );
         }

@@ -1,11 +1,11 @@
-//! What a gang takes from ConfigMaps and Secrets stays in the state only while it prepares.
+//! A gang's ConfigMap and Secret data is stored only while the gang is preparing.
 
 use muster_model::GangPhase;
 
 use super::{Violation, violated};
 use crate::state::State;
 
-const NAME: &str = "only gangs that prepare keep what they take from objects";
+const NAME: &str = "only preparing gangs store ConfigMap and Secret data";
 
 pub(super) fn check(state: &State) -> Result<(), Violation> {
     for (id, _) in state.tables().contents.iter() {

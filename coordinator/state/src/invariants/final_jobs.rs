@@ -1,5 +1,5 @@
-//! A job that has ended or is suspended lets everything go: its gang is released or on its way
-//! there, what has stopped reserves nothing, and no timer is left but those of its own end.
+//! A finished or suspended job releases everything: its gang is released or being released, and
+//! exited replicas reserve nothing. A finished job has only cleanup timers.
 
 use muster_model::{AfterStop, GangPhase, JobPhase};
 
@@ -17,20 +17,20 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let Some(gang) = state.gang(*id) else {
             continue;
         };
-        let letting_go = matches!(
+        let is_releasing = matches!(
             gang.phase,
             GangPhase::Released
                 | GangPhase::Draining { .. }
                 | GangPhase::Stopping { next: AfterStop::Release }
         );
-        if !letting_go {
+        if !is_releasing {
             return violated(
                 NAME,
                 format!("job {id} is {:?}, gang {:?}", status.phase, gang.phase),
             );
         }
         for (replica, record) in state.replicas_of(*id) {
-            if record.phase.is_exited() && record.holds {
+            if record.phase.is_exited() && record.holds_resources {
                 return violated(
                     NAME,
                     format!("replica {replica} has ended and holds its request"),
@@ -40,10 +40,10 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
     }
     for (key, _) in state.tables().timers.iter() {
         let ended = state.status(key.job).is_some_and(|status| status.phase.is_final());
-        let of_the_end = matches!(key.kind, TimerKind::TimeToLive | TimerKind::Drain);
-        // Ranks may save until they have stopped.
-        let stops = state.gang(key.job).is_some_and(|gang| gang.phase != GangPhase::Released);
-        if ended && !(of_the_end || key.kind == TimerKind::Training && stops) {
+        let is_cleanup = matches!(key.kind, TimerKind::TimeToLive | TimerKind::Drain);
+        // Ranks may save a checkpoint until they have stopped.
+        let is_stopping = state.gang(key.job).is_some_and(|gang| gang.phase != GangPhase::Released);
+        if ended && !(is_cleanup || key.kind == TimerKind::Training && is_stopping) {
             return violated(NAME, format!("timer {key:?} of an ended job"));
         }
     }

@@ -1,18 +1,18 @@
-//! Indexes and digest are what the tables say: a state that is exported and imported is the same.
+//! The indexes and the digest match the tables: exporting and importing a state reproduces it.
 
 use super::{Violation, violated};
 use crate::state::State;
 
 pub(super) fn check(state: &State) -> Result<(), Violation> {
     match State::import(state.applied(), state.export()) {
-        Ok(again) if again == *state => Ok(()),
-        Ok(again) => violated(
+        Ok(imported) if imported == *state => Ok(()),
+        Ok(imported) => violated(
             "indexes follow from the tables",
             format!(
                 "digest {} and, recomputed, {}; indexes equal: {}",
                 state.digest(),
-                again.digest(),
-                state.indexes() == again.indexes()
+                imported.digest(),
+                state.indexes() == imported.indexes()
             ),
         ),
         Err(error) => violated("indexes follow from the tables", error.to_string()),

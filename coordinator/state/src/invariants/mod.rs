@@ -1,5 +1,6 @@
-//! What must hold in every state and over every change, one file each. Checked after every step in tests and
-//! in simulation; a violation means a bug in decide() and is found before it is proposed.
+//! Invariants of every state and every transition, one per file. Tests and the simulator check them
+//! after every step. A violation means a bug in `decide`, and is found before the change is
+//! proposed.
 
 mod capacity;
 mod contents;
@@ -20,9 +21,9 @@ use crate::state::State;
 /// An invariant that does not hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant.
     pub invariant: &'static str,
-    /// Where and how.
+    /// The records that violate it.
     pub detail: String,
 }
 
@@ -58,8 +59,8 @@ pub fn check_step(before: &State, after: &State) -> Result<(), Violation> {
     transitions::check(before, after)
 }
 
-/// Checks that no node has more reserved than it has. Holds as long as no node comes back with
-/// less than it had.
+/// Checks that no node has more reserved than its capacity. This holds unless a node re-registers
+/// with less capacity.
 ///
 /// # Errors
 /// The first violation.

@@ -1,4 +1,4 @@
-//! A job's phase and its gang's phase tell one story, and an open generation has its addresses.
+//! A job's phase is consistent with its gang's phase, and an open generation has its addresses.
 
 use muster_model::{AfterStop, GangPhase, JobPhase};
 
@@ -13,7 +13,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             continue;
         };
         let deleting = job.deleting.is_some();
-        // A finalizer holds the job, and its gang is gone already.
+        // The gang is released, and only a finalizer delays the job's deletion.
         let is_held = deleting && job.held && gang.phase == GangPhase::Released;
         let stopping = matches!(gang.phase, GangPhase::Stopping { .. }) || is_held;
         let fits = match status.phase {

@@ -1,10 +1,10 @@
-//! What a record refers to exists: every job has one status and one gang, every replica a job, every
-//! live replica a node, every timer and event a job.
+//! Every reference resolves: each job has one status and one gang, each live replica has a node,
+//! and each replica, timer and event has a job.
 
 use super::{Violation, violated};
 use crate::state::State;
 
-const NAME: &str = "references lead somewhere";
+const NAME: &str = "references resolve";
 
 pub(super) fn check(state: &State) -> Result<(), Violation> {
     let tables = state.tables();

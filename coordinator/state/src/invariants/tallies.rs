@@ -1,4 +1,4 @@
-//! While a gang is placed its tally counts its replicas.
+//! The tally of a placed gang matches its replicas.
 
 use super::{Violation, violated};
 use crate::record::{RoleTally, Survivor};
@@ -10,10 +10,11 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         for (_, replica) in state.replicas_of(*id) {
             *counted[replica.role.0].slot(&replica.phase) += 1;
         }
-        let paused = state.replicas_of(*id).filter(|(_, one)| one.survivor == Survivor::Paused);
+        let paused =
+            state.replicas_of(*id).filter(|(_, replica)| replica.survivor == Survivor::Paused);
         if counted != gang.tally || paused.count() != gang.paused as usize {
             return violated(
-                "tallies count",
+                "tallies match the replicas",
                 format!("job {id}: tally {:?}, counted {counted:?}", gang.tally),
             );
         }

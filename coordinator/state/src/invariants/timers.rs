@@ -1,4 +1,4 @@
-//! A phase that waits for a time has the timer that ends it, and the other way round.
+//! A timer exists exactly when a job is waiting for its deadline.
 
 use muster_model::{GangPhase, JobId, NodeRules, Timestamp};
 
@@ -8,7 +8,7 @@ use crate::record::{TimerKey, TimerKind};
 use crate::state::State;
 use crate::training::Training;
 
-const NAME: &str = "what waits for a time has its timer";
+const NAME: &str = "timers match the phases";
 
 pub(super) fn check(state: &State) -> Result<(), Violation> {
     for (id, gang) in state.tables().gangs.iter() {
@@ -56,7 +56,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             .run_policy
             .ttl_after_finished
             .and_then(|span| status.completed.map(|end| end.plus(span)));
-        // A time to live that is over has started the deletion and is gone.
+        // An expired TTL timer has started the deletion and no longer exists.
         if at(TimerKind::TimeToLive) != ttl && job.deleting.is_none() {
             return violated(NAME, format!("job {id}: ttl timer {:?}", at(TimerKind::TimeToLive)));
         }

@@ -1,5 +1,4 @@
-//! Phases move only along the drawn graphs, fences only grow, time does not go back, and what has ended
-//! well stays so.
+//! Phases follow their state diagrams, and neither fences nor time ever decrease.
 
 use muster_model::{GangPhase, JobPhase, ReplicaPhase};
 
@@ -17,7 +16,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
         let Some(new) = after.status(*id) else {
             continue;
         };
-        // One decision may pass several phases; the steps between are edges of the graph, too.
+        // One decision may pass through an intermediate phase. Both steps must then be valid.
         let through =
             [JobPhase::Running, JobPhase::Restarting, JobPhase::Starting, JobPhase::Queued];
         let reachable = old.phase.can_become(new.phase)
@@ -35,11 +34,11 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
         }
         let restarted = new.generation != old.generation;
         let reopened = restarted && matches!(new.phase, GangPhase::Preparing | GangPhase::Running);
-        let let_go = matches!(new.phase, GangPhase::Released | GangPhase::Waiting)
+        let released = matches!(new.phase, GangPhase::Released | GangPhase::Waiting)
             && !matches!(old.phase, GangPhase::Draining { .. });
         let ended = matches!(new.phase, GangPhase::Backoff { .. } | GangPhase::Stopping { .. })
             || matches!(new.phase, GangPhase::Draining { .. });
-        if !(old.phase.can_become(new.phase) || reopened || let_go || ended) {
+        if !(old.phase.can_become(new.phase) || reopened || released || ended) {
             return violated(NAME, format!("gang {id}: {:?} to {:?}", old.phase, new.phase));
         }
     }
@@ -47,7 +46,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
         let Some(new) = after.replica(*id) else {
             continue;
         };
-        // A survivor is ready once more; it may be dismissed in the same decision.
+        // A surviving replica returns to `Ready`. It may be dismissed in the same decision.
         let pauses =
             old.survivor == Survivor::Able && matches!(new.phase, ReplicaPhase::Ready { .. });
         if new.fence == old.fence && !pauses && !old.phase.can_become(&new.phase) {

@@ -1,11 +1,11 @@
-//! All or nothing: a placed gang has all its ranks, each once, under one fence; a gang that is not placed has no
-//! replica that could run. So a job never has two live attempts. A gang that runs only some at a time has those, and those
-//! that have succeeded, without a gap.
+//! Gangs are all-or-nothing. A placed gang has each of its ranks exactly once, under one fence, and
+//! an unplaced gang has no live replica, so a job never has two live attempts. With limited
+//! parallelism, the running and succeeded ranks form a range that starts at 0.
 
 use muster_model::{GangPhase, Rank};
 
 use super::{Violation, violated};
-use crate::lifecycle::keeps;
+use crate::lifecycle::stays_succeeded;
 use crate::record::{Replica, Survivor};
 use crate::state::State;
 
@@ -16,7 +16,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let Some(job) = state.job(*id) else { continue };
         if gang.phase.is_placed() {
             let ranks = || state.replicas_of(*id).map(|(replica, _)| replica.rank);
-            let started = match job.gang.at_a_time {
+            let started = match job.gang.parallelism {
                 None => job.gang.size(),
                 Some(_) => ranks().count() as u32,
             };
@@ -24,10 +24,11 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 return violated(NAME, format!("job {id} in {:?} lacks ranks", gang.phase));
             }
             let live = state.replicas_of(*id).filter(|(_, record)| !record.phase.is_exited());
-            if job.gang.at_a_time.is_some_and(|most| live.count() > most as usize) {
+            if job.gang.parallelism.is_some_and(|limit| live.count() > limit as usize) {
                 return violated(NAME, format!("job {id} runs too many ranks at a time"));
             }
-            let mut others = state.replicas_of(*id).filter(|(_, one)| !keeps(&job.gang, one));
+            let mut others =
+                state.replicas_of(*id).filter(|(_, replica)| !stays_succeeded(&job.gang, replica));
             if let Some((replica, record)) =
                 others.find(|(_, record)| record.current_fence() != gang.fence())
             {
@@ -35,8 +36,11 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 return violated(NAME, format!("replica {replica} has fence {has}, not {want}"));
             }
         }
-        let waits = |one: &Replica| one.survivor == Survivor::Paused && gang.phase.is_placed();
-        let live = state.replicas_of(*id).find(|(_, one)| !one.phase.is_exited() && !waits(one));
+        let is_paused =
+            |replica: &Replica| replica.survivor == Survivor::Paused && gang.phase.is_placed();
+        let live = state
+            .replicas_of(*id)
+            .find(|(_, replica)| !replica.phase.is_exited() && !is_paused(replica));
         match (gang.phase, live) {
             (
                 GangPhase::Waiting | GangPhase::Released | GangPhase::Backoff { .. },
@@ -48,7 +52,9 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 );
             }
             (GangPhase::Waiting, None)
-                if state.replicas_of(*id).any(|(_, one)| !keeps(&job.gang, one)) =>
+                if state
+                    .replicas_of(*id)
+                    .any(|(_, replica)| !stays_succeeded(&job.gang, replica)) =>
             {
                 return violated(NAME, format!("job {id} waits and still has replicas"));
             }

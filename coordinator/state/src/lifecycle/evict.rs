@@ -1,8 +1,9 @@
-//! Eviction: a gang leaves its nodes as a whole and waits for another place. It is no failure: no budget is charged, and
-//! what its ranks report on their way out is not held against it.
+//! Eviction: a whole gang leaves its nodes and is queued again. This does not count as a failure,
+//! and neither do the exits of its ranks while they stop.
 //!
-//! Two things evict. An operator who drains a node names the gang; a `NoExecute` taint does it by a timer, at once or when
-//! `tolerationSeconds` are over. The timer follows from the records alone: see [`due`].
+//! A gang is evicted when an operator drains one of its nodes, or by the timer for a `NoExecute`
+//! taint, which fires immediately or after `tolerationSeconds`. The timer is derived from the
+//! records alone: see [`due`].
 
 use std::collections::BTreeSet;
 
@@ -13,13 +14,15 @@ use muster_model::{
 
 use super::{set_condition, set_job_phase, stop};
 use crate::draft::Draft;
-use crate::narrate;
+use crate::messages;
 use crate::record::{Gang, Node, TimerKind};
 
-/// When a gang must leave because of a `NoExecute` taint; `None` when it need not. `places` are its roles on its nodes.
+/// Returns when a `NoExecute` taint evicts a gang, if ever. `places` pairs the rules of each role
+/// with the nodes that it uses.
 ///
-/// A toleration's time runs from when the node was tainted: a gang is not placed where it would have to leave. One that
-/// stops or waits has no such time, because it does not start again there.
+/// A toleration's time counts from when the node was tainted, because a gang is never placed on a
+/// node that it would have to leave. A stopping or waiting gang has no eviction time, because it
+/// does not restart on that node.
 pub(crate) fn due<'a>(
     gang: &Gang,
     places: impl IntoIterator<Item = (&'a NodeRules, &'a Node)>,
@@ -28,21 +31,24 @@ pub(crate) fn due<'a>(
         return None;
     }
     let times = places.into_iter().flat_map(|(rules, node)| {
-        let marks = node.taints.iter().filter(|mark| mark.taint.effect == TaintEffect::NoExecute);
-        marks.filter_map(|mark| {
-            let lasts = rules.puts_up_with(&mark.taint)?;
-            Some(mark.added.plus(lasts))
+        let node_taints = node
+            .taints
+            .iter()
+            .filter(|node_taint| node_taint.taint.effect == TaintEffect::NoExecute);
+        node_taints.filter_map(|node_taint| {
+            let tolerated_for = rules.toleration_period(&node_taint.taint)?;
+            Some(node_taint.added.plus(tolerated_for))
         })
     });
     times.min()
 }
 
-/// (Re)sets the time at which a gang must leave.
-pub(crate) fn set_eviction(draft: &mut Draft<'_>, job: JobId) {
+/// Sets or cancels a gang's eviction timer.
+pub(crate) fn set_eviction_timer(draft: &mut Draft<'_>, job: JobId) {
     let Some(gang) = draft.gang(job) else { return };
     let any_taint = draft.any_taint();
     let at = match gang.phase {
-        GangPhase::Preparing | GangPhase::Running if any_taint => due_in(draft, job),
+        GangPhase::Preparing | GangPhase::Running if any_taint => due_for_job(draft, job),
         _ => None,
     };
     match at {
@@ -51,71 +57,72 @@ pub(crate) fn set_eviction(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-fn due_in(draft: &Draft<'_>, job: JobId) -> Option<Timestamp> {
+fn due_for_job(draft: &Draft<'_>, job: JobId) -> Option<Timestamp> {
     let places = draft.replica_ids(job).into_iter().filter_map(|id| draft.replica(id));
     let places: BTreeSet<(RoleIndex, NodeId)> =
         places.map(|replica| (replica.role, replica.node)).collect();
-    let spec = &draft.the_job(job).gang;
+    let spec = &draft.expect_job(job).gang;
     let rules: Vec<NodeRules> = spec.roles.iter().map(|role| role.pod.node_rules()).collect();
     let nodes = places.iter().filter_map(|(role, id)| Some((&rules[role.0], draft.node(*id)?)));
-    due(draft.the_gang(job), nodes)
+    due(draft.expect_gang(job), nodes)
 }
 
-/// A node's taints have changed, or the node is gone: those that have a place there may have to leave sooner, later or
-/// not at all.
-pub(crate) fn taints_changed(draft: &mut Draft<'_>, node: NodeId) {
+/// Updates the eviction timers of the gangs on a node whose taints have changed or that was
+/// removed.
+pub(crate) fn update_eviction_timers(draft: &mut Draft<'_>, node: NodeId) {
     let jobs: BTreeSet<JobId> = draft.base.replicas_on(node).map(|id| id.job).collect();
     for job in jobs {
-        set_eviction(draft, job);
+        set_eviction_timer(draft, job);
     }
 }
 
-/// A `NoExecute` taint is no longer tolerated.
+/// Evicts a gang that no longer tolerates a `NoExecute` taint.
 pub(crate) fn evict_from_tainted(draft: &mut Draft<'_>, job: JobId) {
-    let why = narrate::taint_not_tolerated(draft, job);
-    evict(draft, job, why, None);
+    let reason = messages::taint_not_tolerated(draft, job);
+    evict(draft, job, reason, None);
 }
 
-/// Makes a gang leave all its nodes. One that is already on its way out only hurries up when `grace` is shorter than what
-/// it has; one whose failure is being judged goes on with that, and does not start again on a node it must not use.
-pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, why: String, grace: Option<Millis>) {
-    match draft.the_gang(job).phase {
+/// Evicts a gang from all its nodes. For a gang that is already stopping, this can only shorten the
+/// grace period. A pending failure is still evaluated, and the gang does not restart on a node that
+/// it may not use.
+pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Option<Millis>) {
+    match draft.expect_gang(job).phase {
         GangPhase::Waiting | GangPhase::Released => {}
         GangPhase::Preparing | GangPhase::Running | GangPhase::Backoff { .. } => {
-            let message = narrate::evicted(draft, job, &why);
+            let message = messages::evicted(draft, job, &reason);
             set_job_phase(draft, job, JobPhase::Restarting);
             set_condition(draft, job, ConditionType::Restarting, true, message);
             set_grace(draft, job, grace);
             stop(draft, job, AfterStop::Requeue);
         }
-        // The job has succeeded; what is left of it has only its grace period.
+        // The job has succeeded, so its remaining ranks only need to be stopped.
         GangPhase::Draining { .. } => {
             set_grace(draft, job, grace);
             stop(draft, job, AfterStop::Release);
         }
-        GangPhase::Stopping { .. } => hurry(draft, job, grace),
+        GangPhase::Stopping { .. } => shorten_grace(draft, job, grace),
     }
 }
 
-/// Sets the time that a gang has which is to stop, or is stopping already.
-pub(super) fn allow(draft: &mut Draft<'_>, job: JobId, grace: Option<Millis>) {
-    match draft.the_gang(job).phase {
-        GangPhase::Stopping { .. } => hurry(draft, job, grace),
+/// Overrides the grace period of a gang that is stopping or about to stop.
+pub(super) fn override_grace(draft: &mut Draft<'_>, job: JobId, grace: Option<Millis>) {
+    match draft.expect_gang(job).phase {
+        GangPhase::Stopping { .. } => shorten_grace(draft, job, grace),
         _ => set_grace(draft, job, grace),
     }
 }
 
 fn set_grace(draft: &mut Draft<'_>, job: JobId, grace: Option<Millis>) {
-    let gang = Gang { stop_grace: grace, ..draft.the_gang(job).clone() };
+    let gang = Gang { stop_grace: grace, ..draft.expect_gang(job).clone() };
     draft.set_gang(job, Some(gang));
 }
 
-/// Shortens the time that a gang has which is stopping already; it never gets more.
-fn hurry(draft: &mut Draft<'_>, job: JobId, grace: Option<Millis>) {
-    let roles = &draft.the_job(job).gang.roles;
+/// Shortens the grace period of a stopping gang. It is never extended.
+fn shorten_grace(draft: &mut Draft<'_>, job: JobId, grace: Option<Millis>) {
+    let roles = &draft.expect_job(job).gang.roles;
     let shortest = roles.iter().map(|role| role.pod.termination_grace).min().unwrap_or_default();
-    let has = draft.the_gang(job).stop_grace.unwrap_or(shortest);
-    if grace.is_some_and(|grace| grace < has) {
+    let current = draft.expect_gang(job).stop_grace.unwrap_or(shortest);
+    if grace.is_some_and(|grace| grace < current) {
         set_grace(draft, job, grace);
     }
 }

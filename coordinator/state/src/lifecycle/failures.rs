@@ -1,21 +1,22 @@
-//! What a job remembers of its generations that have failed.
+//! The history of a job's failed generations.
 
 use muster_model::{Cause, Exit, GangPhase, JobId, Millis};
 
 use crate::draft::Draft;
 use crate::level::Feature;
-use crate::narrate;
+use crate::messages;
 use crate::record::{FailedGeneration, JobStatus};
 
-/// How many are kept.
-const KEPT: usize = 16;
-/// A program that fails sooner has hardly done more than its imports.
-const AT_START: Millis = Millis(20_000);
-/// How many characters of a program's message go into sentences.
-const HEADLINE: usize = 300;
+const MAX_HISTORY_ENTRIES: usize = 16;
+/// A failure within this time counts as a startup failure: the program has done little more than
+/// its imports.
+const STARTUP_WINDOW: Millis = Millis(20_000);
+/// Limit for the part of a program's message that events and conditions quote.
+const MAX_HEADLINE_CHARS: usize = 300;
 
-/// What gloo and NCCL raise in the ranks that wait for a failed one. torch has no class for these.
-const OF_A_PEER: [&str; 5] = [
+/// Errors that gloo and NCCL raise in ranks that wait for a failed peer. torch has no exception
+/// class for these.
+const PEER_LOSS_ERRORS: [&str; 5] = [
     "Connection closed by peer",
     "Connection reset by peer",
     "Timed out waiting",
@@ -23,38 +24,41 @@ const OF_A_PEER: [&str; 5] = [
     "collective operation timeout",
 ];
 
-/// Whether a later error is the more likely cause: the earlier one only says that a peer is gone.
+/// Whether a later error is the more likely cause, because the earlier one only reports a lost
+/// peer.
 pub(crate) fn supersedes(later: &str, earlier: &str) -> bool {
-    let is_of_a_peer = |error: &str| OF_A_PEER.iter().any(|words| error.contains(words));
-    is_of_a_peer(earlier) && !is_of_a_peer(later)
+    let is_peer_loss =
+        |error: &str| PEER_LOSS_ERRORS.iter().any(|fragment| error.contains(fragment));
+    is_peer_loss(earlier) && !is_peer_loss(later)
 }
 
-/// The beginning of what a program said about its own failure, on one line.
+/// Returns the start of a failed program's termination message, as one line.
 pub(super) fn headline(exit: &Exit) -> Option<String> {
     let message = exit.message.as_ref().filter(|_| exit.status.cause() == Cause::Program)?;
     let printable = |c: char| if c.is_control() { ' ' } else { c };
-    Some(message.trim().chars().take(HEADLINE).map(printable).collect())
+    Some(message.trim().chars().take(MAX_HEADLINE_CHARS).map(printable).collect())
 }
 
-/// Notes the failure of the current generation.
-pub(super) fn note(draft: &mut Draft<'_>, job: JobId) {
-    let gang = draft.the_gang(job);
+/// Adds the current generation's failure to the history.
+pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
+    let gang = draft.expect_gang(job);
     let Some(failure) = gang.failure.as_ref().filter(|_| draft.supports(Feature::FailureHistory))
     else {
         return;
     };
-    // The time that the other ranks took to stop is no part of the run.
+    // The time that the other ranks took to stop does not count as run time.
     let at = if matches!(gang.phase, GangPhase::Stopping { .. }) { gang.since } else { draft.now };
-    let first = narrate::blamed_fault(draft, job, failure);
-    let mut status = draft.the_status(job).clone();
-    if status.failures.len() == KEPT {
+    let first = messages::blamed_fault(draft, job, failure);
+    let mut status = draft.expect_status(job).clone();
+    if status.failures.len() == MAX_HISTORY_ENTRIES {
         status.failures.remove(0);
     }
     status.failures.push(FailedGeneration {
         generation: gang.generation,
         rank: first.and_then(|first| first.rank).unwrap_or(failure.rank),
-        cause: narrate::blamed(draft, job, failure),
-        // A program that has made steps is judged by them.
+        cause: messages::describe_failure(draft, job, failure),
+        // For a program that has reported steps, repeated failures are detected by step instead of
+        // by message.
         message: failure
             .message
             .clone()
@@ -66,10 +70,12 @@ pub(super) fn note(draft: &mut Draft<'_>, job: JobId) {
 }
 
 /// Whether the program has failed with the same message soon after each of its last two starts.
-pub(super) fn repeats_at_start(status: &JobStatus) -> bool {
+pub(super) fn fails_repeatedly_at_startup(status: &JobStatus) -> bool {
     let [.., before, last] = &status.failures[..] else { return false };
     status.program_streak >= 2
         && last.message.is_some()
         && last.message == before.message
-        && [before, last].iter().all(|one| one.lasted.is_some_and(|lasted| lasted < AT_START))
+        && [before, last]
+            .iter()
+            .all(|failure| failure.lasted.is_some_and(|lasted| lasted < STARTUP_WINDOW))
 }

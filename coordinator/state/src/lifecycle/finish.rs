@@ -1,4 +1,4 @@
-//! The ends of a job: success, failure, deadline, deletion; and letting its gang go.
+//! Ends a job by success, failure, deadline or deletion, and releases its gang.
 
 use muster_model::{AfterStop, CleanPodPolicy, ConditionType, GangPhase, JobId, JobPhase, Millis};
 
@@ -8,23 +8,23 @@ use super::{
     write_condition,
 };
 use crate::draft::Draft;
-use crate::narrate;
+use crate::messages;
 use crate::record::{Job, TimerKind};
 use crate::training;
 
-/// The deciding ranks have ended well. What is left of the gang may end by itself for as long as its
-/// grace period lasts, or is stopped, as `cleanPodPolicy` says.
+/// Marks a job as succeeded. Depending on `cleanPodPolicy`, its remaining ranks are stopped or get
+/// their grace period to exit by themselves.
 pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
-    if matches!(draft.the_status(job).phase, JobPhase::Starting | JobPhase::Restarting) {
+    if matches!(draft.expect_status(job).phase, JobPhase::Starting | JobPhase::Restarting) {
         replica::mark_running(draft, job);
     }
     complete(draft, job, JobPhase::Succeeded);
-    let message = narrate::succeeded(draft, job);
+    let message = messages::succeeded(draft, job);
     set_condition(draft, job, ConditionType::Succeeded, true, message);
     placement::free_exited(draft, job);
-    let is_stopping = matches!(draft.the_gang(job).phase, GangPhase::Stopping { .. });
-    match draft.the_job(job).gang.run_policy.clean_pod_policy {
-        CleanPodPolicy::None if !is_stopping && any_ends_by_itself(draft, job) => {
+    let is_stopping = matches!(draft.expect_gang(job).phase, GangPhase::Stopping { .. });
+    match draft.expect_job(job).gang.run_policy.clean_pod_policy {
+        CleanPodPolicy::None if !is_stopping && any_may_exit(draft, job) => {
             let until = draft.now.plus(longest_grace(draft, job));
             set_gang_phase(draft, job, GangPhase::Draining { until });
             draft.set_timer(job, TimerKind::Drain, until);
@@ -34,85 +34,86 @@ pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-/// Whether a rank still runs that may be about to end. Those that only serve others are not.
-fn any_ends_by_itself(draft: &Draft<'_>, job: JobId) -> bool {
-    let gang = &draft.the_job(job).gang;
+/// Whether any live rank may exit by itself. Ranks that only serve others never do.
+fn any_may_exit(draft: &Draft<'_>, job: JobId) -> bool {
+    let gang = &draft.expect_job(job).gang;
     draft.replica_ids(job).into_iter().any(|id| {
         let replica = draft.replica(id);
-        replica.is_some_and(|one| !one.phase.is_exited() && !gang.role(one.role).serves)
+        replica.is_some_and(|replica| !replica.phase.is_exited() && !gang.role(replica.role).serves)
     })
 }
 
 fn longest_grace(draft: &Draft<'_>, job: JobId) -> Millis {
-    let roles = &draft.the_job(job).gang.roles;
+    let roles = &draft.expect_job(job).gang.roles;
     roles.iter().map(|role| role.pod.termination_grace).max().unwrap_or_default()
 }
 
-/// The job has failed: nothing of its gang is of use any more.
+/// Marks a job as failed and stops its gang.
 pub(super) fn fail(draft: &mut Draft<'_>, job: JobId, message: String) {
-    fail_because(draft, job, message, false);
+    mark_failed(draft, job, message, false);
 }
 
-fn fail_because(draft: &mut Draft<'_>, job: JobId, message: String, overdue: bool) {
+fn mark_failed(draft: &mut Draft<'_>, job: JobId, message: String, overdue: bool) {
     complete(draft, job, JobPhase::Failed);
-    narrate::failed(draft, job, &message);
+    messages::failed(draft, job, &message);
     write_condition(draft, job, ConditionType::Failed, true, message, overdue);
     stop(draft, job, AfterStop::Release);
 }
 
 fn complete(draft: &mut Draft<'_>, job: JobId, phase: JobPhase) {
     set_job_phase(draft, job, phase);
-    let mut status = draft.the_status(job).clone();
+    let mut status = draft.expect_status(job).clone();
     status.completed = Some(draft.now);
     draft.set_status(job, Some(status));
     draft.cancel_timer(job, TimerKind::Deadline);
     timers::set_time_to_live(draft, job);
 }
 
-/// `activeDeadlineSeconds` are over.
+/// Fails a job that has exceeded `activeDeadlineSeconds`.
 pub(crate) fn deadline_passed(draft: &mut Draft<'_>, job: JobId) {
-    if !draft.the_status(job).phase.is_final() {
-        let message = narrate::deadline_passed(draft, job);
-        fail_because(draft, job, message, true);
+    if !draft.expect_status(job).phase.is_final() {
+        let message = messages::deadline_passed(draft, job);
+        mark_failed(draft, job, message, true);
     }
 }
 
-/// The job shall go: its ranks are stopped first, within `grace` or the time that they ask for.
+/// Starts deleting a job. Its ranks are stopped first, within `grace` or their own grace period.
 pub(crate) fn delete(draft: &mut Draft<'_>, job: JobId, grace: Option<Millis>) {
-    let record = draft.the_job(job);
+    let record = draft.expect_job(job);
     if record.deleting.is_none() {
         let record = Job { deleting: Some(draft.now), ..record.clone() };
         draft.set_job(job, Some(record));
     }
     if grace.is_some() {
-        evict::allow(draft, job, grace);
+        evict::override_grace(draft, job, grace);
     }
     stop(draft, job, AfterStop::Release);
 }
 
-/// A job that is being deleted goes once its gang is released and no finalizer holds it. Answers whether it is gone.
-pub(crate) fn let_go(draft: &mut Draft<'_>, job: JobId) -> bool {
-    let record = draft.the_job(job);
-    let is_released = draft.the_gang(job).phase == GangPhase::Released;
-    let goes = record.deleting.is_some() && !record.held && is_released;
-    if goes {
+/// Purges a job that is being deleted, if its gang is released and it has no finalizer. Returns
+/// whether it was purged.
+pub(crate) fn purge_if_released(draft: &mut Draft<'_>, job: JobId) -> bool {
+    let record = draft.expect_job(job);
+    let is_released = draft.expect_gang(job).phase == GangPhase::Released;
+    let can_purge = record.deleting.is_some() && !record.held && is_released;
+    if can_purge {
         draft.purge(job);
     }
-    goes
+    can_purge
 }
 
-/// Every rank of a gang that is not to start again has stopped.
+/// Releases a gang that will not restart, once all its ranks have stopped.
 pub(super) fn release(draft: &mut Draft<'_>, job: JobId) {
-    training::ended(draft, job);
+    training::end_span(draft, job);
     draft.cancel_timer(job, TimerKind::Drain);
     draft.cancel_timer(job, TimerKind::Backoff);
     placement::free_exited(draft, job);
     set_gang_phase(draft, job, GangPhase::Released);
-    if let_go(draft, job) {
+    if purge_if_released(draft, job) {
         return;
     }
-    let policy = draft.the_job(job).gang.run_policy.clean_pod_policy;
-    match (draft.the_status(job).phase, policy) {
+    let policy = draft.expect_job(job).gang.run_policy.clean_pod_policy;
+    match (draft.expect_status(job).phase, policy) {
         (JobPhase::Succeeded | JobPhase::Failed, CleanPodPolicy::None) => {}
         (JobPhase::Succeeded | JobPhase::Failed, CleanPodPolicy::Running) => {
             for id in draft.replica_ids(job) {
@@ -125,6 +126,6 @@ pub(super) fn release(draft: &mut Draft<'_>, job: JobId) {
                 }
             }
         }
-        _ => placement::forget_replicas(draft, job),
+        _ => placement::delete_replicas(draft, job),
     }
 }

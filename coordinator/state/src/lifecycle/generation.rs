@@ -1,6 +1,6 @@
-//! Opening generations: all replicas prepare, and when every one of them is ready they start together.
+//! Starts generations: all replicas prepare, and they start together once every one is ready.
 
-use muster_model::{AfterStop, Content, Fence, GangPhase, JobId, Lack, Peer, ReplicaPhase};
+use muster_model::{AfterStop, Content, Fence, GangPhase, JobId, MissingRef, Peer, ReplicaPhase};
 
 use super::{placement, replace, set_gang_phase, stop};
 use crate::contents;
@@ -10,21 +10,24 @@ use crate::record::{
 };
 use crate::training;
 
-/// What the next generation of a gang takes from ConfigMaps and Secrets.
+/// Returns the ConfigMap and Secret data for a gang's next generation.
 ///
 /// # Errors
-/// What is not there: then it cannot begin.
-pub(crate) fn next_contents(draft: &Draft<'_>, job: JobId) -> Result<Vec<Content>, Vec<Lack>> {
-    contents::contents(draft.the_job(job), |key| draft.object(key))
+/// The missing references, which prevent the generation from starting.
+pub(crate) fn next_contents(
+    draft: &Draft<'_>,
+    job: JobId,
+) -> Result<Vec<Content>, Vec<MissingRef>> {
+    contents::contents(draft.expect_job(job), |key| draft.object(key))
 }
 
 /// Orders every replica of a placed gang to prepare for the next generation.
 pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Vec<Content>) {
     if !contents.is_empty() {
-        draft.set_contents(job, Some(Contents { of: contents }));
+        draft.set_contents(job, Some(Contents { objects: contents }));
     }
-    let spec = draft.the_job(job).gang.clone();
-    let mut gang = draft.the_gang(job).clone();
+    let spec = draft.expect_job(job).gang.clone();
+    let mut gang = draft.expect_gang(job).clone();
     gang.generation = gang.generation.next();
     gang.opened = None;
     gang.rendezvous = None;
@@ -35,12 +38,12 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     for id in draft.replica_ids(job) {
         let old = draft.replica(id).expect("replica_ids lists replicas that exist").clone();
         let tally = &mut gang.tally[old.role.0];
-        if placement::keeps(&spec, &old) {
+        if placement::stays_succeeded(&spec, &old) {
             tally.succeeded += 1;
             continue;
         }
         let replica = match old.survivor {
-            Survivor::Paused => Replica { kept_for: Some(fence), ..old },
+            Survivor::Paused => Replica { adopted_fence: Some(fence), ..old },
             _ => Replica::assigned(old.role, old.node, fence),
         };
         *tally.slot(&replica.phase) += 1;
@@ -48,7 +51,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     }
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Preparing);
-    training::generation_begins(draft, job);
+    training::on_generation_preparing(draft, job);
 }
 
 /// Opens the generation: the addresses are final and every replica starts.
@@ -64,20 +67,20 @@ pub(super) fn open(draft: &mut Draft<'_>, job: JobId) {
         draft.node(leader.node).map(|node| node.address.clone()).unwrap_or_default();
     let (store_port, free_port) = ports;
     let peers = peers(draft, job);
-    let mut gang = draft.the_gang(job).clone();
+    let mut gang = draft.expect_gang(job).clone();
     gang.opened = Some(draft.now);
     gang.rendezvous = Some(OpenRendezvous { leader_address, store_port, free_port, peers });
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Running);
-    training::generation_opens(draft, job);
+    training::on_generation_opened(draft, job);
 }
 
-/// Where every replica is, for a gang whose replicas are told.
+/// Returns the address of every replica, if the gang needs them.
 fn peers(draft: &Draft<'_>, job: JobId) -> Vec<Vec<Peer>> {
-    let spec = &draft.the_job(job).gang;
+    let spec = &draft.expect_job(job).gang;
     let mut roles = Vec::new();
-    // Those that do not need each other need not know each other.
-    if !spec.tells_peers() || spec.at_a_time.is_some() {
+    // With limited parallelism, replicas are independent and need no peers.
+    if !spec.sends_peer_addresses() || spec.parallelism.is_some() {
         return roles;
     }
     roles.resize_with(spec.roles.len(), Vec::new);
@@ -93,19 +96,20 @@ fn peers(draft: &Draft<'_>, job: JobId) -> Vec<Vec<Peer>> {
     roles
 }
 
-/// The delay before a restart is over.
+/// Restarts a gang whose backoff has elapsed.
 pub(crate) fn restart_now(draft: &mut Draft<'_>, job: JobId) {
     draft.cancel_timer(job, TimerKind::Backoff);
-    // Its place is for others while it waits for what is not there.
+    // Release the placement to other jobs while a referenced object is missing.
     let Ok(contents) = next_contents(draft, job) else {
         return stop(draft, job, AfterStop::Requeue);
     };
-    if draft.the_job(job).gang.at_a_time.is_none() {
+    if draft.expect_job(job).gang.parallelism.is_none() {
         let Some(nodes) = replace::next_nodes(draft, job) else {
             return stop(draft, job, AfterStop::Requeue);
         };
-        // Survivors cannot take another rank or world size.
-        if draft.the_gang(job).paused > 0 && nodes.len() != draft.the_job(job).gang.size() as usize
+        // Surviving replicas cannot change their rank or world size.
+        if draft.expect_gang(job).paused > 0
+            && nodes.len() != draft.expect_job(job).gang.size() as usize
         {
             return stop(draft, job, AfterStop::Resize);
         }

@@ -1,4 +1,4 @@
-//! A replica has moved: the tally follows, a failure is recorded, and the gang settles.
+//! Handles a replica's phase change: updates the tally, records a failure, and advances the gang.
 
 use muster_model::{AfterStop, ConditionType};
 use muster_model::{
@@ -9,17 +9,17 @@ use muster_model::{
 use super::settle::settle;
 use super::{failures, finish, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
-use crate::narrate;
+use crate::messages;
 use crate::record::{Failure, Replica, Survivor};
 use crate::training;
 
-/// Moves one replica and everything that follows from it.
-pub(crate) fn replica_moved(draft: &mut Draft<'_>, id: ReplicaId, phase: ReplicaPhase) {
+/// Sets a replica's phase and applies the consequences.
+pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: ReplicaPhase) {
     let Some(old) = draft.replica(id).cloned() else {
         return;
     };
-    let mut phase = not_as_ordered(draft, id.job, phase);
-    // One that ends between two generations has not done its work.
+    let mut phase = classify_unordered_stop(draft, id.job, phase);
+    // A replica that exits while paused between generations has not finished its work.
     if old.survivor == Survivor::Paused
         && phase.is_success()
         && let ReplicaPhase::Exited { exit, .. } = &mut phase
@@ -30,33 +30,33 @@ pub(crate) fn replica_moved(draft: &mut Draft<'_>, id: ReplicaId, phase: Replica
         return;
     }
     let will_run_again = !matches!(
-        draft.the_gang(id.job).phase,
+        draft.expect_gang(id.job).phase,
         GangPhase::Draining { .. }
             | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue }
     );
     let survivor = if phase.is_exited() { Survivor::No } else { old.survivor };
-    let holds = old.holds && (will_run_again || !phase.is_exited());
-    write(draft, id, Replica { phase: phase.clone(), holds, survivor, ..old });
+    let holds_resources = old.holds_resources && (will_run_again || !phase.is_exited());
+    write(draft, id, Replica { phase: phase.clone(), holds_resources, survivor, ..old });
 
     if matches!(phase, ReplicaPhase::Running { .. }) {
-        show_running(draft, id);
+        mark_running_if_deciding(draft, id);
     }
     if let Some(exit) = phase.exit() {
         training::replica_exited(draft, id);
         if exit.status.is_success() {
-            show_running(draft, id);
-            placement::pass_on(draft, id);
+            mark_running_if_deciding(draft, id);
+            placement::start_next_rank(draft, id);
         } else {
-            failed(draft, id, exit);
+            handle_failure(draft, id, exit);
         }
     }
     settle(draft, id.job);
 }
 
-/// Changes a replica, and what its gang counts of it.
+/// Writes a replica and updates its gang's tally.
 pub(super) fn write(draft: &mut Draft<'_>, id: ReplicaId, new: Replica) {
     let Some(old) = draft.replica(id).filter(|old| **old != new) else { return };
-    let mut gang = draft.the_gang(id.job).clone();
+    let mut gang = draft.expect_gang(id.job).clone();
     let tally = &mut gang.tally[old.role.0];
     *tally.slot(&old.phase) -= 1;
     *tally.slot(&new.phase) += 1;
@@ -66,12 +66,12 @@ pub(super) fn write(draft: &mut Draft<'_>, id: ReplicaId, new: Replica) {
     draft.set_replica(id, Some(new));
 }
 
-/// The end of a rank that was stopped although nobody here had ordered it: a shim that got SIGTERM, as at a shutdown of its
-/// node, or an agent that had lost track. It is a failure from outside, even if the program took the signal as a reason
-/// to exit with 0.
-fn not_as_ordered(draft: &Draft<'_>, job: JobId, phase: ReplicaPhase) -> ReplicaPhase {
+/// Turns a stop that the coordinator did not order into a failure, even if the program exited with
+/// 0. This happens when a shim gets SIGTERM, as at a node's shutdown, or when an agent has lost
+/// track of the replica.
+fn classify_unordered_stop(draft: &Draft<'_>, job: JobId, phase: ReplicaPhase) -> ReplicaPhase {
     let is_ordered = matches!(
-        draft.the_gang(job).phase,
+        draft.expect_gang(job).phase,
         GangPhase::Stopping { .. } | GangPhase::Draining { .. }
     );
     match phase {
@@ -86,67 +86,71 @@ fn not_as_ordered(draft: &Draft<'_>, job: JobId, phase: ReplicaPhase) -> Replica
     }
 }
 
-/// A job runs once a replica of its deciding role does. A very short program may be seen only
-/// after its end.
-pub(super) fn show_running(draft: &mut Draft<'_>, id: ReplicaId) {
-    let job = draft.the_job(id.job);
+/// Marks the job as running once a replica of its deciding role runs. A very short program may only
+/// be reported after it has exited.
+pub(super) fn mark_running_if_deciding(draft: &mut Draft<'_>, id: ReplicaId) {
+    let job = draft.expect_job(id.job);
     let deciding = job.gang.success.role();
     let is_deciding = draft.replica(id).is_some_and(|replica| replica.role == deciding);
-    let waits_for_it =
-        matches!(draft.the_status(id.job).phase, JobPhase::Starting | JobPhase::Restarting);
-    if is_deciding && waits_for_it && draft.the_gang(id.job).phase == GangPhase::Running {
+    let is_starting =
+        matches!(draft.expect_status(id.job).phase, JobPhase::Starting | JobPhase::Restarting);
+    if is_deciding && is_starting && draft.expect_gang(id.job).phase == GangPhase::Running {
         mark_running(draft, id.job);
     }
 }
 
 pub(super) fn mark_running(draft: &mut Draft<'_>, job: JobId) {
     set_job_phase(draft, job, JobPhase::Running);
-    let message = narrate::running(draft, job);
+    let message = messages::running(draft, job);
     set_condition(draft, job, ConditionType::Running, true, message);
 }
 
-/// A rank ended badly. What that means for the job is judged once the whole gang has stopped,
-/// because only then it is known which rank was the cause and which only noticed; except
-/// under `Never`, where any failure is the end.
-fn failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
-    let phase = draft.the_gang(id.job).phase;
-    let judged_later = matches!(phase, GangPhase::Stopping { next: AfterStop::Judge });
+/// Handles a failed rank. The consequence for the job is decided once the whole gang has stopped,
+/// because only then is it known which rank caused the failure. A permanent failure, or any failure
+/// under `restartPolicy: Never`, fails the job immediately.
+fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
+    let phase = draft.expect_gang(id.job).phase;
+    let is_evaluation_pending =
+        matches!(phase, GangPhase::Stopping { next: AfterStop::EvaluateFailure });
     let live = matches!(phase, GangPhase::Preparing | GangPhase::Running);
-    let is_lost = !exit.after_stop && exit.status.cause() == Cause::Surroundings;
+    let is_lost = !exit.after_stop && exit.status.cause() == Cause::Infrastructure;
     if is_lost && matches!(phase, GangPhase::Draining { .. }) {
-        // The job has succeeded without it, but its owner may miss what it was about to do.
-        narrate::rank_failed(draft, id, exit);
+        // The job has already succeeded, but its owner should know that this rank did not finish.
+        messages::rank_failed(draft, id, exit);
     }
-    if exit.after_stop || !(live || judged_later) {
+    if exit.after_stop || !(live || is_evaluation_pending) {
         return;
     }
     blame(draft, id, exit);
-    narrate::rank_failed(draft, id, exit);
+    messages::rank_failed(draft, id, exit);
     let role = draft.replica(id).map(|replica| replica.role);
-    let policy = role.map(|role| draft.the_job(id.job).gang.role(role).restart);
+    let policy = role.map(|role| draft.expect_job(id.job).gang.role(role).restart);
     if exit.status.is_permanent() || policy == Some(RestartPolicy::Never) {
-        failures::note(draft, id.job);
-        let message = narrate::failure_is_final(draft, id.job);
+        failures::record(draft, id.job);
+        let message = messages::failure_is_final(draft, id.job);
         finish::fail(draft, id.job, message);
     } else if live {
-        stop(draft, id.job, AfterStop::Judge);
+        stop(draft, id.job, AfterStop::EvaluateFailure);
     }
 }
 
-/// Records the failure. The first rank that failed is blamed, unless it has only noticed the end of a later one:
-/// it says so, or the later one was killed from outside or lost.
+/// Records the failure. The first rank that failed is blamed, unless it only reacted to a later
+/// one: its error reports a lost peer, or the later rank was lost or killed externally.
 fn blame(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
-    let mut gang = draft.the_gang(id.job).clone();
+    let mut gang = draft.expect_gang(id.job).clone();
     let (mut rank, mut status): (Rank, _) = (id.rank, exit.status.clone());
     let mut message = failures::headline(exit);
     let mut count = 1;
     if let Some(earlier) = gang.failure.take() {
         count += earlier.count;
-        let noticed = earlier.status.cause() == Cause::Program && !earlier.status.is_permanent();
-        let says_so = earlier.message.as_ref().is_some_and(|earlier| {
+        let may_be_secondary =
+            earlier.status.cause() == Cause::Program && !earlier.status.is_permanent();
+        let reports_peer_loss = earlier.message.as_ref().is_some_and(|earlier| {
             failures::supersedes(message.as_deref().unwrap_or_default(), earlier)
         });
-        if !(noticed && (says_so || exit.status.cause() == Cause::Surroundings)) {
+        if !(may_be_secondary
+            && (reports_peer_loss || exit.status.cause() == Cause::Infrastructure))
+        {
             (rank, status, message) = (earlier.rank, earlier.status, earlier.message);
         }
     }

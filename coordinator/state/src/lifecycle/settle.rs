@@ -1,18 +1,20 @@
-//! What a gang does next, decided from its phase and its tally alone.
+//! Decides a gang's next transition from its phase and its tally.
 
 use muster_model::{AfterStop, GangPhase, JobId, JobPhase, SuccessRule};
 
-use super::{finish, generation, judge, placement, set_job_phase, stop, survivors};
+use super::{finish, generation, placement, restart, set_job_phase, stop, survivors};
 use crate::draft::Draft;
 use crate::record::{Gang, replica_id};
 use crate::training;
 
-/// Takes the step that the gang's phase and tally call for, if any. Idempotent.
+/// Performs the transition that the gang's phase and tally call for, if any. Idempotent.
 pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
     // An earlier step of the same decision may have removed the job.
     let Some(gang) = draft.gang(job) else { return };
     match gang.phase {
-        GangPhase::Preparing if !gang.unchecked && gang.all_ready(&draft.the_job(job).gang) => {
+        GangPhase::Preparing
+            if !gang.awaits_preflight && gang.all_ready(&draft.expect_job(job).gang) =>
+        {
             generation::open(draft, job);
         }
         GangPhase::Preparing
@@ -22,58 +24,61 @@ pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
             generation::open(draft, job);
         }
         GangPhase::Running if has_succeeded(draft, job) => finish::succeed(draft, job),
-        // The last ones succeeded while the gang was being stopped: nothing is left to run.
+        // The last replicas succeeded while the gang was being stopped, so nothing is left to run.
         GangPhase::Waiting
-            if draft.the_job(job).gang.at_a_time.is_some() && has_succeeded(draft, job) =>
+            if draft.expect_job(job).gang.parallelism.is_some() && has_succeeded(draft, job) =>
         {
             finish::succeed(draft, job);
         }
-        // Its nodes take nothing new, and not all of its replicas have run.
-        GangPhase::Running if gang.all_exited() && draft.the_job(job).gang.at_a_time.is_some() => {
+        // Some ranks have not run yet, but the gang's nodes accept no new replicas.
+        GangPhase::Running
+            if gang.all_exited() && draft.expect_job(job).gang.parallelism.is_some() =>
+        {
             set_job_phase(draft, job, JobPhase::Restarting);
             stop(draft, job, AfterStop::Requeue);
         }
-        // The deciding ranks had done their work before the order to stop reached them: another rank's failure
+        // The deciding ranks succeeded before the stop order reached them. Another rank's failure
         // does not undo that.
-        GangPhase::Stopping { next: AfterStop::Judge } if has_succeeded(draft, job) => {
+        GangPhase::Stopping { next: AfterStop::EvaluateFailure } if has_succeeded(draft, job) => {
             finish::succeed(draft, job);
         }
-        // Likewise, the gang was to leave its nodes.
+        // The same applies to a gang that was being evicted or resized.
         GangPhase::Stopping { next: AfterStop::Requeue | AfterStop::Resize }
-            if has_succeeded(draft, job) && draft.the_status(job).phase == JobPhase::Restarting =>
+            if has_succeeded(draft, job)
+                && draft.expect_status(job).phase == JobPhase::Restarting =>
         {
             finish::succeed(draft, job);
         }
         GangPhase::Draining { .. } if gang.all_exited() => finish::release(draft, job),
-        GangPhase::Stopping { next } if gang.all_exited() => stopped(draft, job, next),
-        GangPhase::Stopping { next: AfterStop::Judge } if gang.all_left() => {
-            let waits = survivors::dismiss_unfit(draft, job);
-            if !waits {
-                stopped(draft, job, AfterStop::Judge);
+        GangPhase::Stopping { next } if gang.all_exited() => after_stop(draft, job, next),
+        GangPhase::Stopping { next: AfterStop::EvaluateFailure } if gang.all_exited_or_paused() => {
+            let dismissed_any = survivors::dismiss_unfit(draft, job);
+            if !dismissed_any {
+                after_stop(draft, job, AfterStop::EvaluateFailure);
             }
         }
         _ => {}
     }
 }
 
-fn stopped(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
-    training::ended(draft, job);
+fn after_stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
+    training::end_span(draft, job);
     match next {
-        AfterStop::Judge => judge::judge(draft, job),
+        AfterStop::EvaluateFailure => restart::restart_or_fail(draft, job),
         AfterStop::Release => finish::release(draft, job),
         AfterStop::Resize => generation::restart_now(draft, job),
-        AfterStop::Requeue => placement::give_up(draft, job),
+        AfterStop::Requeue => placement::requeue(draft, job),
     }
 }
 
 fn has_succeeded(draft: &Draft<'_>, job: JobId) -> bool {
-    let spec = &draft.the_job(job).gang;
-    let gang: &Gang = draft.the_gang(job);
+    let spec = &draft.expect_job(job).gang;
+    let gang: &Gang = draft.expect_gang(job);
     match spec.success {
         SuccessRule::All(role) => gang.tally[role.0].succeeded == spec.role(role).replicas,
         SuccessRule::Any(role) => gang.tally[role.0].succeeded > 0,
         SuccessRule::First(role) => {
-            let first = spec.ranks().find(|(_, of, _)| *of == role);
+            let first = spec.ranks().find(|(_, rank_role, _)| *rank_role == role);
             let replica = first.and_then(|(rank, ..)| draft.replica(replica_id(job, rank)));
             replica.is_some_and(|replica| replica.phase.is_success())
         }

@@ -1,4 +1,4 @@
-//! Stopping a gang, from whatever it is doing.
+//! Stops a gang in any phase.
 
 use muster_model::{AfterStop, GangPhase, JobId};
 
@@ -8,10 +8,10 @@ use crate::draft::Draft;
 use crate::record::TimerKind;
 use crate::training;
 
-/// Orders every rank to stop; `next` happens once all have. A gang that has nothing to stop goes
-/// on at once.
+/// Orders every rank to stop, and performs `next` once all have. A gang with nothing to stop
+/// proceeds immediately.
 pub(crate) fn stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
-    match draft.the_gang(job).phase {
+    match draft.expect_gang(job).phase {
         GangPhase::Released | GangPhase::Waiting => {
             if next == AfterStop::Release {
                 finish::release(draft, job);
@@ -30,10 +30,10 @@ pub(crate) fn stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
 }
 
 fn begin(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
-    if draft.the_gang(job).phase == GangPhase::Running {
+    if draft.expect_gang(job).phase == GangPhase::Running {
         survivors::dismiss_adopting(draft, job);
     }
-    training::stopping(draft, job, next);
+    training::on_stopping(draft, job, next);
     set_gang_phase(draft, job, GangPhase::Stopping { next });
     if matches!(next, AfterStop::Release | AfterStop::Requeue) {
         placement::free_exited(draft, job);
@@ -41,10 +41,11 @@ fn begin(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     settle(draft, job);
 }
 
-/// A later order replaces an earlier one, but a failure does not undo a decision to let go.
+/// A later follow-up action replaces an earlier one, except that a failure does not cancel a
+/// release or requeue.
 fn merge(planned: AfterStop, new: AfterStop) -> AfterStop {
     match (planned, new) {
-        (AfterStop::Release | AfterStop::Requeue, AfterStop::Judge) => planned,
+        (AfterStop::Release | AfterStop::Requeue, AfterStop::EvaluateFailure) => planned,
         (_, new) => new,
     }
 }

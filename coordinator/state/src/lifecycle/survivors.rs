@@ -1,7 +1,8 @@
-//! Replicas whose processes outlive a failed generation (ADR 7).
+//! Survivors: replicas whose processes outlive a failed generation (ADR 7).
 //!
-//! They are asked to pause where others are told to stop. One that has paused is ready for the next generation, and runs
-//! again when it has acknowledged that. One that cannot pause in time stops by itself.
+//! Survivors are ordered to pause instead of stopping. A paused replica counts as ready for the
+//! next generation, and runs again once it has acknowledged that generation. A replica that cannot
+//! pause in time stops by itself.
 
 use muster_model::{
     AfterStop, ExitStatus, GangPhase, JobId, ReplicaId, ReplicaPhase, Survival, seeded_bug,
@@ -13,10 +14,10 @@ use crate::draft::Draft;
 use crate::record::{Failure, Gang, Replica, Survivor};
 use crate::training;
 
-/// Takes what a replica says of itself in the current generation.
-pub(crate) fn survival_reported(draft: &mut Draft<'_>, id: ReplicaId, survival: Survival) {
+/// Applies a replica's survival report for the current generation.
+pub(crate) fn apply_survival_report(draft: &mut Draft<'_>, id: ReplicaId, survival: Survival) {
     let Some(old) = draft.replica(id).cloned() else { return };
-    match (draft.the_gang(id.job).phase, survival) {
+    match (draft.expect_gang(id.job).phase, survival) {
         (GangPhase::Running, _) => {
             let (phase, is_adopting) = match old.survivor {
                 Survivor::Paused => (ReplicaPhase::Running { since: draft.now }, true),
@@ -26,13 +27,15 @@ pub(crate) fn survival_reported(draft: &mut Draft<'_>, id: ReplicaId, survival: 
             let survivor = if is_able { Survivor::Able } else { Survivor::No };
             replica::write(draft, id, Replica { phase, survivor, ..old });
             if is_adopting {
-                replica::show_running(draft, id);
+                replica::mark_running_if_deciding(draft, id);
             }
             if matches!(survival, Survival::Broken | Survival::Paused { .. }) {
                 fail_generation(draft, id);
             }
         }
-        (GangPhase::Stopping { next: AfterStop::Judge }, _) if old.survivor == Survivor::Able => {
+        (GangPhase::Stopping { next: AfterStop::EvaluateFailure }, _)
+            if old.survivor == Survivor::Able =>
+        {
             let store_port = match survival {
                 Survival::Paused { store_port } => store_port,
                 _ if seeded_bug("assume_paused") => None,
@@ -47,50 +50,52 @@ pub(crate) fn survival_reported(draft: &mut Draft<'_>, id: ReplicaId, survival: 
     }
 }
 
-/// An exception counts as if it had ended its process. If it only follows from the loss of a peer, the blame moves there.
+/// Fails the generation as if the caught exception had ended the process. If the exception was
+/// caused by a lost peer, that peer is blamed later.
 fn fail_generation(draft: &mut Draft<'_>, id: ReplicaId) {
     let failure =
         Some(Failure { rank: id.rank, status: ExitStatus::Code(1), count: 0, message: None });
-    let gang = Gang { failure, ..draft.the_gang(id.job).clone() };
+    let gang = Gang { failure, ..draft.expect_gang(id.job).clone() };
     draft.set_gang(id.job, Some(gang));
-    stop(draft, id.job, AfterStop::Judge);
+    stop(draft, id.job, AfterStop::EvaluateFailure);
 }
 
-/// Lets a replica be stopped like any other.
+/// Clears a replica's survivor status, so that it is stopped like any other.
 pub(crate) fn dismiss(draft: &mut Draft<'_>, id: ReplicaId) {
     if let Some(old) = draft.replica(id).cloned() {
         replica::write(draft, id, Replica { survivor: Survivor::No, ..old });
     }
 }
 
-/// Dismisses the paused replicas of which something holds. Answers whether there were any.
+/// Dismisses the paused replicas that match a predicate. Returns whether there were any.
 fn dismiss_paused(
     draft: &mut Draft<'_>,
     job: JobId,
-    goes: impl Fn(&Draft<'_>, ReplicaId) -> bool,
+    should_dismiss: impl Fn(&Draft<'_>, ReplicaId) -> bool,
 ) -> bool {
-    let paused = draft.the_gang(job).paused;
+    let paused = draft.expect_gang(job).paused;
     if paused > 0 {
         for id in draft.replica_ids(job) {
-            if draft.replica(id).is_some_and(|one| one.survivor == Survivor::Paused)
-                && goes(draft, id)
+            if draft.replica(id).is_some_and(|replica| replica.survivor == Survivor::Paused)
+                && should_dismiss(draft, id)
             {
                 dismiss(draft, id);
             }
         }
     }
-    draft.the_gang(job).paused < paused
+    draft.expect_gang(job).paused < paused
 }
 
-/// An open generation ends. Who has not acknowledged it may have entered it all the same, and so is not paused.
+/// Dismisses the survivors that have not acknowledged the generation that is ending. They may have
+/// entered it anyway, so they cannot be treated as paused.
 pub(super) fn dismiss_adopting(draft: &mut Draft<'_>, job: JobId) {
     dismiss_paused(draft, job, |_, _| !seeded_bug("keep_adopting"));
 }
 
-/// Dismisses those that must leave their node, and the one that is blamed: its error may stick to its process, as those of
-/// CUDA do. Answers whether there were any.
+/// Dismisses the survivors that must leave their node, and the blamed one, whose process may be
+/// permanently broken, as after a CUDA error. Returns whether there were any.
 pub(super) fn dismiss_unfit(draft: &mut Draft<'_>, job: JobId) -> bool {
-    let blamed = draft.the_gang(job).failure.as_ref().map(|failure| failure.rank);
+    let blamed = draft.expect_gang(job).failure.as_ref().map(|failure| failure.rank);
     dismiss_paused(draft, job, |draft, id| {
         Some(id.rank) == blamed || !placement::may_stay(draft, id)
     })

@@ -1,21 +1,22 @@
-//! `runPolicy.suspend`: the gang stops and lets go of everything; resumed, it waits for a new place.
+//! `runPolicy.suspend`: a suspended gang stops and releases its resources. When resumed, it is
+//! queued again.
 
 use muster_model::{AfterStop, ConditionType, GangPhase, JobId, JobPhase};
 
 use super::settle::settle;
 use super::{set_condition, set_gang_phase, set_job_phase, stop, timers};
 use crate::draft::Draft;
-use crate::narrate;
+use crate::messages;
 use crate::record::TimerKind;
 
 pub(crate) fn suspend(draft: &mut Draft<'_>, job: JobId) {
-    if draft.the_status(job).conditions.holds(ConditionType::Running) {
-        let message = narrate::is_suspended(draft, job);
+    if draft.expect_status(job).conditions.holds(ConditionType::Running) {
+        let message = messages::suspended_message(draft, job);
         set_condition(draft, job, ConditionType::Running, false, message);
     }
-    narrate::suspended(draft, job);
+    messages::suspended(draft, job);
     set_job_phase(draft, job, JobPhase::Suspended);
-    let mut status = draft.the_status(job).clone();
+    let mut status = draft.expect_status(job).clone();
     status.started = None;
     status.streak = 0;
     status.program_streak = 0;
@@ -25,13 +26,13 @@ pub(crate) fn suspend(draft: &mut Draft<'_>, job: JobId) {
 }
 
 pub(crate) fn resume(draft: &mut Draft<'_>, job: JobId) {
-    if draft.the_status(job).phase != JobPhase::Suspended {
+    if draft.expect_status(job).phase != JobPhase::Suspended {
         return;
     }
-    narrate::resumed(draft, job);
+    messages::resumed(draft, job);
     set_job_phase(draft, job, JobPhase::Queued);
     timers::activate(draft, job);
-    match draft.the_gang(job).phase {
+    match draft.expect_gang(job).phase {
         GangPhase::Released => {
             set_gang_phase(draft, job, GangPhase::Waiting);
             settle(draft, job);

@@ -1,27 +1,27 @@
-//! Timers that follow from the run policy.
+//! Timers derived from the run policy.
 
 use muster_model::JobId;
 
 use crate::draft::Draft;
 use crate::record::TimerKind;
 
-/// The job is active from now on, whether its gang has a place or not. Only a pod's time begins with its place, as in
-/// Kubernetes.
+/// Starts a job's active time, even if its gang is not placed yet. As in Kubernetes, a bare pod's
+/// time starts only when it is placed.
 pub(crate) fn activate(draft: &mut Draft<'_>, job: JobId) {
-    if !draft.the_job(job).gang.deadline_includes_queueing() {
+    if !draft.expect_job(job).gang.deadline_includes_queueing() {
         return;
     }
-    let mut status = draft.the_status(job).clone();
+    let mut status = draft.expect_status(job).clone();
     status.started = Some(draft.now);
     draft.set_status(job, Some(status));
     set_deadline(draft, job);
 }
 
-/// (Re)sets the deadline of a job that has started and not ended.
+/// Sets the deadline timer of a started, unfinished job, or cancels it.
 pub(crate) fn set_deadline(draft: &mut Draft<'_>, job: JobId) {
-    let status = draft.the_status(job);
+    let status = draft.expect_status(job);
     let started = status.started.filter(|_| !status.phase.is_final());
-    match (started, draft.the_job(job).gang.run_policy.active_deadline) {
+    match (started, draft.expect_job(job).gang.run_policy.active_deadline) {
         (Some(started), Some(span)) => {
             draft.set_timer(job, TimerKind::Deadline, started.plus(span));
         }
@@ -29,10 +29,10 @@ pub(crate) fn set_deadline(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-/// (Re)sets the time after which a job that has ended is deleted.
+/// Sets the timer that deletes a finished job, or cancels it.
 pub(crate) fn set_time_to_live(draft: &mut Draft<'_>, job: JobId) {
-    let completed = draft.the_status(job).completed;
-    match (completed, draft.the_job(job).gang.run_policy.ttl_after_finished) {
+    let completed = draft.expect_status(job).completed;
+    match (completed, draft.expect_job(job).gang.run_policy.ttl_after_finished) {
         (Some(completed), Some(span)) => {
             draft.set_timer(job, TimerKind::TimeToLive, completed.plus(span));
         }

@@ -1,4 +1,5 @@
-//! The barrier of a checkpoint: the first acknowledgement opens it, the last one commits it.
+//! The checkpoint barrier: the first acknowledgement opens it, and the last one commits the
+//! checkpoint.
 
 use muster_model::copies::Durability;
 use muster_model::{Ack, Checkpoint, CheckpointId, Closed, Rank, Severity, Shards, seeded_bug};
@@ -8,13 +9,14 @@ use super::record::Barrier;
 use super::{Edit, timeline};
 
 impl Edit<'_, '_> {
-    pub(super) fn saved(&mut self, rank: Rank, ack: &Ack) {
+    pub(super) fn on_saved(&mut self, rank: Rank, ack: &Ack) {
         let checkpoint = ack.checkpoint;
         let open = self.training.barrier.as_ref().map(|open| open.checkpoint);
         let closed = self.training.closed.as_ref().map(|closed| closed.checkpoint);
-        // Ranks delete their shards of what is closed or overtaken, so it must never open again.
-        let is_over = closed >= Some(checkpoint) || open > Some(checkpoint);
-        if is_over || checkpoint.generation != self.draft.the_gang(self.job).generation {
+        // Ranks delete their shards of closed or superseded checkpoints, so such a barrier must
+        // never reopen.
+        let is_obsolete = closed >= Some(checkpoint) || open > Some(checkpoint);
+        if is_obsolete || checkpoint.generation != self.draft.expect_gang(self.job).generation {
             return;
         }
         if open != Some(checkpoint) {
@@ -25,7 +27,7 @@ impl Edit<'_, '_> {
             Barrier { checkpoint, arrived: Ranks::default(), shards: Shards::default(), until };
         let barrier = self.training.barrier.get_or_insert(new);
         match &ack.shards {
-            Err(why) => return self.abort(&format!("{}: {why}", self.name(rank))),
+            Err(reason) => return self.abort(&format!("{}: {reason}", self.name(rank))),
             Ok(shards) if barrier.arrived.insert(rank) => {
                 barrier.shards = barrier.shards.plus(*shards)
             }
@@ -35,43 +37,49 @@ impl Edit<'_, '_> {
             let shards = barrier.shards;
             self.commit(checkpoint, shards);
         } else if open != Some(checkpoint)
-            && let Some(gone) = self.exited()
+            && let Some(exited_rank) = self.first_exited_rank()
         {
-            self.abort(&format!("{} has ended", self.name(gone)));
+            self.abort(&format!("{} has ended", self.name(exited_rank)));
         }
     }
 
-    /// A replica that has ended.
-    pub(super) fn exited(&self) -> Option<Rank> {
-        self.draft.the_gang(self.job).tally.iter().find(|role| role.exited() > 0)?;
-        let mut all = self.draft.replica_ids(self.job).into_iter();
-        Some(all.find(|id| self.draft.replica(*id).is_some_and(|one| one.phase.is_exited()))?.rank)
+    /// Returns the rank of the first replica that has exited, if any.
+    pub(super) fn first_exited_rank(&self) -> Option<Rank> {
+        self.draft.expect_gang(self.job).tally.iter().find(|role| role.exited() > 0)?;
+        let mut ids = self.draft.replica_ids(self.job).into_iter();
+        Some(
+            ids.find(|id| {
+                self.draft.replica(*id).is_some_and(|replica| replica.phase.is_exited())
+            })?
+            .rank,
+        )
     }
 
     fn commit(&mut self, id: CheckpointId, shards: Shards) {
-        let trained = timeline::committed(self.draft, self.job, id.step);
+        let trained = timeline::on_committed(self.draft, self.job, id.step);
         let kept = &mut self.training.kept;
-        kept.retain(|one| one.damage.is_none());
+        kept.retain(|checkpoint| checkpoint.damage.is_none());
         let (committed, durability) = (self.draft.now, Durability::Written);
         kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability });
         self.training.apply_retention();
         self.training.barrier = None;
         self.training.closed = Some(Closed { checkpoint: id, aborted: None });
-        // A later step stays agreed: some ranks may know it already, and saving may be a collective.
-        if self.training.agreed().is_none_or(|step| step <= id.step) {
-            self.answer(Ok(id));
+        // Keep a request for a later step: some ranks may know that step already, and saving may be
+        // a collective operation.
+        if self.training.agreed_step().is_none_or(|step| step <= id.step) {
+            self.complete_request(Ok(id));
         }
         self.schedule();
     }
 
     /// Aborts the open barrier, if there is one.
-    pub(super) fn abort(&mut self, why: &str) {
+    pub(super) fn abort(&mut self, reason: &str) {
         let Some(Barrier { checkpoint, .. }) = self.training.barrier.take() else { return };
-        self.training.closed = Some(Closed { checkpoint, aborted: Some(why.to_owned()) });
-        let message = format!("The checkpoint of step {} is aborted: {why}.", checkpoint.step);
+        self.training.closed = Some(Closed { checkpoint, aborted: Some(reason.to_owned()) });
+        let message = format!("The checkpoint of step {} is aborted: {reason}.", checkpoint.step);
         self.draft.event(self.job, Severity::Warning, "CheckpointAborted".into(), message);
-        if self.training.agreed().is_some_and(|step| step <= checkpoint.step) {
-            self.answer(Err(why.to_owned()));
+        if self.training.agreed_step().is_some_and(|step| step <= checkpoint.step) {
+            self.complete_request(Err(reason.to_owned()));
         }
     }
 
@@ -79,7 +87,8 @@ impl Edit<'_, '_> {
         if let Some(open) =
             self.training.barrier.as_ref().filter(|open| open.until <= self.draft.now)
         {
-            let (late, timeout) = (self.late(&open.arrived), self.training.settings.timeout);
+            let (late, timeout) =
+                (self.describe_late_ranks(&open.arrived), self.training.settings.timeout);
             self.abort(&format!(
                 "{late} did not acknowledge it within {timeout}; every process has to call muster.checkpoint()"
             ));

@@ -1,4 +1,5 @@
-//! A process has made no step for too long: all say where they are, the odd one is blamed, and the gang starts again.
+//! Hang detection. When a process has made no step for too long, all processes report their stacks,
+//! the outlier is blamed, and the gang restarts.
 
 use muster_model::{
     AfterStop, ExitStatus, GangPhase, JobId, Millis, Rank, Severity, Stack, StackGroup, StackGroups,
@@ -11,43 +12,43 @@ use crate::draft::Draft;
 use crate::lifecycle;
 use crate::record::{Failure, Gang, replica_id};
 
-/// How long the stacks of the other replicas are waited for.
-const STACKS_WITHIN: Millis = Millis(15_000);
-/// What hangs is unlikely to handle SIGTERM.
-const GRACE: Millis = Millis(1000);
-/// How many different stacks are kept.
-const GROUPS: usize = 8;
+/// Timeout for collecting the stacks of the other replicas.
+const STACK_COLLECTION_TIMEOUT: Millis = Millis(15_000);
+/// The grace period is short because a hung process is unlikely to handle SIGTERM.
+const HANG_STOP_GRACE: Millis = Millis(1000);
+const MAX_STACK_GROUPS: usize = 8;
 
 impl Edit<'_, '_> {
-    pub(super) fn take_stacks(&mut self, rank: Rank, stacks: &[Stack]) {
-        if stacks.is_empty() || self.draft.the_gang(self.job).phase != GangPhase::Running {
+    pub(super) fn collect_stacks(&mut self, rank: Rank, stacks: &[Stack]) {
+        if stacks.is_empty() || self.draft.expect_gang(self.job).phase != GangPhase::Running {
             return;
         }
-        let until = self.draft.now.plus(STACKS_WITHIN);
+        let until = self.draft.now.plus(STACK_COLLECTION_TIMEOUT);
         let new = Hang { arrived: Ranks::default(), groups: StackGroups::default(), until };
         let hang = self.training.hang.get_or_insert(new);
         if hang.arrived.insert(rank) {
             for stack in stacks {
                 hang.groups.add(rank, stack.clone());
             }
-            // The largest stays, or its next member would look odd.
-            while hang.groups.0.len() > GROUPS {
-                hang.groups.0.remove(GROUPS - 1);
+            // Keep the largest group, or its next member would look like an outlier.
+            while hang.groups.0.len() > MAX_STACK_GROUPS {
+                hang.groups.0.remove(MAX_STACK_GROUPS - 1);
             }
         }
     }
 
-    /// Tells what the stacks show, once they are there.
+    /// Once the stacks are complete or the timeout has passed, records a `Hang` event and returns
+    /// the failure.
     fn diagnose(&mut self) -> Option<Failure> {
         let (size, now) = (self.size(), self.draft.now);
         let mut hang =
             self.training.hang.take_if(|hang| hang.arrived.count() == size || hang.until <= now)?;
-        if self.draft.the_gang(self.job).phase != GangPhase::Running {
+        if self.draft.expect_gang(self.job).phase != GangPhase::Running {
             return None;
         }
-        // One that has done its work has no stack, and is not to blame.
+        // An exited replica has no stack and is not to blame.
         for id in self.draft.replica_ids(self.job) {
-            if self.draft.replica(id).is_some_and(|one| one.phase.is_exited()) {
+            if self.draft.replica(id).is_some_and(|replica| replica.phase.is_exited()) {
                 hang.arrived.insert(id.rank);
             }
         }
@@ -55,38 +56,43 @@ impl Edit<'_, '_> {
             hang.groups.0.iter().map(|group| self.describe(group)).collect();
         let silent = (0..size).map(Rank).find(|rank| !hang.arrived.contains(*rank));
         if silent.is_some() {
-            parts.insert(0, format!("nothing is heard of {}", self.late(&hang.arrived)));
+            parts.insert(0, format!("no report from {}", self.describe_late_ranks(&hang.arrived)));
         }
-        let why = format!("no step for {}", self.training.settings.hang_after.unwrap_or_default());
-        let message = format!("The gang hangs, with {why}: {}.", parts.join("; "));
+        let reason =
+            format!("no step for {}", self.training.settings.hang_after.unwrap_or_default());
+        let message = format!("The gang hangs, with {reason}: {}.", parts.join("; "));
         self.draft.event(self.job, Severity::Warning, "Hang".into(), message);
         let rank = silent.or(Some(hang.groups.0.first()?.named.first()?.replica))?;
-        Some(Failure { rank, status: ExitStatus::Unhealthy { why }, count: 1, message: None })
+        Some(Failure { rank, status: ExitStatus::Unhealthy { reason }, count: 1, message: None })
     }
 
     fn describe(&self, group: &StackGroup) -> String {
         let first = group.named.first();
-        let first = first.map(|one| format!("rank {} ({})", one.process, self.name(one.replica)));
+        let first =
+            first.map(|owner| format!("rank {} ({})", owner.process, self.name(owner.replica)));
         let more =
             if group.count > 1 { format!(" and {} more", group.count - 1) } else { String::new() };
-        let who = first.unwrap_or_default() + &more;
+        let processes = first.unwrap_or_default() + &more;
         match &group.frames[..] {
-            [] => format!("no answer from {who}"),
-            frames => format!("{who} at {}", frames.join(" < ")),
+            [] => format!("no answer from {processes}"),
+            frames => format!("{processes} at {}", frames.join(" < ")),
         }
     }
 }
 
-pub(super) fn restart_when_known(draft: &mut Draft<'_>, job: JobId) {
+pub(super) fn restart_if_hung(draft: &mut Draft<'_>, job: JobId) {
     let Some(failure) =
-        edit(draft, job, |edit| edit.diagnose().or_else(|| edit.missing())).flatten()
+        edit(draft, job, |edit| edit.diagnose().or_else(|| edit.check_join_deadline())).flatten()
     else {
         return;
     };
-    // The others cannot pause while they wait for it.
+    // The other replicas cannot pause while they are blocked on this one.
     lifecycle::dismiss(draft, replica_id(job, failure.rank));
-    let gang =
-        Gang { failure: Some(failure), stop_grace: Some(GRACE), ..draft.the_gang(job).clone() };
+    let gang = Gang {
+        failure: Some(failure),
+        stop_grace: Some(HANG_STOP_GRACE),
+        ..draft.expect_gang(job).clone()
+    };
     draft.set_gang(job, Some(gang));
-    lifecycle::stop(draft, job, AfterStop::Judge);
+    lifecycle::stop(draft, job, AfterStop::EvaluateFailure);
 }

@@ -1,4 +1,4 @@
-//! Which ranks have answered, and the names of those that have not.
+//! Sets of ranks that have responded, and names of ranks for messages.
 
 use muster_model::Rank;
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use super::Edit;
 use crate::draft::Draft;
 use crate::record::replica_id;
 
-/// How many late ranks a message names.
-const NAMED: usize = 4;
+/// Limit for the late ranks that a message lists.
+const MAX_LISTED_RANKS: usize = 4;
 
-/// A bit for each rank: the record is written again for every answer.
+/// A bit set of ranks. It is compact because the record is rewritten for every response.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Ranks(Vec<u64>);
 
@@ -19,7 +19,7 @@ impl Ranks {
         self.0.get(rank.0 as usize / 64).is_some_and(|word| word >> (rank.0 % 64) & 1 == 1)
     }
 
-    /// Answers whether it is new.
+    /// Adds a rank and returns whether it was new.
     pub(super) fn insert(&mut self, rank: Rank) -> bool {
         let (is_new, word) = (!self.contains(rank), rank.0 as usize / 64);
         self.0.resize(self.0.len().max(word + 1), 0);
@@ -34,7 +34,7 @@ impl Ranks {
 
 /// A replica and its node, such as `worker-1 on gpu7`.
 pub(super) fn name(draft: &Draft<'_>, id: muster_model::ReplicaId) -> String {
-    let name = draft.the_job(id.job).gang.rank_name(id.rank);
+    let name = draft.expect_job(id.job).gang.rank_name(id.rank);
     match draft.replica(id).and_then(|replica| draft.node(replica.node)) {
         Some(node) => format!("{name} on {}", node.name),
         None => name,
@@ -43,17 +43,18 @@ pub(super) fn name(draft: &Draft<'_>, id: muster_model::ReplicaId) -> String {
 
 impl Edit<'_, '_> {
     pub(super) fn size(&self) -> u32 {
-        self.draft.the_job(self.job).gang.size()
+        self.draft.expect_job(self.job).gang.size()
     }
 
     pub(super) fn name(&self, rank: Rank) -> String {
         name(self.draft, replica_id(self.job, rank))
     }
 
-    /// The ranks that are not among these.
-    pub(super) fn late(&self, arrived: &Ranks) -> String {
+    /// Lists the ranks that are not in `arrived`, for a message.
+    pub(super) fn describe_late_ranks(&self, arrived: &Ranks) -> String {
         let mut late = (0..self.size()).map(Rank).filter(|rank| !arrived.contains(*rank));
-        let named: Vec<String> = late.by_ref().take(NAMED).map(|rank| self.name(rank)).collect();
+        let named: Vec<String> =
+            late.by_ref().take(MAX_LISTED_RANKS).map(|rank| self.name(rank)).collect();
         match late.count() {
             0 => named.join(", "),
             more => format!("{} and {more} more", named.join(", ")),

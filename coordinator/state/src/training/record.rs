@@ -1,4 +1,4 @@
-//! A job's checkpoints, and what its gang is agreeing on.
+//! The stored training state of a job.
 
 use muster_model::{
     Checkpoint, CheckpointId, Closed, Restore, SaveId, SaveRequest, Shards, StackGroups, Timestamp,
@@ -10,22 +10,22 @@ use super::copies::Copies;
 use super::joining::Joining;
 use super::ranks::Ranks;
 
-/// See the module.
+/// A job's checkpoints, and the barriers and requests that are in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Training {
-    /// What rank 0 asks for.
+    /// The settings reported by rank 0.
     pub settings: TrainingSettings,
     /// The committed checkpoints, the oldest first.
     pub kept: Vec<Checkpoint>,
-    /// The newest request for a checkpoint.
+    /// The id of the latest checkpoint request.
     pub requested: SaveId,
-    /// The newest one that has ended.
-    pub answered: Option<Answered>,
+    /// The outcome of the latest finished request.
+    pub answered: Option<SaveOutcome>,
     pub(super) verification: Option<Verification>,
     pub(super) barrier: Option<Barrier>,
     pub(super) closed: Option<Closed>,
     pub(super) request: Option<Request>,
-    /// When the next checkpoint is asked for.
+    /// When the next periodic checkpoint is due.
     pub(super) scheduled: Option<Timestamp>,
     pub(super) hang: Option<Hang>,
     #[serde(default)]
@@ -37,23 +37,22 @@ pub struct Training {
     pub(super) copies: Copies,
 }
 
-/// What came of a request for a checkpoint.
+/// The outcome of a checkpoint request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
-    /// The request.
+pub struct SaveOutcome {
     pub request: SaveId,
     /// The checkpoint, or why there is none.
     pub outcome: Result<CheckpointId, String>,
 }
 
-/// Who has verified the latest checkpoint.
+/// The ranks that have verified the latest checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Verification {
     pub(super) arrived: Ranks,
     pub(super) shards: Shards,
 }
 
-/// Who has written a new one.
+/// The ranks that have written a new checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Barrier {
     pub(super) checkpoint: CheckpointId,
@@ -86,15 +85,15 @@ impl Training {
     /// The checkpoint to resume from.
     #[must_use]
     pub fn latest(&self) -> Option<&Checkpoint> {
-        self.kept.iter().rfind(|one| one.damage.is_none())
+        self.kept.iter().rfind(|checkpoint| checkpoint.damage.is_none())
     }
 
-    /// What all replicas are told.
+    /// Returns the order that all replicas receive.
     #[must_use]
     pub fn order(&self) -> TrainingOrder {
         let damage = self.kept.last().and_then(|newest| newest.damage.clone());
         TrainingOrder {
-            kept: self.kept.iter().map(|one| one.id).collect(),
+            kept: self.kept.iter().map(|checkpoint| checkpoint.id).collect(),
             latest: self.latest().cloned(),
             restore: match (&self.verification, self.latest()) {
                 (None, _) => Restore::Allowed,
@@ -106,7 +105,7 @@ impl Training {
             request: self
                 .request
                 .as_ref()
-                .map(|_| SaveRequest { id: self.requested, step: self.agreed() }),
+                .map(|_| SaveRequest { id: self.requested, step: self.agreed_step() }),
             wants_stacks: self.hang.is_some(),
             copies: self.copies_order(),
             recovery: None,
@@ -114,19 +113,19 @@ impl Training {
     }
 
     /// The step at which the gang has agreed to save.
-    pub(super) fn agreed(&self) -> Option<TrainingStep> {
+    pub(super) fn agreed_step(&self) -> Option<TrainingStep> {
         match self.request.as_ref()?.stage {
             Stage::Agreed(step) => Some(step),
             Stage::Offering { .. } => None,
         }
     }
 
-    /// When something here runs out.
+    /// Returns the earliest pending deadline.
     pub(crate) fn due(&self) -> Option<Timestamp> {
-        let barrier = self.barrier.as_ref().map(|one| one.until);
-        let request = self.request.as_ref().map(|one| one.until);
-        let hang = self.hang.as_ref().map(|one| one.until);
-        let joining = self.joining.as_ref().map(|one| one.until);
+        let barrier = self.barrier.as_ref().map(|pending| pending.until);
+        let request = self.request.as_ref().map(|pending| pending.until);
+        let hang = self.hang.as_ref().map(|pending| pending.until);
+        let joining = self.joining.as_ref().map(|pending| pending.until);
         [barrier, request, hang, joining, self.scheduled].into_iter().flatten().min()
     }
 }

@@ -1,5 +1,6 @@
-//! Checkpoints that the program has not planned. Ranks hear of a request at different steps, and must save at the same
-//! one: each offers the first step that it has not passed and waits there, and the greatest offer is taken.
+//! Checkpoints on request. Ranks receive a request at different steps but must all save at the same
+//! step. Each rank therefore offers the first step that it has not passed and waits there, and the
+//! highest offer is chosen.
 
 use muster_model::{
     CheckpointId, GangPhase, Millis, NoCheckpoint, Offer, Rank, Reason, Severity, TrainingStep,
@@ -7,36 +8,38 @@ use muster_model::{
 
 use super::Edit;
 use super::ranks::Ranks;
-use super::record::{Answered, Request, Stage};
+use super::record::{Request, SaveOutcome, Stage};
 
-/// How long ranks that have offered a step wait for the others.
-const OFFERS_WITHIN: Millis = Millis(20_000);
+/// Timeout for collecting the offers of all ranks.
+const OFFER_TIMEOUT: Millis = Millis(20_000);
 
 impl Edit<'_, '_> {
-    /// Asks for a checkpoint, unless one is asked for already.
+    /// Requests a checkpoint, unless a request is pending.
     pub(super) fn request(&mut self) -> Result<(), Reason> {
         if self.training.request.is_some() {
             return Ok(());
         }
-        if let Some(why) = self.obstacle() {
-            return Err(Reason::CannotCheckpoint { why });
+        if let Some(reason) = self.obstacle() {
+            return Err(Reason::CannotCheckpoint { reason });
         }
         let stage = Stage::Offering { arrived: Ranks::default(), greatest: TrainingStep(0) };
         self.training.requested = self.training.requested.next();
-        self.training.request = Some(Request { stage, until: self.draft.now.plus(OFFERS_WITHIN) });
+        self.training.request = Some(Request { stage, until: self.draft.now.plus(OFFER_TIMEOUT) });
         Ok(())
     }
 
-    fn runs_whole(&self) -> bool {
-        self.draft.the_gang(self.job).phase == GangPhase::Running && self.exited().is_none()
+    fn is_fully_running(&self) -> bool {
+        self.draft.expect_gang(self.job).phase == GangPhase::Running
+            && self.first_exited_rank().is_none()
     }
 
     fn obstacle(&self) -> Option<NoCheckpoint> {
         let draft = &*self.draft;
-        if !self.runs_whole() {
+        if !self.is_fully_running() {
             return Some(NoCheckpoint::NotRunning);
         }
-        if draft.timeline(self.job).and_then(|all| all.spans.last()?.first_step).is_none() {
+        if draft.timeline(self.job).and_then(|timeline| timeline.spans.last()?.first_step).is_none()
+        {
             return Some(NoCheckpoint::NoSteps);
         }
         let replicas = draft.replica_ids(self.job).into_iter();
@@ -46,7 +49,7 @@ impl Edit<'_, '_> {
             .map(|node| NoCheckpoint::Unreachable(node.name.clone()))
     }
 
-    pub(super) fn offered(&mut self, rank: Rank, offer: Offer) {
+    pub(super) fn on_offered(&mut self, rank: Rank, offer: Offer) {
         let size = self.size();
         if offer.request == self.training.requested
             && let Some(request) = &mut self.training.request
@@ -61,31 +64,37 @@ impl Edit<'_, '_> {
         }
     }
 
-    /// Ends the request, if there is one.
-    pub(super) fn answer(&mut self, outcome: Result<CheckpointId, String>) {
+    /// Completes the pending request, if any.
+    pub(super) fn complete_request(&mut self, outcome: Result<CheckpointId, String>) {
         if self.training.request.take().is_some() {
-            self.training.answered = Some(Answered { request: self.training.requested, outcome });
+            self.training.answered =
+                Some(SaveOutcome { request: self.training.requested, outcome });
         }
     }
 
-    fn give_up(&mut self, why: String) {
-        let message = format!("A checkpoint was asked for in vain: {why}.");
+    fn fail_request(&mut self, reason: String) {
+        let message = format!("A requested checkpoint was not saved: {reason}.");
         self.draft.event(self.job, Severity::Warning, "CheckpointAborted".into(), message);
-        self.answer(Err(why));
+        self.complete_request(Err(reason));
     }
 
-    /// Plans the next request.
+    /// Schedules the next periodic request.
     pub(super) fn schedule(&mut self) {
-        let every = self.training.settings.every.filter(|_| self.runs_whole());
-        self.training.scheduled = every.map(|every| self.draft.now.plus(every.max(Millis(1000))));
+        let interval = self.training.settings.interval.filter(|_| self.is_fully_running());
+        self.training.scheduled =
+            interval.map(|interval| self.draft.now.plus(interval.max(Millis(1000))));
     }
 
     pub(super) fn expire_request(&mut self) {
         let now = self.draft.now;
-        if let Some(request) = self.training.request.as_ref().filter(|one| one.until <= now) {
-            self.give_up(match &request.stage {
+        if let Some(request) = self.training.request.as_ref().filter(|request| request.until <= now)
+        {
+            self.fail_request(match &request.stage {
                 Stage::Offering { arrived, .. } => {
-                    format!("{} did not answer within {OFFERS_WITHIN}", self.late(arrived))
+                    format!(
+                        "{} did not answer within {OFFER_TIMEOUT}",
+                        self.describe_late_ranks(arrived)
+                    )
                 }
                 Stage::Agreed(step) => {
                     format!("step {step} was not saved within {}", self.training.settings.timeout)
@@ -93,7 +102,7 @@ impl Edit<'_, '_> {
             });
         }
         if self.training.scheduled.is_some_and(|at| at <= now) {
-            // What stands against it now may be gone the next time.
+            // A refused request is retried at the next interval.
             let _ = self.request();
             self.schedule();
         }

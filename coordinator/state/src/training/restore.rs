@@ -1,4 +1,5 @@
-//! Which checkpoint a generation resumes from: the newest one whose shards all ranks have verified.
+//! Chooses the checkpoint that a generation resumes from: the newest one whose shards all ranks
+//! have verified.
 
 use muster_model::{Ack, EnvTemplate, Rank, Severity, Template, seeded_bug};
 
@@ -7,7 +8,7 @@ use super::record::Verification;
 use super::{Edit, Training, timeline};
 
 impl Training {
-    /// Tell a replica that starts of the latest checkpoint.
+    /// Returns the variables that tell a starting replica about the latest checkpoint.
     pub(crate) fn resume_variables(&self) -> Vec<EnvTemplate> {
         let Some(latest) = self.latest() else { return Vec::new() };
         let variable = |name: &str, value: String| EnvTemplate {
@@ -26,42 +27,45 @@ impl Edit<'_, '_> {
     pub(super) fn begin_restore(&mut self) {
         let training = &mut self.training;
         training.copies = Copies::default();
-        // A file system that was missing may be back.
-        training.kept.iter_mut().for_each(|one| one.damage = None);
+        // Verify damaged checkpoints again, because a missing file system may have returned.
+        training.kept.iter_mut().for_each(|checkpoint| checkpoint.damage = None);
         training.verification = (!training.kept.is_empty()).then(Verification::default);
     }
 
-    pub(super) fn verified(&mut self, rank: Rank, ack: &Ack) {
+    pub(super) fn on_verified(&mut self, rank: Rank, ack: &Ack) {
         let size = self.size();
-        let latest = self.training.latest().filter(|one| one.id == ack.checkpoint).cloned();
-        let (Some(latest), Some(so_far)) = (latest, &mut self.training.verification) else {
+        let latest =
+            self.training.latest().filter(|checkpoint| checkpoint.id == ack.checkpoint).cloned();
+        let (Some(latest), Some(verification)) = (latest, &mut self.training.verification) else {
             return;
         };
         match &ack.shards {
-            Err(why) => return self.pass_over(format!("{}: {why}", self.name(rank))),
-            Ok(shards) if so_far.arrived.insert(rank) => {
-                so_far.shards = so_far.shards.plus(*shards)
+            Err(reason) => return self.mark_damaged(format!("{}: {reason}", self.name(rank))),
+            Ok(shards) if verification.arrived.insert(rank) => {
+                verification.shards = verification.shards.plus(*shards)
             }
             Ok(_) => {}
         }
-        let is_complete = so_far.arrived.count() == size;
-        if is_complete && so_far.shards != latest.shards {
-            self.pass_over("its manifests are not those that were acknowledged".into());
+        let is_complete = verification.arrived.count() == size;
+        if is_complete && verification.shards != latest.shards {
+            self.mark_damaged("its manifests are not those that were acknowledged".into());
         } else if is_complete || seeded_bug("resume_unverified") {
             self.training.verification = None;
-            timeline::resumed(self.draft, self.job, &latest);
+            timeline::on_resumed(self.draft, self.job, &latest);
             let message = format!("The gang resumes from checkpoint {}.", latest.id);
             self.draft.event(self.job, Severity::Normal, "CheckpointRestored".into(), message);
         }
     }
 
-    /// The latest checkpoint is damaged: the one before it is verified next.
-    fn pass_over(&mut self, why: String) {
-        let Some(latest) = self.training.kept.iter_mut().rfind(|one| one.damage.is_none()) else {
+    /// Marks the latest checkpoint as damaged, so that the previous one is verified next.
+    fn mark_damaged(&mut self, reason: String) {
+        let Some(latest) =
+            self.training.kept.iter_mut().rfind(|checkpoint| checkpoint.damage.is_none())
+        else {
             return;
         };
-        let message = format!("Checkpoint {} is damaged: {why}.", latest.id);
-        latest.damage = Some(why);
+        let message = format!("Checkpoint {} is damaged: {reason}.", latest.id);
+        latest.damage = Some(reason);
         self.training.verification = Some(Verification::default());
         self.draft.event(self.job, Severity::Warning, "CheckpointDamaged".into(), message);
     }

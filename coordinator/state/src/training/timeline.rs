@@ -1,4 +1,4 @@
-//! What each generation of a job has achieved, and the goodput that follows from it.
+//! The progress of each generation of a job, and the resulting goodput.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +11,31 @@ use serde::{Deserialize, Serialize};
 use super::ranks::name;
 use crate::draft::Draft;
 use crate::lifecycle::supersedes;
-use crate::narrate;
+use crate::messages;
 
-/// How many generations are kept. Older ones still count for the goodput.
-const SPANS: usize = 32;
+/// Limit for the stored generations. Older ones still count towards the goodput.
+const MAX_SPANS: usize = 32;
 
-/// See the module.
+/// The history of a job's generations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Timeline {
     /// The last generations, the oldest first.
     pub spans: Vec<Span>,
-    /// What rank 0 said with a recent step.
+    /// The values that rank 0 reported with a recent step.
     pub values: BTreeMap<String, String>,
-    /// How long the generations before them held nodes.
+    /// The total time for which generations before `spans` held nodes.
     earlier: Millis,
-    /// The time of training in the checkpoint that the last generation resumed from.
+    /// The training time contained in the checkpoint that the last generation resumed from.
     inherited: Millis,
-    /// The same of the latest checkpoint.
+    /// The training time contained in the latest checkpoint.
     saved: Millis,
 }
 
-/// One generation.
+/// The progress of one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Span {
-    /// Which.
     pub fence: Fence,
-    /// Since when it holds nodes. The delay before a restart is part of it.
+    /// When the generation started to hold nodes, including the backoff before a restart.
     pub began: Timestamp,
     /// When it reported its first step.
     pub first_step: Option<Timestamp>,
@@ -46,9 +45,10 @@ pub struct Span {
     pub step: Option<TrainingStep>,
     /// The step of its last checkpoint.
     pub saved: Option<TrainingStep>,
-    /// How long checkpoints and restarts by a launcher have kept it from training.
+    /// The time lost to checkpoints and to restarts by a launcher.
     pub paused: Millis,
-    /// Its first error; one about a lost peer gives way to any other. Later ones mostly follow from it.
+    /// The generation's first error, which usually causes the later ones. An error about a lost
+    /// peer is replaced by any other error.
     pub fault: Option<FirstFault>,
     /// How it ended.
     pub end: Option<End>,
@@ -57,10 +57,10 @@ pub struct Span {
 /// See [`Span::fault`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstFault {
-    /// The replica.
+    /// The rank of the replica that reported the error.
     #[serde(default)]
     pub rank: Option<Rank>,
-    /// The replica and its node.
+    /// The names of the replica and its node.
     pub place: String,
     /// The error.
     pub fault: Fault,
@@ -71,8 +71,8 @@ pub struct FirstFault {
 pub struct End {
     /// When its last rank had stopped.
     pub at: Timestamp,
-    /// Why.
-    pub how: Ending,
+    #[serde(rename = "how")]
+    pub reason: Ending,
 }
 
 /// Why a generation ended.
@@ -80,18 +80,18 @@ pub struct End {
 pub enum Ending {
     /// The job succeeded.
     Succeeded,
-    /// It was suspended, evicted or deleted, or its time was up.
+    /// The job was suspended, evicted or deleted, or exceeded its deadline.
     Stopped,
-    /// A rank failed like this.
+    /// A rank failed, with this description.
     Failed(String),
 }
 
-/// How much of a job's time on nodes has become progress.
+/// How much of a job's time on nodes was productive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Goodput {
-    /// The time of steps that need not be repeated.
+    /// The time spent on steps that need not be repeated.
     pub productive: Millis,
-    /// The time for which it held nodes.
+    /// The time for which the job held nodes.
     pub held: Millis,
 }
 
@@ -110,21 +110,21 @@ impl Timeline {
         let held: u64 = self.spans.iter().map(|span| span.until(now).since(span.began).0).sum();
         let counts = |span: &Span| {
             span.first_step.is_some()
-                && span.end.as_ref().is_none_or(|end| end.how == Ending::Succeeded)
+                && span.end.as_ref().is_none_or(|end| end.reason == Ending::Succeeded)
         };
         let productive =
             if self.spans.last().is_some_and(counts) { self.trained(now) } else { self.saved };
         Goodput { productive, held: Millis(self.earlier.0 + held) }
     }
 
-    /// The time of training that the last generation's processes have in memory.
+    /// Returns the training time contained in the last generation's in-memory state.
     fn trained(&self, now: Timestamp) -> Millis {
         let own = |span: &Span| Some(span.until(now).since(span.first_step?.plus(span.paused)));
         Millis(self.inherited.0 + self.spans.last().and_then(own).unwrap_or_default().0)
     }
 }
 
-/// Changes a job's timeline and, apart from it, the generation that has not ended.
+/// Changes a job's timeline and its unfinished span, which is passed separately.
 fn change(
     draft: &mut Draft<'_>,
     job: JobId,
@@ -139,10 +139,10 @@ fn change(
 
 pub(super) fn begin(draft: &mut Draft<'_>, job: JobId) {
     let Some(mut timeline) = draft.timeline(job).cloned() else { return };
-    let (fence, now) = (draft.the_gang(job).fence(), draft.now);
+    let (fence, now) = (draft.expect_gang(job).fence(), draft.now);
     let in_place = timeline.spans.last().filter(|last| last.fence.attempt == fence.attempt);
     let began = in_place.map_or(now, |last| last.until(now));
-    if timeline.spans.len() == SPANS {
+    if timeline.spans.len() == MAX_SPANS {
         let oldest = timeline.spans.remove(0);
         timeline.earlier.0 += oldest.until(now).since(oldest.began).0;
     }
@@ -151,9 +151,9 @@ pub(super) fn begin(draft: &mut Draft<'_>, job: JobId) {
     draft.set_timeline(job, Some(timeline));
 }
 
-pub(super) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingReport) {
+pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingReport) {
     if draft.timeline(id.job).is_none() {
-        let gang = draft.the_gang(id.job);
+        let gang = draft.expect_gang(id.job);
         let span = Span {
             fence: gang.fence(),
             began: gang.opened.unwrap_or(draft.now),
@@ -168,12 +168,14 @@ pub(super) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
             span.paused = report.paused;
             timeline.values.clone_from(&report.values);
         }
-        // The program has survived an error from before its latest checkpoint.
-        let is_news = |fault: &&Fault| {
-            span.fault.as_ref().is_none_or(|first| supersedes(&fault.what, &first.fault.what))
+        // Ignore errors from before the latest checkpoint, because the program has survived them.
+        let should_record = |fault: &&Fault| {
+            span.fault
+                .as_ref()
+                .is_none_or(|first| supersedes(&fault.description, &first.fault.description))
                 && (fault.step.is_none() || fault.step >= span.saved)
         };
-        if let Some(fault) = report.fault.as_ref().filter(is_news) {
+        if let Some(fault) = report.fault.as_ref().filter(should_record) {
             span.fault = Some(FirstFault {
                 rank: Some(id.rank),
                 place: name(draft, id),
@@ -183,7 +185,7 @@ pub(super) fn reported(draft: &mut Draft<'_>, id: ReplicaId, report: &TrainingRe
     });
 }
 
-pub(super) fn resumed(draft: &mut Draft<'_>, job: JobId, from: &Checkpoint) {
+pub(super) fn on_resumed(draft: &mut Draft<'_>, job: JobId, from: &Checkpoint) {
     change(draft, job, |_, timeline, span| {
         span.resumed = Some(from.id.step);
         timeline.inherited = from.trained;
@@ -191,9 +193,10 @@ pub(super) fn resumed(draft: &mut Draft<'_>, job: JobId, from: &Checkpoint) {
     });
 }
 
-/// Answers how much time of training the new checkpoint holds.
-pub(super) fn committed(draft: &mut Draft<'_>, job: JobId, step: TrainingStep) -> Millis {
-    let trained = draft.timeline(job).map(|all| all.trained(draft.now)).unwrap_or_default();
+/// Records a committed checkpoint and returns the training time that it contains.
+pub(super) fn on_committed(draft: &mut Draft<'_>, job: JobId, step: TrainingStep) -> Millis {
+    let trained =
+        draft.timeline(job).map(|timeline| timeline.trained(draft.now)).unwrap_or_default();
     change(draft, job, |_, timeline, span| {
         span.saved = Some(step);
         span.fault.take_if(|first| first.fault.step < Some(step));
@@ -202,18 +205,20 @@ pub(super) fn committed(draft: &mut Draft<'_>, job: JobId, step: TrainingStep) -
     trained
 }
 
-/// Every rank has stopped.
-pub(crate) fn ended(draft: &mut Draft<'_>, job: JobId) {
+/// Ends the current span, once every rank has stopped.
+pub(crate) fn end_span(draft: &mut Draft<'_>, job: JobId) {
     change(draft, job, |draft, _, span| {
-        let failure = draft.the_gang(job).failure.as_ref();
-        let how = match failure {
-            _ if draft.the_status(job).phase == JobPhase::Succeeded => Ending::Succeeded,
-            Some(failure) => Ending::Failed(narrate::blamed(draft, job, failure)),
+        let failure = draft.expect_gang(job).failure.as_ref();
+        let reason = match failure {
+            _ if draft.expect_status(job).phase == JobPhase::Succeeded => Ending::Succeeded,
+            Some(failure) => Ending::Failed(messages::describe_failure(draft, job, failure)),
             None => Ending::Stopped,
         };
-        // Otherwise it only says that a rank has noticed the loss of another.
-        span.fault.take_if(|_| failure.is_none_or(|one| one.status.cause() != Cause::Program));
-        span.end = Some(End { at: draft.now, how });
+        // After an infrastructure failure, the error only shows that a rank noticed the loss of
+        // another.
+        span.fault
+            .take_if(|_| failure.is_none_or(|failure| failure.status.cause() != Cause::Program));
+        span.end = Some(End { at: draft.now, reason });
     });
 }
 

@@ -14,17 +14,22 @@ fn running(version: &str, size: u32) -> (World, JobId) {
     announce(&mut world, version).expect("it may");
     let job = world.submit("ddp", &Shape::ddp(size - 1));
     world.plan();
-    tell(&mut world, job, 0..size, &Reported::Ready { store_port: Some(1), free_port: Some(2) });
-    tell(&mut world, job, 0..size, &Reported::Running);
+    report_from(
+        &mut world,
+        job,
+        0..size,
+        &Reported::Ready { store_port: Some(1), free_port: Some(2) },
+    );
+    report_from(&mut world, job, 0..size, &Reported::Running);
     (world, job)
 }
 
-fn tell(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, what: &Reported) {
+fn report_from(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, change: &Reported) {
     let first = world.state.replicas_of(job).next().expect("it is placed").1.clone();
     let report = |rank| ReplicaReport {
         id: ReplicaId { job, rank: Rank(rank) },
         fence: first.fence,
-        what: what.clone(),
+        change: change.clone(),
     };
     world.command(Body::ReportReplicas(ReportReplicas {
         node: first.node,
@@ -32,7 +37,7 @@ fn tell(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, what: &
     }));
 }
 
-/// Each rank writes as many bytes as the step says; there is room for 100.
+/// Each rank writes as many bytes as the step number. The size limit is 100 bytes.
 fn save(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, step: u64) {
     let generation = world.state.gang(job).expect("it is there").generation;
     let checkpoint = CheckpointId { generation, step: TrainingStep(step) };
@@ -42,12 +47,16 @@ fn save(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, step: u
         saved: Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: step, digest: 1 }) }),
         ..TrainingReport::default()
     };
-    tell(world, job, ranks, &Reported::Training(Box::new(report)));
+    report_from(world, job, ranks, &Reported::Training(Box::new(report)));
 }
 
 fn kept(world: &World, job: JobId) -> Vec<u64> {
     let training = world.state.tables().trainings.get(&job);
-    training.iter().flat_map(|training| &training.kept).map(|one| one.id.step.0).collect()
+    training
+        .iter()
+        .flat_map(|training| &training.kept)
+        .map(|checkpoint| checkpoint.id.step.0)
+        .collect()
 }
 
 #[test]

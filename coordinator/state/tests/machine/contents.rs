@@ -1,8 +1,8 @@
-//! What gangs take from ConfigMaps, Secrets and claims.
+//! References from gangs to ConfigMaps, Secrets and PersistentVolumeClaims.
 
 use muster_model::{
-    ContainerSpec, Content, Datum, EnvFrom, EnvSource, EnvVar, ExitStatus, JobId, JobPhase, Lack,
-    Namespace, NodeId, Rank, ReplicaId, RoleIndex, SourceKind, SourceRef, Uid, Volume,
+    ContainerSpec, Content, Datum, EnvFrom, EnvSource, EnvVar, ExitStatus, JobId, JobPhase,
+    MissingRef, Namespace, NodeId, Rank, ReplicaId, RoleIndex, SourceKind, SourceRef, Uid, Volume,
     VolumeSource,
 };
 use muster_state::{Accepted, Apply, Body, DeleteObject, Effect, Order, PutObject, Reply};
@@ -65,18 +65,18 @@ fn submit(world: &mut World) -> JobId {
     }
 }
 
-fn lacks(world: &World) -> Vec<Lack> {
-    world.state.view().waiting.remove(0).lacks
+fn missing_refs(world: &World) -> Vec<MissingRef> {
+    world.state.view().waiting.remove(0).missing_refs
 }
 
-/// What each rank is told of objects while it prepares.
-fn told(world: &World, job: JobId) -> Vec<Vec<Content>> {
+/// Returns the object data in each rank's order to prepare.
+fn launch_contents(world: &World, job: JobId) -> Vec<Vec<Content>> {
     let order = |rank| world.state.order(ReplicaId { job, rank: Rank(rank) });
-    let told = (0..3).map(|rank| match order(rank).expect("the rank is there").1.order {
+    let per_rank = (0..3).map(|rank| match order(rank).expect("the rank is there").1.order {
         Order::Prepare(spec) => spec.contents,
         other => panic!("{other:?}"),
     });
-    told.collect()
+    per_rank.collect()
 }
 
 #[test]
@@ -87,25 +87,27 @@ fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
         (source(SourceKind::Secret, "token"), source(SourceKind::ConfigMap, "settings"));
     let claim = source(SourceKind::PersistentVolumeClaim, "data");
     let namespace = Namespace::default_namespace();
-    let missing =
-        |source: &SourceRef| Lack::Object { namespace: namespace.clone(), source: source.clone() };
-    assert_eq!(lacks(&world), [missing(&secret), missing(&claim)]);
+    let missing = |source: &SourceRef| MissingRef::Object {
+        namespace: namespace.clone(),
+        source: source.clone(),
+    };
+    assert_eq!(missing_refs(&world), [missing(&secret), missing(&claim)]);
     put(&mut world, &claim, "{}");
     put(&mut world, &secret, r#"{"data": {"other": "eA=="}}"#);
     assert!(world.effects.contains(&Effect::Plan), "the planner looks again");
     let no_key =
-        Lack::Key { namespace: namespace.clone(), source: secret.clone(), key: "hf".into() };
-    assert_eq!(lacks(&world), [no_key]);
+        MissingRef::Key { namespace: namespace.clone(), source: secret.clone(), key: "hf".into() };
+    assert_eq!(missing_refs(&world), [no_key]);
     put(&mut world, &secret, r#"{"data": {"other": "eA==", "hf": "b25l"}}"#);
-    assert_eq!(lacks(&world), []);
+    assert_eq!(missing_refs(&world), []);
 
-    // What changes while ranks prepare is for the next generation.
+    // A change while the ranks prepare applies to the next generation.
     world.plan();
     put(&mut world, &secret, r#"{"data": {"hf": "dHdv"}}"#);
     put(&mut world, &settings, r#"{"data": {"a": "1"}, "binaryData": {"b": "AA=="}}"#);
     let first = [("hf".to_owned(), Datum::Base64("b25l".into()))];
     let first = Content { source: secret.clone(), entries: first.into() };
-    assert_eq!(told(&world, job), vec![vec![first]; 3]);
+    assert_eq!(launch_contents(&world, job), vec![vec![first]; 3]);
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Running));
     assert_eq!(world.state.tables().contents.iter().count(), 0, "the agents have it");
@@ -114,7 +116,7 @@ fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
     while world.state.gang(job).expect("the job is there").generation.0 == 1 {
         assert!(world.obey(NodeId(0), |_| None) || world.obey(NodeId(1), |_| None));
     }
-    let second = told(&world, job);
+    let second = launch_contents(&world, job);
     assert_eq!(second[0].len(), 1, "the master does not refer to the ConfigMap");
     assert_eq!(second[1].len(), 2);
     assert_eq!(second[1], second[2]);
@@ -122,7 +124,7 @@ fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
     assert_eq!(second[1][1].entries["hf"], Datum::Base64("dHdv".into()));
     assert_eq!(world.state.job(job).expect("the job is there").gang.role(RoleIndex(1)).replicas, 2);
 
-    // A restart does not begin without it, and holds no place while it waits.
+    // A restart waits for the missing object, and releases the placement meanwhile.
     world.settle();
     remove(&mut world, &secret);
     world.end(ReplicaId { job, rank: Rank(1) }, ExitStatus::Signal(9));
@@ -130,7 +132,7 @@ fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
     world.advance(muster_model::Millis::from_secs(600));
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Queued));
-    assert_eq!(lacks(&world), [missing(&secret)]);
+    assert_eq!(missing_refs(&world), [missing(&secret)]);
     assert_eq!(world.state.replicas_of(job).count(), 0);
     put(&mut world, &secret, r#"{"data": {"hf": "dHdv"}}"#);
     world.settle();
@@ -145,5 +147,5 @@ fn objects_that_are_too_large_together_are_refused_with_their_size() {
     put(&mut world, &source(SourceKind::Secret, "token"), r#"{"data": {"hf": "b25l"}}"#);
     let large = format!(r#"{{"data": {{"a": "{}"}}}}"#, "x".repeat(5 << 20));
     put(&mut world, &source(SourceKind::ConfigMap, "settings"), &large);
-    assert!(matches!(lacks(&world)[..], [Lack::Room { limit: 4_194_304, .. }]));
+    assert!(matches!(missing_refs(&world)[..], [MissingRef::TooLarge { limit: 4_194_304, .. }]));
 }

@@ -1,7 +1,7 @@
 //! Nodes that are cut off for so long that their agents have stopped what they ran.
 
 use muster_model::{JobId, JobPhase, NodeId, Rank, ReplicaId, Timestamp};
-use muster_state::{AddMember, Body, CutOff, NodeKnows, NodePhase};
+use muster_state::{AddMember, Body, CutOff, NodeMembers, NodePhase};
 
 use crate::world::{Shape, World};
 
@@ -32,7 +32,7 @@ fn a_gang_starts_elsewhere_once_its_cut_off_agent_must_have_stopped_it() {
     assert_eq!(world.phase(job), Some(JobPhase::Running));
     assert_eq!(world.state.gang(job).unwrap().generation.0, 2);
     assert!(world.state.replicas_of(job).all(|(_, replica)| replica.node != node));
-    // The agent that comes back is told to clear what it has of it, and the gang goes on.
+    // The reconnected agent is ordered to clear its old replicas, and the gang keeps running.
     world.come_back(node, false);
     world.settle();
     assert_eq!(world.state.gang(job).unwrap().generation.0, 2);
@@ -61,7 +61,7 @@ fn a_node_that_has_been_back_is_not_given_up_for_an_earlier_absence() {
     stays(&mut world, job);
 }
 
-/// It would ask those it knows, find all of them gone, and take that for an outage.
+/// The agent would find all the members that it knows gone, and assume a coordinator outage.
 #[test]
 fn an_agent_that_does_not_know_the_members_of_today_is_not_given_up() {
     let (mut world, job, node) = cut_off();
@@ -71,7 +71,7 @@ fn an_agent_that_does_not_know_the_members_of_today_is_not_given_up() {
     stays(&mut world, job);
     world.come_back(node, false);
     let members = vec!["10.0.1.1:7000".to_owned()];
-    world.command(Body::NodeKnows(NodeKnows { node, members }));
+    world.command(Body::NodeMembers(NodeMembers { node, members }));
     world.lose(node);
     world.give_up(node, vec![job]);
     world.settle();

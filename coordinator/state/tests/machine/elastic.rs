@@ -18,7 +18,7 @@ fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
 }
 
 fn elastic() -> Shape {
-    Shape { masters: 0, least: Some(2), ..Shape::ddp(4) }
+    Shape { masters: 0, min_workers: Some(2), ..Shape::ddp(4) }
 }
 
 /// The node of each rank, after the gang has looked for room.
@@ -106,6 +106,6 @@ fn a_job_is_elastic_from_a_clusters_first_moment_and_is_told_if_an_old_member_pr
     let second = world.submit("second", &elastic());
     assert!(world.state.job(first).expect("it is there").gang.elastic.is_some());
     let events = world.state.tables().events.iter().map(|(_, event)| event);
-    let told = events.filter(|event| event.message.contains("older than 0.2"));
-    assert!(told.map(|event| event.job).eq([second]));
+    let warnings = events.filter(|event| event.message.contains("older than 0.2"));
+    assert!(warnings.map(|event| event.job).eq([second]));
 }

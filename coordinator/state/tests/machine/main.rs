@@ -1,12 +1,12 @@
-//! The state machine under test: scenarios that read like stories, and random histories with shrinking.
+//! Tests of the state machine: scenarios, and random histories with shrinking.
 
-mod at_a_time;
 mod checkpoints;
 mod contents;
 mod cut_off;
 mod elastic;
 mod nodes;
 mod owners;
+mod parallelism;
 mod peers;
 mod quorums;
 mod random;

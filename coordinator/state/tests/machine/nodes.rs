@@ -1,4 +1,4 @@
-//! Stories of nodes: what operators do to them, and what becomes of the gangs there.
+//! Operations on nodes, and their effects on the gangs there.
 
 use std::collections::BTreeMap;
 
@@ -32,9 +32,9 @@ fn node(number: u32) -> NodeId {
 }
 
 fn tolerating(seconds: Option<u64>) -> Shape {
-    let lasts = seconds.map(Millis::from_secs);
+    let duration = seconds.map(Millis::from_secs);
     let toleration =
-        Toleration { key: Some("odd".into()), value: Tolerated::Any, effect: None, lasts };
+        Toleration { key: Some("odd".into()), value: Tolerated::Any, effect: None, duration };
     Shape { tolerations: vec![toleration], ..Shape::ddp(3) }
 }
 
@@ -43,22 +43,22 @@ fn a_cordoned_node_keeps_what_runs_there_and_gets_nothing_new() {
     let mut world = World::with_nodes(&[2, 2]);
     let first = world.submit("first", &Shape::ddp(0));
     world.settle();
-    let there = nodes_of(&world, first)[0];
-    world.cordon(node(there), true).unwrap();
+    let gang_node = nodes_of(&world, first)[0];
+    world.cordon(node(gang_node), true).unwrap();
     let second = world.submit("second", &Shape::ddp(1));
     let third = world.submit("third", &Shape::ddp(0));
     world.settle();
     assert_eq!(world.phase(first), Some(JobPhase::Running));
-    assert!(!nodes_of(&world, second).contains(&there));
+    assert!(!nodes_of(&world, second).contains(&gang_node));
     assert_eq!(world.phase(third), Some(JobPhase::Queued));
-    let since = world.state.node(node(there)).unwrap().cordoned;
+    let since = world.state.node(node(gang_node)).unwrap().cordoned;
     world.advance(Millis::from_secs(5));
-    world.cordon(node(there), true).unwrap();
-    assert_eq!(world.state.node(node(there)).unwrap().cordoned, since, "asked twice");
-    world.cordon(node(there), false).unwrap();
+    world.cordon(node(gang_node), true).unwrap();
+    assert_eq!(world.state.node(node(gang_node)).unwrap().cordoned, since, "asked twice");
+    world.cordon(node(gang_node), false).unwrap();
     assert!(world.effects.contains(&Effect::Plan));
     world.settle();
-    assert_eq!(nodes_of(&world, third), [there]);
+    assert_eq!(nodes_of(&world, third), [gang_node]);
 }
 
 #[test]
@@ -80,17 +80,17 @@ fn a_placement_on_a_node_that_was_cordoned_meanwhile_is_refused() {
 fn an_evicted_gang_leaves_all_its_nodes_and_starts_elsewhere_uncharged() {
     let (mut world, job) = running(&Shape::ddp(3));
     let before = world.state.status(job).unwrap().clone();
-    let there = node(nodes_of(&world, job)[0]);
-    world.cordon(there, true).unwrap();
-    world.evict(job, there, None).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.cordon(gang_node, true).unwrap();
+    world.evict(job, gang_node, None).unwrap();
     assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: AfterStop::Requeue });
     assert_eq!(world.phase(job), Some(JobPhase::Restarting));
     assert!(world.message(job, ConditionType::Restarting).starts_with("Evicted: node n"));
-    // The others crash because the first have gone: that is nobody's failure.
+    // The other ranks crash because the first have exited. That does not count as a failure.
     world.end(rank(job, 3), ExitStatus::Code(1));
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Running));
-    assert!(!nodes_of(&world, job).contains(&there.0));
+    assert!(!nodes_of(&world, job).contains(&gang_node.0));
     assert_eq!(world.state.gang(job).unwrap().attempt, Attempt(2));
     let after = world.state.status(job).unwrap();
     assert_eq!(
@@ -98,8 +98,8 @@ fn an_evicted_gang_leaves_all_its_nodes_and_starts_elsewhere_uncharged() {
         (before.restarts, before.streak, before.program_streak)
     );
     assert_eq!(after.started, before.started, "activeDeadlineSeconds goes on");
-    // A late repetition does not hit the gang in its next place.
-    world.evict(job, there, None).unwrap();
+    // A late retry does not evict the gang from its next placement.
+    world.evict(job, gang_node, None).unwrap();
     assert_eq!(world.gang_phase(job), GangPhase::Running);
 }
 
@@ -121,21 +121,21 @@ fn an_evicted_gang_that_fits_nowhere_else_waits_and_comes_back() {
 #[test]
 fn the_grace_period_of_a_drain_replaces_the_one_of_the_pods_for_this_stop_only() {
     let (mut world, job) = running(&Shape::ddp(3));
-    let there = node(nodes_of(&world, job)[0]);
-    world.cordon(there, true).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.cordon(gang_node, true).unwrap();
     let grace = |world: &World| match world.state.order(rank(job, 3)).unwrap().1.order {
         Order::Stop { grace } => grace,
         other => panic!("{other:?}"),
     };
-    world.evict(job, there, Some(Millis::from_secs(5))).unwrap();
+    world.evict(job, gang_node, Some(Millis::from_secs(5))).unwrap();
     assert_eq!(grace(&world), Millis::from_secs(5));
-    // Asked again it may only hurry up; then every node is told.
-    world.evict(job, there, Some(Millis::from_secs(60))).unwrap();
+    // A repeated eviction can only shorten the grace period. Every node then gets new orders.
+    world.evict(job, gang_node, Some(Millis::from_secs(60))).unwrap();
     assert_eq!(grace(&world), Millis::from_secs(5));
-    world.evict(job, there, Some(Millis(0))).unwrap();
+    world.evict(job, gang_node, Some(Millis(0))).unwrap();
     assert_eq!(grace(&world), Millis(0));
-    let told = |effect: &&Effect| matches!(effect, Effect::Order(..));
-    assert_eq!(world.effects.iter().filter(told).count(), 4);
+    let is_order = |effect: &&Effect| matches!(effect, Effect::Order(..));
+    assert_eq!(world.effects.iter().filter(is_order).count(), 4);
     world.settle();
     assert_eq!(world.state.gang(job).unwrap().stop_grace, None);
 }
@@ -144,13 +144,13 @@ fn the_grace_period_of_a_drain_replaces_the_one_of_the_pods_for_this_stop_only()
 fn a_gang_is_evicted_only_from_a_cordoned_node_and_only_if_it_may_start_twice() {
     let never = Shape { restart: RestartPolicy::Never, ..Shape::ddp(3) };
     let (mut world, job) = running(&never);
-    let there = node(nodes_of(&world, job)[0]);
-    let refused = world.evict(job, there, None);
+    let gang_node = node(nodes_of(&world, job)[0]);
+    let refused = world.evict(job, gang_node, None);
     assert!(matches!(refused, Err(Reason::NodeNotCordoned { .. })), "{refused:?}");
-    world.cordon(there, true).unwrap();
-    let refused = world.evict(job, there, None);
-    assert!(matches!(refused, Err(Reason::NotToRestart { .. })), "{refused:?}");
-    let name = world.state.node(there).unwrap().name.to_string();
+    world.cordon(gang_node, true).unwrap();
+    let refused = world.evict(job, gang_node, None);
+    assert!(matches!(refused, Err(Reason::RestartForbidden { .. })), "{refused:?}");
+    let name = world.state.node(gang_node).unwrap().name.to_string();
     let force = muster_state::EvictGang { job, node: name, grace: None, force: true };
     world.command(Body::EvictGang(force)).into_result().unwrap();
     world.settle();
@@ -161,9 +161,9 @@ fn a_gang_is_evicted_only_from_a_cordoned_node_and_only_if_it_may_start_twice() 
 #[test]
 fn work_that_was_done_before_the_eviction_reached_it_counts() {
     let (mut world, job) = running(&Shape::ddp(3));
-    let there = node(nodes_of(&world, job)[3]);
-    world.cordon(there, true).unwrap();
-    world.evict(job, there, None).unwrap();
+    let gang_node = node(nodes_of(&world, job)[3]);
+    world.cordon(gang_node, true).unwrap();
+    world.evict(job, gang_node, None).unwrap();
     world.end(rank(job, 0), ExitStatus::Code(0));
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Succeeded));
@@ -173,25 +173,25 @@ fn work_that_was_done_before_the_eviction_reached_it_counts() {
 #[test]
 fn a_failure_that_is_being_judged_is_judged_and_the_gang_restarts_elsewhere() {
     let (mut world, job) = running(&Shape::ddp(3));
-    let there = node(nodes_of(&world, job)[0]);
-    world.cordon(there, true).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.cordon(gang_node, true).unwrap();
     world.end(rank(job, 2), ExitStatus::Code(3));
-    world.evict(job, there, None).unwrap();
-    assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: AfterStop::Judge });
+    world.evict(job, gang_node, None).unwrap();
+    assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: AfterStop::EvaluateFailure });
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Running));
-    assert!(!nodes_of(&world, job).contains(&there.0));
+    assert!(!nodes_of(&world, job).contains(&gang_node.0));
     assert_eq!(world.state.status(job).unwrap().restarts, 1, "the failure is charged");
 }
 
 #[test]
 fn a_gang_that_restarts_does_not_stay_on_a_node_that_was_cordoned() {
     let (mut world, job) = running(&Shape::ddp(3));
-    let there = node(nodes_of(&world, job)[0]);
-    world.cordon(there, true).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.cordon(gang_node, true).unwrap();
     world.end(rank(job, 2), ExitStatus::Signal(9));
     world.settle();
-    assert!(!nodes_of(&world, job).contains(&there.0));
+    assert!(!nodes_of(&world, job).contains(&gang_node.0));
     assert_eq!(world.phase(job), Some(JobPhase::Running));
 }
 
@@ -199,9 +199,9 @@ fn a_gang_that_restarts_does_not_stay_on_a_node_that_was_cordoned() {
 fn an_eviction_is_undone_by_nothing_but_deletion_and_suspension() {
     for suspend in [true, false] {
         let (mut world, job) = running(&Shape::ddp(3));
-        let there = node(nodes_of(&world, job)[0]);
-        world.cordon(there, true).unwrap();
-        world.evict(job, there, None).unwrap();
+        let gang_node = node(nodes_of(&world, job)[0]);
+        world.cordon(gang_node, true).unwrap();
+        world.evict(job, gang_node, None).unwrap();
         if suspend {
             world.suspend("ddp", true).unwrap();
             world.settle();
@@ -220,9 +220,9 @@ fn what_is_left_of_a_succeeded_gang_leaves_a_drained_node_whatever_its_restart_p
     let (mut world, job) = running(&never);
     world.end(rank(job, 0), ExitStatus::Code(0));
     assert!(matches!(world.gang_phase(job), GangPhase::Draining { .. }));
-    let there = node(nodes_of(&world, job)[3]);
-    world.cordon(there, true).unwrap();
-    world.evict(job, there, Some(Millis(0))).unwrap();
+    let gang_node = node(nodes_of(&world, job)[3]);
+    world.cordon(gang_node, true).unwrap();
+    world.evict(job, gang_node, Some(Millis(0))).unwrap();
     assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: AfterStop::Release });
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Succeeded));
@@ -238,11 +238,11 @@ fn a_gang_between_two_starts_does_not_start_again_where_it_may_not() {
         world.settle();
     }
     assert!(matches!(world.gang_phase(job), GangPhase::Backoff { .. }));
-    let there = node(nodes_of(&world, job)[0]);
-    world.taint(there, &["odd:NoSchedule"]).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.taint(gang_node, &["odd:NoSchedule"]).unwrap();
     world.advance(Millis::from_secs(60));
     assert_eq!(world.gang_phase(job), GangPhase::Preparing);
-    assert!(!nodes_of(&world, job).contains(&there.0));
+    assert!(!nodes_of(&world, job).contains(&gang_node.0));
 }
 
 #[test]
@@ -253,7 +253,8 @@ fn the_record_of_a_node_of_before_there_were_taints_still_reads() {
         let row = rows.iter().find(|write| write.table == 2).unwrap().value.clone().unwrap();
         row.windows(word.len()).any(|bytes| bytes == word.as_bytes())
     };
-    // As long as nobody uses them a record is written as before, so that older members read it as well.
+    // While the new fields are unused, the record is encoded as before, so older members can read
+    // it.
     for word in ["taints", "cordoned", "set_labels"] {
         assert!(!has(&world, word), "{word}");
     }
@@ -271,30 +272,30 @@ fn the_record_of_a_node_of_before_there_were_taints_still_reads() {
 #[test]
 fn no_execute_evicts_who_does_not_tolerate_it_and_no_schedule_nobody() {
     let (mut world, job) = running(&Shape::ddp(3));
-    let there = node(nodes_of(&world, job)[0]);
-    world.taint(there, &["odd:NoSchedule", "odd=x:PreferNoSchedule"]).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.taint(gang_node, &["odd:NoSchedule", "odd=x:PreferNoSchedule"]).unwrap();
     world.advance(Millis(1));
     assert_eq!(world.gang_phase(job), GangPhase::Running);
-    world.taint(there, &["odd=x:NoExecute"]).unwrap();
+    world.taint(gang_node, &["odd=x:NoExecute"]).unwrap();
     world.advance(Millis(0));
     assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: AfterStop::Requeue });
     let message = world.message(job, ConditionType::Restarting);
     assert!(message.contains("has the taint odd=x:NoExecute"), "{message}");
     world.settle();
-    assert!(!nodes_of(&world, job).contains(&there.0));
+    assert!(!nodes_of(&world, job).contains(&gang_node.0));
     assert_eq!(world.state.status(job).unwrap().restarts, 0);
 }
 
 #[test]
 fn toleration_seconds_run_from_the_taint_and_nobody_is_placed_to_be_evicted() {
     let (mut world, job) = running(&tolerating(Some(60)));
-    let there = node(nodes_of(&world, job)[0]);
-    world.taint(there, &["odd:NoExecute"]).unwrap();
+    let gang_node = node(nodes_of(&world, job)[0]);
+    world.taint(gang_node, &["odd:NoExecute"]).unwrap();
     world.advance(Millis::from_secs(59));
     assert_eq!(world.gang_phase(job), GangPhase::Running);
     world.advance(Millis::from_secs(1));
     assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: AfterStop::Requeue });
-    let others: Vec<NodeId> = world.agents.keys().copied().filter(|id| *id != there).collect();
+    let others: Vec<NodeId> = world.agents.keys().copied().filter(|id| *id != gang_node).collect();
     for other in others {
         world.cordon(other, true).unwrap();
     }
@@ -302,18 +303,18 @@ fn toleration_seconds_run_from_the_taint_and_nobody_is_placed_to_be_evicted() {
     let patient = world.submit("patient", &Shape { workers: 0, ..tolerating(None) });
     world.settle();
     assert_eq!(world.phase(small), Some(JobPhase::Queued));
-    assert_eq!(nodes_of(&world, patient), [there.0]);
+    assert_eq!(nodes_of(&world, patient), [gang_node.0]);
 }
 
 #[test]
 fn a_taint_that_goes_in_time_or_is_tolerated_for_ever_evicts_nobody() {
     for (shape, removed) in [(tolerating(Some(60)), true), (tolerating(None), false)] {
         let (mut world, job) = running(&shape);
-        let there = node(nodes_of(&world, job)[0]);
-        world.taint(there, &["odd:NoExecute"]).unwrap();
+        let gang_node = node(nodes_of(&world, job)[0]);
+        world.taint(gang_node, &["odd:NoExecute"]).unwrap();
         world.advance(Millis::from_secs(30));
         if removed {
-            world.taint(there, &["odd:NoExecute-"]).unwrap();
+            world.taint(gang_node, &["odd:NoExecute-"]).unwrap();
         }
         world.advance(Millis::from_secs(300));
         assert_eq!(world.gang_phase(job), GangPhase::Running);
@@ -323,14 +324,14 @@ fn a_taint_that_goes_in_time_or_is_tolerated_for_ever_evicts_nobody() {
 #[test]
 fn a_taint_goes_with_its_node() {
     let (mut world, job) = running(&tolerating(Some(60)));
-    let there = node(nodes_of(&world, job)[3]);
+    let gang_node = node(nodes_of(&world, job)[3]);
     for done in [2, 3] {
         world.end(rank(job, done), ExitStatus::Code(0));
     }
-    world.taint(there, &["odd:NoExecute"]).unwrap();
-    world.lose(there);
-    world.remove_node(there);
-    assert!(world.state.node(there).is_none());
+    world.taint(gang_node, &["odd:NoExecute"]).unwrap();
+    world.lose(gang_node);
+    world.remove_node(gang_node);
+    assert!(world.state.node(gang_node).is_none());
     world.advance(Millis::from_secs(300));
     assert_eq!(world.gang_phase(job), GangPhase::Running);
 }
@@ -369,7 +370,7 @@ fn labels_and_taints_of_operators_survive_the_agent() {
     assert!(record.cordoned.is_some() && record.taints.len() == 1);
     let refused = world.label(node(0), &["arch=riscv", "zone=a"]);
     assert!(
-        matches!(&refused, Err(Reason::NodeHasOther { what, .. }) if what.len() == 1),
+        matches!(&refused, Err(Reason::NodeValueConflict { existing, .. }) if existing.len() == 1),
         "{refused:?}"
     );
     world.label(node(0), &["zone-", "nothing-", "disk=odd"]).unwrap();
@@ -386,7 +387,7 @@ fn a_change_of_taints_is_made_whole_or_not_at_all_and_once_per_request() {
     world.taint(node(0), &["b=1:NoSchedule", "a:NoExecute", "b:NoExecute"]).unwrap();
     assert_eq!(shown(&world), ["a:NoExecute", "b=1:NoSchedule", "b:NoExecute"]);
     let refused = world.taint(node(0), &["c:NoSchedule", "b=2:NoSchedule"]);
-    assert!(matches!(refused, Err(Reason::NodeHasOther { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(Reason::NodeValueConflict { .. })), "{refused:?}");
     let refused = world.taint(node(0), &["a-", "c-", "b:PreferNoSchedule-"]);
     assert!(
         matches!(&refused, Err(Reason::TaintNotFound { taints, .. }) if taints.len() == 2),

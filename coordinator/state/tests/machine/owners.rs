@@ -8,7 +8,7 @@ use muster_state::{
 
 use crate::world::{Shape, World, key};
 
-const OWNED: &str = r#"{"metadata": {"ownerReferences": [{"uid": "owner"}]}}"#;
+const OWNED_MANIFEST: &str = r#"{"metadata": {"ownerReferences": [{"uid": "owner"}]}}"#;
 
 fn object(name: &str) -> ObjectKey {
     let (resource, namespace) = ("series.muster.dev".into(), "default".into());
@@ -52,19 +52,19 @@ fn step(world: &World, step: Step) -> Body {
 #[test]
 fn a_step_is_taken_whole_and_once() {
     let mut world = world();
-    let create = vec![job(&world, "one", OWNED), job(&world, "two", OWNED)];
+    let create = vec![job(&world, "one", OWNED_MANIFEST), job(&world, "two", OWNED_MANIFEST)];
     let notice =
         Notice { severity: Severity::Normal, reason: "Started".into(), message: "two jobs".into() };
     let both = Step { create, status: Some("1".into()), events: vec![notice], ..Step::default() };
     let body = step(&world, both);
     assert_eq!(world.command(body.clone()), Reply::Accepted(Accepted::Done));
-    let owned = world.state.possessions(&Uid("owner".into())).unwrap();
+    let owned = world.state.owned_index(&Uid("owner".into())).unwrap();
     assert_eq!(owned.count(JobPhase::Queued), 2);
     assert_eq!(world.state.tables().object_events.len(), 1);
-    // Another leader that saw the same state comes too late.
+    // Another leader's step, based on the same state, is refused.
     assert!(matches!(world.command(body), Reply::Rejected(Reason::StalePlan { .. })));
-    // One job of two is there already: nothing of the step happens.
-    let create = vec![job(&world, "three", OWNED), job(&world, "one", OWNED)];
+    // One of the two jobs exists already, so the whole step is refused.
+    let create = vec![job(&world, "three", OWNED_MANIFEST), job(&world, "one", OWNED_MANIFEST)];
     let body = step(&world, Step { create, status: Some("2".into()), ..Step::default() });
     assert!(matches!(world.command(body), Reply::Rejected(Reason::AlreadyExists { .. })));
     assert!(world.state.job_id(&key("three")).is_none());
@@ -73,10 +73,10 @@ fn a_step_is_taken_whole_and_once() {
         Some("1")
     );
     world.settle();
-    let owned = world.state.possessions(&Uid("owner".into())).unwrap();
+    let owned = world.state.owned_index(&Uid("owner".into())).unwrap();
     assert_eq!((owned.count(JobPhase::Queued), owned.count(JobPhase::Running)), (0, 2));
     assert_eq!(owned.jobs_since(JobPhase::Running, world.state.applied()).count(), 0);
-    // It goes with its events; what it owned is for the collector.
+    // The object is deleted with its events. Its dependents are left to the garbage collector.
     let body = step(&world, Step { release: true, ..Step::default() });
     world.command(body).into_result().unwrap();
     assert!(world.state.tables().object_events.is_empty());
@@ -90,7 +90,7 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
             key: object(name),
             based_on: None,
             uid: Uid(format!("uid of {name}")),
-            json: OWNED.into(),
+            json: OWNED_MANIFEST.into(),
             held: false,
             quota: None,
         },
@@ -100,7 +100,7 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
     let body = step(&world, Step { put, status: Some("1".into()), ..Step::default() });
     world.command(body).into_result().unwrap();
     let owned = |world: &World, phase| {
-        let owned = world.state.possessions(&Uid("owner".into())).unwrap();
+        let owned = world.state.owned_index(&Uid("owner".into())).unwrap();
         let found = owned.objects_since("series.muster.dev", phase, Index(0));
         let found: Vec<String> = found.map(|key| key.name.clone()).collect();
         assert_eq!(owned.count_objects("series.muster.dev", phase), found.len());
@@ -114,9 +114,9 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
     world.command(Body::Reconcile(Box::new(reconcile))).into_result().unwrap();
     assert_eq!((owned(&world, ""), owned(&world, "Done")), (vec!["c".into()], vec!["b".into()]));
     let applied = world.state.applied();
-    let possessions = world.state.possessions(&Uid("owner".into())).unwrap();
-    assert_eq!(possessions.objects_since("series.muster.dev", "Done", applied).count(), 0);
-    // One is there already: nothing of the step happens.
+    let owned_index = world.state.owned_index(&Uid("owner".into())).unwrap();
+    assert_eq!(owned_index.objects_since("series.muster.dev", "Done", applied).count(), 0);
+    // One of the objects exists already, so the whole step is refused.
     let put = vec![part("d"), part("c")];
     let body = step(&world, Step { put, ..Step::default() });
     assert!(matches!(world.command(body), Reply::Rejected(Reason::ObjectExists { .. })));
@@ -126,7 +126,7 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
 #[test]
 fn what_has_another_owner_again_is_not_collected() {
     let mut world = World::with_nodes(&[4]);
-    let create = Apply::Create(Box::new(job(&world, "one", OWNED)));
+    let create = Apply::Create(Box::new(job(&world, "one", OWNED_MANIFEST)));
     world.command(Body::Apply(vec![create])).into_result().unwrap();
     let thing = Owned::Job(world.state.job_id(&key("one")).unwrap());
     let collect = |owners: &[&str]| {
@@ -185,7 +185,7 @@ fn what_older_members_cannot_read_is_refused_until_the_last_one_is_upgraded() {
     let before = world.state.export().map(|(_, write)| write).collect::<Vec<_>>();
     announce(&mut world, "0.2.0").unwrap();
     world.command(held(&world)).into_result().unwrap();
-    // From now on an older one could not read what is there.
+    // From now on an older member could not read the stored data.
     assert!(matches!(world.command(add("0.1.9")), Reply::Rejected(Reason::MembersTooOld { .. })));
     assert!(matches!(announce(&mut world, "0.1.0"), Err(Reason::MembersTooOld { .. })));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -204,7 +204,7 @@ fn a_changed_job_gets_no_field_that_older_members_cannot_read() {
     world.settle();
     for (version, stored) in [("0.1.0", None), ("0.2.0", Some(2))] {
         announce(&mut world, version).unwrap();
-        world.change("one", |gang| gang.at_a_time = Some(2)).unwrap();
-        assert_eq!(world.state.job(job).unwrap().gang.at_a_time, stored);
+        world.change("one", |gang| gang.parallelism = Some(2)).unwrap();
+        assert_eq!(world.state.job(job).unwrap().gang.parallelism, stored);
     }
 }

@@ -1,5 +1,5 @@
 //! Random histories: any order of submissions, failures, losses, suspensions, deletions and work on nodes keeps all
-//! invariants, and once the trouble ends every job comes to its end. Each history runs at the level of one version, which
+//! invariants, and every job finishes once the faults stop. Each history runs at the level of one version, which
 //! must be able to read everything that is written.
 
 use muster_model::{
@@ -17,7 +17,7 @@ enum Step {
     Submit { name: u8, shape: Shape },
     Delete { name: u8 },
     Suspend { name: u8, suspend: bool },
-    Scale { name: u8, wanted: u32 },
+    Scale { name: u8, desired: u32 },
     Plan,
     Obey { node: u8, end: Option<(u8, ExitStatus)> },
     Lose { node: u8 },
@@ -43,7 +43,7 @@ fn status() -> impl Strategy<Value = ExitStatus> {
         1 => Just(ExitStatus::Signal(9)),
         1 => Just(ExitStatus::Signal(11)),
         1 => Just(ExitStatus::OutOfMemory),
-        1 => any::<bool>().prop_map(|permanent| ExitStatus::StartFailed { why: "x".into(), permanent, cause: permanent.then(|| muster_model::StartFailure::HostPathMissing { volume: "v".into(), path: "/p".into() }) }),
+        1 => any::<bool>().prop_map(|permanent| ExitStatus::StartFailed { reason: "x".into(), permanent, cause: permanent.then(|| muster_model::StartFailure::HostPathMissing { volume: "v".into(), path: "/p".into() }) }),
     ]
 }
 
@@ -83,7 +83,7 @@ fn shape() -> impl Strategy<Value = Shape> {
         Shape {
             masters,
             workers: workers.max(1 - masters),
-            least: (workers == 3).then_some(1),
+            min_workers: (workers == 3).then_some(1),
             restart,
             run_policy,
             tolerations: toleration.into_iter().collect(),
@@ -97,12 +97,12 @@ fn effect() -> impl Strategy<Value = TaintEffect> {
 }
 
 fn toleration() -> impl Strategy<Value = Toleration> {
-    let lasts = proptest::option::of((0u64..100).prop_map(Millis::from_secs));
-    (proptest::option::of(effect()), lasts).prop_map(|(effect, lasts)| Toleration {
+    let duration = proptest::option::of((0u64..100).prop_map(Millis::from_secs));
+    (proptest::option::of(effect()), duration).prop_map(|(effect, duration)| Toleration {
         key: None,
         value: Tolerated::Any,
         effect,
-        lasts,
+        duration,
     })
 }
 
@@ -111,7 +111,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0u8..4, shape()).prop_map(|(name, shape)| Step::Submit { name, shape }),
         1 => (0u8..4).prop_map(|name| Step::Delete { name }),
         1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Step::Suspend { name, suspend }),
-        1 => (0u8..4, 1u32..6).prop_map(|(name, wanted)| Step::Scale { name, wanted }),
+        1 => (0u8..4, 1u32..6).prop_map(|(name, desired)| Step::Scale { name, desired }),
         4 => Just(Step::Plan),
         16 => (0u8..4, proptest::option::weighted(0.4, (0u8..6, status())))
             .prop_map(|(node, end)| Step::Obey { node, end }),
@@ -144,8 +144,8 @@ fn take(world: &mut World, step: Step) {
         Step::Suspend { name, suspend } => {
             let _ = world.suspend(&format!("job-{name}"), suspend);
         }
-        Step::Scale { name, wanted } => {
-            let _ = world.scale(&format!("job-{name}"), wanted);
+        Step::Scale { name, desired } => {
+            let _ = world.scale(&format!("job-{name}"), desired);
         }
         Step::Plan => world.plan(),
         Step::Obey { node, end } => {
@@ -242,8 +242,7 @@ fn report_step(world: &mut World, id: ReplicaId, step: TrainingStep) {
     let Some(replica) = world.state.replica(id).cloned() else { return };
     let latest = Sample { number: step.0, at: world.now, value: "0.5".into() };
     let curve = vec![latest.clone()];
-    let loss =
-        Metric { name: "loss".into(), latest, least: None, greatest: None, curve, stride: 1 };
+    let loss = Metric { name: "loss".into(), latest, min: None, max: None, curve, stride: 1 };
     let checkpoint = CheckpointId { generation: replica.fence.generation, step };
     let saved = Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) });
     let training = TrainingReport { step: Some(step), saved, ..TrainingReport::default() };
@@ -260,7 +259,7 @@ fn pick(world: &World, number: u8) -> Option<NodeId> {
     world.agents.keys().nth(usize::from(number) % world.agents.len().max(1)).copied()
 }
 
-/// The trouble is over: every node is back, there is room for everything, every program ends well.
+/// Ends all faults: every node is back, there is room for everything, and every program succeeds.
 fn heal(world: &mut World) {
     let nodes: Vec<NodeId> = world.agents.keys().copied().collect();
     for node in nodes {

@@ -1,4 +1,4 @@
-//! Stories of single jobs.
+//! Scenarios with single jobs.
 
 use muster_model::{
     CleanPodPolicy, ConditionType, ExitStatus, GangPhase, GangSpec, Generation, JobId, JobPhase,
@@ -63,7 +63,10 @@ fn nothing_is_placed_when_one_rank_does_not_fit() {
 fn a_killed_rank_restarts_the_whole_gang_as_the_next_generation() {
     let (mut world, job) = running(&Shape::ddp(3));
     world.end(rank(job, 2), ExitStatus::Signal(9));
-    assert_eq!(world.gang_phase(job), GangPhase::Stopping { next: muster_model::AfterStop::Judge });
+    assert_eq!(
+        world.gang_phase(job),
+        GangPhase::Stopping { next: muster_model::AfterStop::EvaluateFailure }
+    );
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Running));
     let gang = world.state.gang(job).unwrap();
@@ -80,7 +83,7 @@ fn a_rank_that_stopped_without_an_order_restarts_the_gang_also_when_it_ended_wel
     for status in [ExitStatus::Signal(15), ExitStatus::Code(0), ExitStatus::NeverStarted] {
         let (mut world, job) = running(&Shape::ddp(3));
         world.end_stopped(rank(job, 2), status.clone());
-        let judged = GangPhase::Stopping { next: muster_model::AfterStop::Judge };
+        let judged = GangPhase::Stopping { next: muster_model::AfterStop::EvaluateFailure };
         assert_eq!(world.gang_phase(job), judged, "{status}");
         world.settle();
         assert_eq!(world.phase(job), Some(JobPhase::Running));
@@ -240,8 +243,8 @@ fn never_fails_at_once_and_stops_the_survivors() {
 #[test]
 fn a_command_that_does_not_exist_is_not_tried_again() {
     let (mut world, job) = running(&Shape::ddp(1));
-    let why = "command not found: trainn".to_owned();
-    world.end(rank(job, 1), ExitStatus::StartFailed { why, permanent: true, cause: None });
+    let reason = "command not found: trainn".to_owned();
+    world.end(rank(job, 1), ExitStatus::StartFailed { reason, permanent: true, cause: None });
     world.settle();
     assert_eq!(world.phase(job), Some(JobPhase::Failed));
     assert!(world.message(job, ConditionType::Failed).contains("trainn"));
@@ -331,10 +334,10 @@ fn leftover_workers_get_their_grace_after_the_master_succeeded() {
     world.end(rank(job, 1), ExitStatus::Code(0));
     assert!(matches!(world.gang_phase(job), GangPhase::Draining { .. }));
     world.end(rank(job, 3), ExitStatus::Signal(9));
-    let told = world.state.tables().events.iter().any(|(_, event)| {
+    let has_event = world.state.tables().events.iter().any(|(_, event)| {
         event.reason == "ReplicaFailed".into() && event.message.starts_with("worker-2 ended")
     });
-    assert!(told, "nobody would miss it otherwise");
+    assert!(has_event, "nobody would miss it otherwise");
     world.advance(Millis::from_secs(30));
     world.settle();
     assert_eq!(world.gang_phase(job), GangPhase::Released);
@@ -579,11 +582,11 @@ fn events_are_counted_when_they_repeat_and_bounded_in_number() {
     world.settle();
     for round in 0..300 {
         let text = format!("notice {}", round / 3);
-        let what = muster_state::Reported::Notice(text);
-        // The ranks of a gang often say the same.
+        let change = muster_state::Reported::Notice(text);
+        // The ranks of a gang often report the same notice.
         let id = rank(job, round % 3);
         let replica = world.state.replica(id).unwrap().clone();
-        world.report(replica.node, id, replica.fence, what);
+        world.report(replica.node, id, replica.fence, change);
     }
     let events = &world.state.tables().events;
     assert_eq!(events.len(), 64);

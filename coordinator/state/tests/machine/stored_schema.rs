@@ -7,7 +7,7 @@ use muster_state::{State, Write};
 use serde::Deserialize;
 
 /// The number of the table whose keys end with the kind of a timer.
-const TIMERS: u8 = 7;
+const TIMERS_TABLE: u8 = 7;
 
 /// What each version can read, oldest first.
 static SCHEMAS: LazyLock<Vec<Schema>> = LazyLock::new(|| {
@@ -74,7 +74,7 @@ impl Schema {
             rmp_serde::from_slice(bytes).expect("records are MessagePack")
         });
         self.check_variant("Table", &write.table.to_string(), &record, &mut problems);
-        if let (TIMERS, Some(kind)) = (write.table, write.key.last()) {
+        if let (TIMERS_TABLE, Some(kind)) = (write.table, write.key.last()) {
             self.check_variant("TimerKind", &kind.to_string(), &Value::Null, &mut problems);
         }
         problems.iter().map(|problem| format!("version {} {problem}", self.version)).collect()

@@ -11,9 +11,9 @@ fn readiness_belongs_to_a_generation_and_the_newest_progress_to_the_job() {
     let job = world.submit("ddp", &Shape::ddp(1));
     world.settle();
     let id = |rank| ReplicaId { job, rank: Rank(rank) };
-    let report = |world: &mut World, rank, what| {
+    let report = |world: &mut World, rank, change| {
         let replica = world.state.replica(id(rank)).expect("it is placed").clone();
-        world.report(replica.node, id(rank), replica.fence, what);
+        world.report(replica.node, id(rank), replica.fence, change);
     };
     let serving = |world: &World| world.state.replica(id(1)).expect("it is placed").serving;
     let progress = |world: &World| {
@@ -23,8 +23,8 @@ fn readiness_belongs_to_a_generation_and_the_newest_progress_to_the_job() {
     report(&mut world, 1, Reported::Serving(true));
     assert!(serving(&world));
     for (rank, at, json) in [(0, 5, "new"), (1, 3, "old"), (0, 5, "again")] {
-        let what = Reported::Progress(Progress { at: Timestamp(at), json: json.into() });
-        report(&mut world, rank, what);
+        let change = Reported::Progress(Progress { at: Timestamp(at), json: json.into() });
+        report(&mut world, rank, change);
         assert_eq!(progress(&world).as_deref(), Some("new"));
     }
     world.end(id(0), ExitStatus::Signal(9));
@@ -44,8 +44,8 @@ fn metrics_last_as_long_as_the_job_that_nobody_owns() {
     let uid = world.state.job(job).expect("it is there").uid.clone();
     let metric = |value: &str| Metric::new("loss".into(), Timestamp(1), value.into());
     for value in ["2", "1"] {
-        let what = Reported::Metrics(vec![metric(value)]);
-        world.report(replica.node, id, replica.fence, what);
+        let change = Reported::Metrics(vec![metric(value)]);
+        world.report(replica.node, id, replica.fence, change);
         assert_eq!(world.state.tables().metrics.get(&uid), Some(&vec![metric(value)]));
     }
     world.end(id, ExitStatus::Code(0));

@@ -82,7 +82,7 @@ fn typed_causes_are_stored_only_when_every_member_reads_them() {
 
         let cause = StartFailure::HostPathMissing { volume: "data".into(), path: "/data".into() };
         let failed =
-            |cause| ExitStatus::StartFailed { why: "no /data".into(), permanent: true, cause };
+            |cause| ExitStatus::StartFailed { reason: "no /data".into(), permanent: true, cause };
         world.end(id, failed(Some(cause.clone())));
         let failure = world.state.gang(job).unwrap().failure.as_ref().unwrap();
         assert_eq!(failure.status, failed(is_stored.then_some(cause)));

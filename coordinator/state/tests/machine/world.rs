@@ -1,5 +1,5 @@
-//! A small world around the state machine: agents that obey orders, a first-fit planner, a follower that
-//! applies what was committed. After every command all invariants are checked.
+//! A test harness for the state machine: agents that follow orders, a first-fit planner, and a
+//! follower that applies the committed changes. All invariants are checked after every command.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use muster_state::{
 
 use crate::stored_schema::Schema;
 
-/// What every agent promises.
+/// The self-fencing timeout of every agent.
 pub(crate) const CUT_OFF: Millis = Millis(60_000);
 
 /// What an agent knows of one replica.
@@ -43,12 +43,12 @@ pub(crate) struct World {
     pub(crate) policy: Policy,
     pub(crate) now: Timestamp,
     pub(crate) agents: BTreeMap<NodeId, Agent>,
-    /// What followed from the last command.
+    /// The effects of the last command.
     pub(crate) effects: Vec<Effect>,
     uids: u32,
 }
 
-/// A gang for tests: so many masters and workers of one core each.
+/// A test gang with the given numbers of masters and workers, each with one core.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
     pub(crate) masters: u32,
@@ -58,9 +58,9 @@ pub(crate) struct Shape {
     pub(crate) cpu: u64,
     pub(crate) selector: BTreeMap<String, String>,
     pub(crate) tolerations: Vec<Toleration>,
-    pub(crate) at_a_time: Option<u32>,
+    pub(crate) parallelism: Option<u32>,
     /// The fewest workers of an elastic gang.
-    pub(crate) least: Option<u32>,
+    pub(crate) min_workers: Option<u32>,
     pub(crate) preflight: bool,
 }
 
@@ -74,8 +74,8 @@ impl Shape {
             cpu: 1000,
             selector: BTreeMap::new(),
             tolerations: Vec::new(),
-            at_a_time: None,
-            least: None,
+            parallelism: None,
+            min_workers: None,
             preflight: false,
         }
     }
@@ -118,11 +118,11 @@ impl Shape {
             success: SuccessRule::All(RoleIndex(0)),
             run_policy: self.run_policy.clone(),
             scheduling: SchedulingPolicy::default(),
-            at_a_time: self.at_a_time,
+            parallelism: self.parallelism,
             metrics: None,
-            elastic: self.least.map(|least| Elastic {
-                least,
-                wanted: self.workers,
+            elastic: self.min_workers.map(|min_workers| Elastic {
+                min: min_workers,
+                desired: self.workers,
                 variables: BTreeMap::new(),
             }),
         }
@@ -162,7 +162,8 @@ impl World {
         self.request(None, body)
     }
 
-    /// Decides, checks, applies here and, through the encoded form, on a follower.
+    /// Decides a command, checks the result, and applies it locally and, in encoded form, on a
+    /// follower.
     pub(crate) fn request(&mut self, request: Option<RequestId>, body: Body) -> Reply {
         let command = Command { request, at: self.now, body };
         let decision = decide(&self.state, &self.policy, &command);
@@ -252,7 +253,7 @@ impl World {
     /// First fit: places every waiting gang that fits.
     pub(crate) fn plan(&mut self) {
         let view = self.state.view();
-        for gang in view.waiting.iter().filter(|gang| gang.lacks.is_empty()) {
+        for gang in view.waiting.iter().filter(|gang| gang.missing_refs.is_empty()) {
             let nodes = self.state.view().nodes.into_iter().filter(|node| node.closed().is_none());
             let mut free: Vec<_> = nodes.map(|node| (node.free.clone(), node)).collect();
             let mut nodes = Vec::new();
@@ -274,8 +275,8 @@ impl World {
         }
     }
 
-    pub(crate) fn report(&mut self, node: NodeId, id: ReplicaId, fence: Fence, what: Reported) {
-        let reports = vec![ReplicaReport { id, fence, what }];
+    pub(crate) fn report(&mut self, node: NodeId, id: ReplicaId, fence: Fence, change: Reported) {
+        let reports = vec![ReplicaReport { id, fence, change }];
         self.command(Body::ReportReplicas(ReportReplicas { node, reports }));
     }
 
@@ -327,7 +328,7 @@ impl World {
                 }),
                 (Order::Clear, _) => continue,
             };
-            let what = match &next {
+            let change = match &next {
                 Local::Preparing => None,
                 Local::Ready => {
                     Some(Reported::Ready { store_port: Some(29_500), free_port: Some(29_501) })
@@ -337,8 +338,8 @@ impl World {
             };
             changed |= agent.replicas.get(&ordered.id) != Some(&(ordered.fence, next.clone()));
             agent.replicas.insert(ordered.id, (ordered.fence, next));
-            if let Some(what) = what {
-                reports.push(ReplicaReport { id: ordered.id, fence: ordered.fence, what });
+            if let Some(change) = change {
+                reports.push(ReplicaReport { id: ordered.id, fence: ordered.fence, change });
             }
         }
         if !reports.is_empty() {
@@ -384,7 +385,7 @@ impl World {
             let replica = self.state.replica(id).expect("the replica exists");
             let (fence, exit) = (replica.fence, Exit { status, after_stop: false, message: None });
             assert_eq!(*node.get_or_insert(replica.node), replica.node);
-            reports.push(ReplicaReport { id, fence, what: Reported::Exited(exit) });
+            reports.push(ReplicaReport { id, fence, change: Reported::Exited(exit) });
         }
         let node = node.expect("at least one replica ends");
         self.command(Body::ReportReplicas(ReportReplicas { node, reports }));
@@ -416,8 +417,10 @@ impl World {
         self.change(name, |gang| gang.run_policy.suspend = suspend)
     }
 
-    pub(crate) fn scale(&mut self, name: &str, wanted: u32) -> Result<Accepted, Reason> {
-        self.change(name, |gang| gang.elastic.iter_mut().for_each(|one| one.wanted = wanted))
+    pub(crate) fn scale(&mut self, name: &str, desired: u32) -> Result<Accepted, Reason> {
+        self.change(name, |gang| {
+            gang.elastic.iter_mut().for_each(|elastic| elastic.desired = desired)
+        })
     }
 
     pub(crate) fn change(
@@ -446,7 +449,7 @@ impl World {
         self.command(Body::NodeUnreachable(NodeUnreachable { node }));
     }
 
-    /// The leader has found that the agent must have stopped what it ran.
+    /// Reports that the node's self-fencing timeout has passed.
     pub(crate) fn give_up(&mut self, node: NodeId, jobs: Vec<JobId>) {
         let Some(NodePhase::Unreachable { since }) = self.state.node(node).map(|node| node.phase)
         else {

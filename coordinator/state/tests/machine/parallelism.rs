@@ -1,4 +1,4 @@
-//! Gangs whose replicas do not need each other, some at a time.
+//! Gangs with limited parallelism, whose replicas are independent.
 
 use muster_model::{ExitStatus, GangPhase, JobId, JobPhase, Rank, ReplicaId};
 use muster_state::{Body, CordonNode};
@@ -10,7 +10,7 @@ use crate::world::{Shape, World};
 fn submitted(cores: &[u64]) -> (World, JobId) {
     let mut world = World::with_nodes(cores);
     announce(&mut world, "0.2.0").unwrap();
-    let shape = Shape { masters: 5, at_a_time: Some(2), ..Shape::ddp(0) };
+    let shape = Shape { masters: 5, parallelism: Some(2), ..Shape::ddp(0) };
     let job = world.submit("sweep", &shape);
     world.settle();
     (world, job)
@@ -47,7 +47,7 @@ fn what_has_succeeded_does_not_run_again_after_a_failure_or_elsewhere() {
     end(&mut world, job, 0, 0);
     end(&mut world, job, 1, 1);
     assert_eq!(running(&world, job), [1, 2]);
-    // A node that is cordoned takes no further ones.
+    // A cordoned node takes no further replicas.
     let cordon = CordonNode { name: "n0".into(), cordon: true };
     world.command(Body::CordonNode(cordon)).into_result().unwrap();
     end(&mut world, job, 1, 0);

@@ -1,4 +1,4 @@
-//! The sentences of conditions and events. Everything a person reads about a job's life is worded here.
+//! The messages of job conditions and events.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,15 @@ use crate::record::{Failure, Node};
 use crate::training;
 
 fn subject(draft: &Draft<'_>, job: JobId) -> String {
-    draft.the_job(job).key.to_string()
+    draft.expect_job(job).key.to_string()
 }
 
 fn origin(draft: &Draft<'_>, job: JobId) -> JobOrigin {
-    let role = draft.the_job(job).gang.roles.first();
+    let role = draft.expect_job(job).gang.roles.first();
     role.map(|role| role.pod.options().origin()).unwrap_or_default()
 }
 
-fn tell(
+fn condition_event(
     draft: &mut Draft<'_>,
     job: JobId,
     severity: Severity,
@@ -29,7 +29,7 @@ fn tell(
     holds: bool,
     message: String,
 ) {
-    let reason = condition.reason(&draft.the_job(job).key.kind, holds);
+    let reason = condition.reason(&draft.expect_job(job).key.kind, holds);
     draft.event(job, severity, muster_model::EventReason(reason), message);
 }
 
@@ -38,20 +38,20 @@ pub(crate) fn created(draft: &mut Draft<'_>, job: JobId) {
     set_condition(draft, job, ConditionType::Created, true, message);
 }
 
-pub(crate) fn is_suspended(draft: &Draft<'_>, job: JobId) -> String {
+pub(crate) fn suspended_message(draft: &Draft<'_>, job: JobId) -> String {
     format!("{} is suspended.", subject(draft, job))
 }
 
 pub(crate) fn suspended(draft: &mut Draft<'_>, job: JobId) {
-    let message = is_suspended(draft, job);
+    let message = suspended_message(draft, job);
     set_condition(draft, job, ConditionType::Suspended, true, message.clone());
-    tell(draft, job, Severity::Normal, ConditionType::Suspended, true, message);
+    condition_event(draft, job, Severity::Normal, ConditionType::Suspended, true, message);
 }
 
 pub(crate) fn resumed(draft: &mut Draft<'_>, job: JobId) {
     let message = format!("{} is resumed.", subject(draft, job));
     set_condition(draft, job, ConditionType::Suspended, false, message.clone());
-    tell(draft, job, Severity::Normal, ConditionType::Suspended, false, message);
+    condition_event(draft, job, Severity::Normal, ConditionType::Suspended, false, message);
 }
 
 pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
@@ -66,7 +66,7 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
         .collect();
     let more = match counts.len() {
         0..=8 => String::new(),
-        all => format!(" and {} more", all - 8),
+        total => format!(" and {} more", total - 8),
     };
     let message = match places {
         [node] => {
@@ -77,12 +77,12 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
     };
     draft.event(job, Severity::Normal, "Scheduled".into(), message);
     let replicas = places.len();
-    if draft.the_job(job).gang.roles.iter().any(|role| role.pod.options().spread())
+    if draft.expect_job(job).gang.roles.iter().any(|role| role.pod.options().spread())
         && counts.len() < replicas
     {
         let nodes = if counts.len() == 1 { "1 node" } else { &*format!("{} nodes", counts.len()) };
         let message =
-            format!("{replicas} replicas share {nodes}, because no other node takes them now.");
+            format!("{replicas} replicas share {nodes}, because no other node can run them now.");
         draft.event(job, Severity::Warning, "SharedNode".into(), message);
     }
 }
@@ -93,22 +93,22 @@ pub(crate) fn running(draft: &Draft<'_>, job: JobId) -> String {
 
 pub(crate) fn succeeded(draft: &mut Draft<'_>, job: JobId) -> String {
     let message = format!("{} succeeded.", subject(draft, job));
-    tell(draft, job, Severity::Normal, ConditionType::Succeeded, true, message.clone());
+    condition_event(draft, job, Severity::Normal, ConditionType::Succeeded, true, message.clone());
     message
 }
 
 pub(crate) fn failed(draft: &mut Draft<'_>, job: JobId, message: &str) {
-    tell(draft, job, Severity::Warning, ConditionType::Failed, true, message.to_owned());
+    condition_event(draft, job, Severity::Warning, ConditionType::Failed, true, message.to_owned());
 }
 
 pub(crate) fn rank_failed(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
-    let name = draft.the_job(id.job).gang.rank_name(id.rank);
-    let generation = draft.the_gang(id.job).generation;
+    let name = draft.expect_job(id.job).gang.rank_name(id.rank);
+    let generation = draft.expect_gang(id.job).generation;
     let message = format!("{name} ended in generation {generation}: {}.", exit.status);
     draft.event(id.job, Severity::Warning, "ReplicaFailed".into(), message);
 }
 
-/// `cut_off`: see [`Node::cut_off`].
+/// Records that a node of the job is unreachable. For `cut_off`, see [`Node::cut_off`].
 pub(crate) fn node_unreachable(
     draft: &mut Draft<'_>,
     job: JobId,
@@ -130,40 +130,41 @@ pub(crate) fn node_unreachable(
     draft.event(job, Severity::Warning, "NodeUnreachable".into(), message);
 }
 
-/// What ran on an unreachable node has surely stopped.
-pub(crate) fn given_up(draft: &mut Draft<'_>, job: JobId, node: &NodeName) {
+/// Records that an unreachable node's agent has stopped the job's replicas there.
+pub(crate) fn node_fenced(draft: &mut Draft<'_>, job: JobId, node: &NodeName) {
     let message = format!(
         "Node {node} was cut off for so long that its agent has stopped the ranks there; they count as lost."
     );
     draft.event(job, Severity::Warning, "NodeCutOff".into(), message);
 }
 
-/// Why a gang must leave: the taints that it does not tolerate any longer.
+/// Describes the taint that a gang no longer tolerates.
 pub(crate) fn taint_not_tolerated(draft: &Draft<'_>, job: JobId) -> String {
-    let gang = draft.the_gang(job);
-    let spec = &draft.the_job(job).gang;
-    let over = draft.replica_ids(job).into_iter().find_map(|id| {
+    let gang = draft.expect_gang(job);
+    let spec = &draft.expect_job(job).gang;
+    let description = draft.replica_ids(job).into_iter().find_map(|id| {
         let replica = draft.replica(id)?;
         let (rules, node) = (spec.role(replica.role).pod.node_rules(), draft.node(replica.node)?);
-        let mark = node.taints.iter().find(|mark| {
-            let only = Node { taints: vec![(*mark).clone()], ..node.clone() };
-            eviction_due(gang, [(&rules, &only)]).is_some_and(|at| at <= draft.now)
+        let node_taint = node.taints.iter().find(|node_taint| {
+            let with_one_taint = Node { taints: vec![(*node_taint).clone()], ..node.clone() };
+            eviction_due(gang, [(&rules, &with_one_taint)]).is_some_and(|at| at <= draft.now)
         })?;
-        Some(format!("node {} has the taint {}", node.name, mark.taint))
+        Some(format!("node {} has the taint {}", node.name, node_taint.taint))
     });
-    over.unwrap_or_else(|| "a node of it is tainted".into())
+    description.unwrap_or_else(|| "one of its nodes is tainted".into())
 }
 
-/// The gang leaves its nodes.
-pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, why: &str) -> String {
+/// Records an eviction and returns its message.
+pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, reason: &str) -> String {
     let message = format!(
-        "Evicted: {why}. The whole gang stops and waits for another place; this is no failure and counts as none."
+        "Evicted: {reason}. The whole gang stops and waits to be scheduled again; this does not count as a failure."
     );
     draft.event(job, Severity::Warning, "Evicted".into(), message.clone());
     message
 }
 
-/// The rank that ends first need not be the one that failed first.
+/// Returns the first error that the program reported, if the program caused the failure. The rank
+/// that exits first is not always the one that failed first.
 pub(crate) fn blamed_fault<'d>(
     draft: &'d Draft<'_>,
     job: JobId,
@@ -174,8 +175,8 @@ pub(crate) fn blamed_fault<'d>(
     training::first_fault(draft, job).filter(|_| is_own)
 }
 
-pub(crate) fn blamed(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
-    let name = draft.the_job(job).gang.rank_name(failure.rank);
+pub(crate) fn describe_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
+    let name = draft.expect_job(job).gang.rank_name(failure.rank);
     let others = match failure.count {
         0 | 1 => String::new(),
         2 => " (and another rank failed)".into(),
@@ -183,7 +184,7 @@ pub(crate) fn blamed(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String
     };
     if let Some(first) = blamed_fault(draft, job, failure) {
         let when = first.fault.step.map(|step| format!(" after step {step}")).unwrap_or_default();
-        return format!("{} failed{when} with {}{others}", first.place, first.fault.what);
+        return format!("{} failed{when} with {}{others}", first.place, first.fault.description);
     }
     match &failure.status {
         status @ (ExitStatus::StartFailed { .. }
@@ -198,14 +199,14 @@ pub(crate) fn blamed(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String
     }
 }
 
-/// A failure that no restart follows.
+/// Describes a failure that is not followed by a restart.
 pub(crate) fn failure_is_final(draft: &Draft<'_>, job: JobId) -> String {
-    let Some(failure) = &draft.the_gang(job).failure else {
+    let Some(failure) = &draft.expect_gang(job).failure else {
         return format!("{} has failed.", subject(draft, job));
     };
-    let spec = &draft.the_job(job).gang;
+    let spec = &draft.expect_job(job).gang;
     let policy = spec.place(failure.rank).map(|(role, _)| spec.role(role).restart);
-    let why = match (origin(draft, job), policy) {
+    let reason = match (origin(draft, job), policy) {
         _ if failure.status.is_permanent() => "it is not tried again".to_owned(),
         (origin, Some(RestartPolicy::ExitCode)) => origin
             .choose(
@@ -216,7 +217,7 @@ pub(crate) fn failure_is_final(draft: &Draft<'_>, job: JobId) -> String {
         (JobOrigin::CommandLine, Some(RestartPolicy::Never)) => "--max-restarts is 0".to_owned(),
         (_, policy) => format!("restartPolicy is {}", policy.map_or("", |policy| policy.as_str())),
     };
-    format!("{}; {why}.", blamed(draft, job, failure))
+    format!("{}; {reason}.", describe_failure(draft, job, failure))
 }
 
 pub(crate) fn limit_reached(
@@ -225,23 +226,23 @@ pub(crate) fn limit_reached(
     failure: &Failure,
     limit: u32,
 ) -> String {
-    let blamed = blamed(draft, job, failure);
+    let cause = describe_failure(draft, job, failure);
     let origin = origin(draft, job);
     let setting = origin.choose("backoffLimit", "--max-restarts");
     match limit {
         0 => {
-            let why =
+            let reason =
                 origin.choose("no restarts are allowed (backoffLimit: 0)", "--max-restarts is 0");
-            format!("{blamed}; {why}.")
+            format!("{cause}; {reason}.")
         }
-        1 => format!("{blamed}; the gang was restarted once, as often as {setting} allows."),
+        1 => format!("{cause}; the gang was restarted once, as often as {setting} allows."),
         _ => {
-            format!("{blamed}; the gang was restarted {limit} times, as often as {setting} allows.")
+            format!("{cause}; the gang was restarted {limit} times, as often as {setting} allows.")
         }
     }
 }
 
-pub(crate) fn fails_in_a_row(
+pub(crate) fn consecutive_failures(
     draft: &Draft<'_>,
     job: JobId,
     failure: &Failure,
@@ -249,22 +250,22 @@ pub(crate) fn fails_in_a_row(
 ) -> String {
     format!(
         "{}; the program has failed {streak} times in a row. Set {} to allow more.",
-        blamed(draft, job, failure),
+        describe_failure(draft, job, failure),
         origin(draft, job).choose("runPolicy.backoffLimit", "--max-restarts")
     )
 }
 
-pub(crate) fn fails_at_start(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
+pub(crate) fn repeated_startup_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
     format!(
-        "{}; it is not started again, because the start before failed the same way.",
-        blamed(draft, job, failure)
+        "{}; it is not started again, because the previous start failed the same way.",
+        describe_failure(draft, job, failure)
     )
 }
 
-pub(crate) fn fails_alike(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
+pub(crate) fn repeated_fault(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
     format!(
-        "{}; the same happened at the same step before the restart, so another one would not help.",
-        blamed(draft, job, failure)
+        "{}; the same error occurred at the same step before the restart, so another one would not help.",
+        describe_failure(draft, job, failure)
     )
 }
 
@@ -274,18 +275,25 @@ pub(crate) fn restarting(
     failure: &Failure,
     delay: Millis,
 ) -> String {
-    let next = draft.the_gang(job).generation.next();
+    let next = draft.expect_gang(job).generation.next();
     let when = if delay.0 == 0 { "now".to_owned() } else { format!("in {delay}") };
     let message = format!(
         "{}; the whole gang starts again as generation {next} {when}.",
-        blamed(draft, job, failure)
+        describe_failure(draft, job, failure)
     );
-    tell(draft, job, Severity::Warning, ConditionType::Restarting, true, message.clone());
+    condition_event(
+        draft,
+        job,
+        Severity::Warning,
+        ConditionType::Restarting,
+        true,
+        message.clone(),
+    );
     message
 }
 
 pub(crate) fn deadline_passed(draft: &Draft<'_>, job: JobId) -> String {
-    let span = draft.the_job(job).gang.run_policy.active_deadline.unwrap_or_default();
+    let span = draft.expect_job(job).gang.run_policy.active_deadline.unwrap_or_default();
     let setting = origin(draft, job).choose("activeDeadlineSeconds", "--time");
     format!("{} was active for longer than {setting} ({span}).", subject(draft, job))
 }

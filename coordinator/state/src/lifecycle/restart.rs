@@ -1,24 +1,24 @@
-//! The judgement of a failed generation, once all its ranks have stopped: start again, or fail.
+//! Decides whether a job restarts or fails, once all ranks of a failed generation have stopped.
 
 use muster_model::{Cause, ConditionType, GangPhase, JobId, JobPhase, Verdict};
 
 use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
-use crate::narrate;
+use crate::messages;
 use crate::record::{Failure, JobStatus, TimerKind};
 use crate::training;
 
-pub(super) fn judge(draft: &mut Draft<'_>, job: JobId) {
-    failures::note(draft, job);
-    let gang = draft.the_gang(job);
+pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
+    failures::record(draft, job);
+    let gang = draft.expect_gang(job);
     let failure =
-        gang.failure.clone().expect("a gang is judged only after one of its ranks failed");
+        gang.failure.clone().expect("a restart is considered only after a rank has failed");
     let stable = gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.stable_after)
         || training::has_advanced(draft, job);
-    let mut status = draft.the_status(job).clone();
-    count(&mut status, &failure, stable);
+    let mut status = draft.expect_status(job).clone();
+    update_streaks(&mut status, &failure, stable);
 
-    if let Some(message) = must_fail(draft, job, &failure, &status) {
+    if let Some(message) = fatal_message(draft, job, &failure, &status) {
         draft.set_status(job, Some(status));
         finish::fail(draft, job, message);
         return;
@@ -27,7 +27,7 @@ pub(super) fn judge(draft: &mut Draft<'_>, job: JobId) {
     let delay = draft.policy.backoff(status.streak);
     draft.set_status(job, Some(status));
     set_job_phase(draft, job, JobPhase::Restarting);
-    let message = narrate::restarting(draft, job, &failure, delay);
+    let message = messages::restarting(draft, job, &failure, delay);
     set_condition(draft, job, ConditionType::Restarting, true, message);
     if delay.0 == 0 {
         generation::restart_now(draft, job);
@@ -38,7 +38,7 @@ pub(super) fn judge(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-fn count(status: &mut JobStatus, failure: &Failure, stable: bool) {
+fn update_streaks(status: &mut JobStatus, failure: &Failure, stable: bool) {
     if stable {
         status.streak = 0;
         status.program_streak = 0;
@@ -49,30 +49,30 @@ fn count(status: &mut JobStatus, failure: &Failure, stable: bool) {
     }
 }
 
-/// The sentence that ends the job, if it must end.
-fn must_fail(
+/// Returns the failure message if the job must fail instead of restarting.
+fn fatal_message(
     draft: &Draft<'_>,
     job: JobId,
     failure: &Failure,
     status: &JobStatus,
 ) -> Option<String> {
-    let spec = &draft.the_job(job).gang;
+    let spec = &draft.expect_job(job).gang;
     let (role, _) = spec.place(failure.rank)?;
-    if spec.role(role).restart.judge(&failure.status) == Verdict::Fail {
-        return Some(narrate::failure_is_final(draft, job));
+    if spec.role(role).restart.verdict(&failure.status) == Verdict::Fail {
+        return Some(messages::failure_is_final(draft, job));
     }
     if training::repeats_fault(draft, job) {
-        return Some(narrate::fails_alike(draft, job, failure));
+        return Some(messages::repeated_fault(draft, job, failure));
     }
     match spec.run_policy.backoff_limit {
         Some(limit) if status.restarts >= limit => {
-            Some(narrate::limit_reached(draft, job, failure, limit))
+            Some(messages::limit_reached(draft, job, failure, limit))
         }
-        None if failures::repeats_at_start(status) => {
-            Some(narrate::fails_at_start(draft, job, failure))
+        None if failures::fails_repeatedly_at_startup(status) => {
+            Some(messages::repeated_startup_failure(draft, job, failure))
         }
         None if status.program_streak > draft.policy.program_restarts => {
-            Some(narrate::fails_in_a_row(draft, job, failure, status.program_streak))
+            Some(messages::consecutive_failures(draft, job, failure, status.program_streak))
         }
         _ => None,
     }
