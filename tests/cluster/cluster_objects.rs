@@ -192,7 +192,7 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
     assert!(!can("bob", &["delete", "pods", "--as-group=staff"]));
     let for_another =
         clients.run(&["create", "token", "bot", "-n", "team", "--audience=vault"]).ok();
-    assert!(for_another.stderr.contains("spec.audiences: not acted on"));
+    assert!(for_another.stderr.contains("spec.audiences: ignored"));
     assert_eq!(clients.run(&["auth", "can-i", "*", "*"]).ok().stdout.trim(), "yes");
     let review = clients.place.data().join("review.json");
     let asks = json!({

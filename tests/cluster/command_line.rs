@@ -95,7 +95,7 @@ fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
         manifest["metadata"]["uid"] = "1-2-3".into();
         manifest["metadata"]["resourceVersion"] = "".into();
     });
-    assert!(another.stderr.contains("deleted and created anew"), "{another:#?}");
+    assert!(another.stderr.contains("deleted and recreated"), "{another:#?}");
     // Commands that change one thing take the job as it is, and make none.
     place.muster(&["resume", "versioned"]).ok();
     place.wait_for_phase("versioned", "Running");

@@ -218,7 +218,7 @@ fn kubectl_suspends_resumes_labels_and_says_what_cannot_be_done() {
     refused(&["create", "-f", &job], "AlreadyExists");
     refused(&["get", "pytorchjob", "nope"], "pytorchjobs.kubeflow.org \"nope\" not found");
     refused(&["get", "deployments"], "the server doesn't have a resource type");
-    refused(&["delete", "pod", "held-worker-0"], "lives and dies together");
+    refused(&["delete", "pod", "held-worker-0"], "start and stop together");
     let replicas = r#"{"spec":{"pytorchReplicaSpecs":{"Worker":{"replicas":7}}}}"#;
     refused(
         &["patch", "pytorchjob", "held", "--type=merge", "-p", replicas],

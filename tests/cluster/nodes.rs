@@ -226,9 +226,11 @@ fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
     assert_eq!(two.nodes(&["label", SECOND, "zone-"]).ok().stdout, "node/second not labeled\n");
     let wrong = two.nodes(&["taint", SECOND, "a=b", "a b:NoExecute", "a:Never"]);
     assert_eq!(wrong.code, 2, "{wrong:#?}");
-    for told in
-        ["\"a=b\" is not a valid taint", "\"a b\" is no taint key", "\"Never\" is no taint effect"]
-    {
+    for told in [
+        "\"a=b\" is not a valid taint",
+        "\"a b\" is not a valid taint key",
+        "\"Never\" is not a valid taint effect",
+    ] {
         assert!(wrong.stderr.contains(told), "{told}: {wrong:#?}");
     }
     assert_eq!(two.nodes(&["taint", SECOND, "none-"]).code, 3);

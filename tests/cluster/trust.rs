@@ -223,7 +223,7 @@ fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
     // The certificate is taken back; the token is not, and gives another one. Times in certificates are whole seconds.
     secure.place.muster(&["token", "revoke", "user/ada"]).ok();
     let refused = at_home(&["get"]);
-    assert!(refused.code == 3 && refused.stderr.contains("was taken back"), "{refused:#?}");
+    assert!(refused.code == 3 && refused.stderr.contains("was revoked"), "{refused:#?}");
     until("a new certificate counts", || {
         log_in();
         (at_home(&["get"]).code == 0).then_some(())
@@ -262,7 +262,7 @@ fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster
     let subject = subject.split_whitespace().next().expect("its name").to_owned();
     assert!(subject.starts_with("agent/second/"), "{subject}");
     secure.place.muster(&["token", "revoke", &subject]).ok();
-    said("was taken back");
+    said("the certificate of agent/second/");
     agent.kill().expect("it is ours");
     agent.wait().expect("it is our child");
     // Another cluster does not know it, and it does not believe the other cluster.

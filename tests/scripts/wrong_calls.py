@@ -34,7 +34,7 @@ def save(step: int, name: str, text: str = "") -> bool:
 
 
 for line in [b"hello\n", b"\xff\0\n", b"{}\n", b'{"begin":1}\n', b"[" * 5000 + b"\n"]:
-    assert "no line of the training protocol" in refusal(line)
+    assert "not a message of the training protocol" in refusal(line)
 assert "at most 65536 bytes" in refusal(b"x" * 65537)
 assert "version 2" in refusal(b'{"hello":{"version":2,"rank":0,"local_size":1}}\n')
 assert "version 0" in refusal(b'{"hello":{"version":0,"rank":0,"local_size":1}}\n')

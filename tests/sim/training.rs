@@ -134,7 +134,7 @@ impl Trainings {
         let rarely = |chance: u64| chance * 4 / u64::from(size.max(4));
         let program = self.programs.entry(key).or_insert_with(|| Program::new(key));
         let Some(order) = &shim.training else { return Ok(program) };
-        program.trainers.ordered((**order).clone());
+        program.trainers.apply_order((**order).clone());
         let rank = ProcessRank(id.rank.0);
         let call = match program.next {
             _ if self.rng.hits(3000) => None,

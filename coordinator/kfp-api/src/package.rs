@@ -185,7 +185,7 @@ mod tests {
     fn what_is_none_is_refused_with_a_reason() {
         for (bytes, expected) in [
             (b"".to_vec(), "no document with pipelineInfo"),
-            (b"a: [".to_vec(), "no compiled pipeline"),
+            (b"a: [".to_vec(), "not a compiled pipeline"),
             (b"kind: Workflow".to_vec(), "compile it with kfp 2"),
             (
                 format!("{TEXT}---\npipelineInfo: {{}}").into_bytes(),

@@ -1,11 +1,10 @@
-//! The agent daemon: a session with the coordinator on one side, a runtime on the other, and between them the
-//! pure [`muster_agent_core::Replicas`], which says what to do.
+//! The agent daemon. It connects a session with the coordinator to a runtime. The pure
+//! [`muster_agent_core::Replicas`] state machine between them decides which actions to take.
 //!
-//! The daemon holds no state of its own that matters: replicas live under their shims, and what is to be done about
-//! them comes from the coordinator. Without a coordinator everything that runs goes on running.
+//! The daemon holds no essential state: replicas run under their shims, and orders come from the
+//! coordinator. Running replicas keep running while the coordinator is down.
 
 mod all_reduce;
-mod asking;
 mod blobs;
 mod caches;
 mod calls;
@@ -15,15 +14,16 @@ mod convert;
 mod daemon;
 mod enrol;
 mod environments;
+mod exec;
 mod files;
 mod gpus;
 mod identity;
+mod image_puller;
+mod leader_probe;
 mod lighthouse;
 mod link;
 mod logs;
-mod own_images;
 mod port;
-mod programs;
 mod sent_folders;
 mod usage;
 mod witness;
@@ -33,8 +33,8 @@ pub use config::{Access, Certify, Config, CutOff, Error as ConfigError, default_
 pub use containers::Containers;
 pub use daemon::{Agent, Error};
 pub use enrol::{Error as EnrolError, MissingCertificate};
-pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_of};
+pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_target};
+pub use image_puller::{ImagePuller, images_folder};
 pub use link::InvalidAddress;
 pub use muster_model::annotations::RuntimeChoice;
 pub use muster_shim::AGENT_SOCKET;
-pub use own_images::{OwnImages, images_folder};

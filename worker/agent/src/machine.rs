@@ -1,4 +1,4 @@
-//! The machine under the agent: what it has, and what of it jobs may use.
+//! The agent's machine: its resources, and how much of them jobs may use.
 
 mod capacity;
 mod gpu;
@@ -10,11 +10,11 @@ mod xid;
 
 pub use capacity::{Error, Machine, detect, is_disk_full};
 pub use gpu::Gpu;
-pub(crate) use gpu::{Activity, Checkup, cards};
+pub(crate) use gpu::{GpuActivity, GpuMonitor, cards};
 pub(crate) use interface::network_variables;
 pub use muster_shim::machine::cgroup::Options as CgroupOptions;
 pub use muster_shim::machine::socket;
 pub use overrides::{Overrides, OverridesError};
 pub(crate) use topology::topology;
 pub(crate) use usage::used;
-pub(crate) use xid::Xids;
+pub(crate) use xid::XidMonitor;

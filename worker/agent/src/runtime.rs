@@ -1,6 +1,7 @@
-//! What runs replicas: one trait, and the runtime that runs them as processes of the machine.
+//! The [`Runtime`] trait for running replicas, and its implementation with host processes.
 //!
-//! The trait stands in `contract`; its promises are tested in `tests/contract.rs`, for any runtime.
+//! The trait is defined in `contract`. `tests/runtime/contract.rs` tests its guarantees for any
+//! runtime.
 
 mod contract;
 mod images;
@@ -8,7 +9,8 @@ mod logs;
 mod process;
 
 pub use contract::{
-    Adopted, Events, Opened, ReplicaUsage, Runtime, RuntimeEvent, Seen, Until, Used, WorkingFolder,
+    AdoptedReplica, EventKind, Events, OpenedRuntime, ReplicaUsage, Runtime, RuntimeEvent, Until,
+    Used, WorkingFolder,
 };
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};

@@ -1,4 +1,5 @@
-//! This node's part in an all-reduce that the leader runs to check nodes: a process of `muster-nccl` for each.
+//! This node's part in the all-reduce that the leader runs to check nodes. Each all-reduce gets its
+//! own `muster-nccl` process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -22,8 +23,9 @@ use crate::runtime::Runtime;
 
 const ALL_REDUCE: TaskKind =
     TaskKind { name: "all-reduce", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-/// A process whose plan has not come by then is killed. Longer than the leader waits for other nodes.
-const PLAN_WITHIN: Duration = Duration::from_millis(2 * NCCL_WITHIN.0);
+/// A process that has not received its plan within this time is killed. It is longer than the time
+/// that the leader waits for other nodes.
+const PLAN_TIMEOUT: Duration = Duration::from_millis(2 * NCCL_WITHIN.0);
 
 /// Why a round has no result on this node. The leader shows the text next to the node's name.
 #[derive(Debug, thiserror::Error)]
@@ -40,9 +42,9 @@ enum Error {
 
 pub(super) struct AllReduces {
     pub(super) address: String,
-    /// A folder of the agent's own for links to libraries.
+    /// A directory owned by the agent that holds symbolic links to libraries.
     pub(super) libraries: PathBuf,
-    /// The agent's variables, with the network interface.
+    /// The agent's environment variables, including those that select the network interface.
     pub(super) variables: Vec<(String, String)>,
     pub(super) gpus: Vec<Gpu>,
     pub(super) lost_gpus: watch::Receiver<BTreeSet<u32>>,
@@ -50,14 +52,14 @@ pub(super) struct AllReduces {
     pub(super) listening: Mutex<BTreeMap<Uid, Process>>,
 }
 
-/// Killed when it is dropped.
+/// A `muster-nccl` process. It is killed on drop.
 pub(super) struct Process {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl AllReduces {
-    /// Sends the answer to a round once it is there.
+    /// Runs a round in the background and sends its result to the leader.
     pub(super) fn answer(
         self: Arc<Self>,
         number: u64,
@@ -71,14 +73,14 @@ impl AllReduces {
             let answer =
                 wire::Answer { number, what: Some(wire::answer::What::AllReduce(json.into())) };
             let body = Some(wire::agent_message::Body::Answer(answer));
-            // The leader that asked is gone otherwise.
+            // The send fails only if the session with the leader has ended.
             let _ = session.send(wire::AgentMessage { body }).await;
         };
         tasks.spawn(ALL_REDUCE, async move {
             match round {
                 Round::Listen { token, job } => {
                     send(self.listen(&token, job).await).await;
-                    tokio::time::sleep(PLAN_WITHIN).await;
+                    tokio::time::sleep(PLAN_TIMEOUT).await;
                     self.listening().remove(&token);
                 }
                 Round::Run(plan) => send(self.run(&plan).await).await,
@@ -91,11 +93,12 @@ impl AllReduces {
         self.listening.lock()
     }
 
-    /// The uuids of the GPUs that no other job has. NCCL does not run on slices of a card.
+    /// Returns the UUIDs of the GPUs that no other job holds. MIG slices are excluded because NCCL
+    /// does not run on them.
     fn usable_gpus(&self, job: Option<JobId>) -> String {
-        let others = self.runtime.usage().into_iter().filter(|one| Some(one.id.job) != job);
+        let others = self.runtime.usage().into_iter().filter(|replica| Some(replica.id.job) != job);
         let mut taken = self.lost_gpus.borrow().clone();
-        taken.extend(others.flat_map(|one| one.gpus));
+        taken.extend(others.flat_map(|replica| replica.gpus));
         let usable = self.gpus.iter().filter(|gpu| !gpu.is_slice() && !taken.contains(&gpu.index));
         usable.map(|gpu| &*gpu.uuid).collect::<Vec<_>>().join(",")
     }
@@ -113,7 +116,7 @@ impl AllReduces {
         let mut child = command.spawn().map_err(Error::Spawn)?;
         let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let mut process = Process { child, lines };
-        let line = process.answer(NCCL_WITHIN).await?;
+        let line = process.read_reply(NCCL_WITHIN).await?;
         self.listening().insert(token.clone(), process);
         Ok(line)
     }
@@ -121,14 +124,14 @@ impl AllReduces {
     async fn run(&self, plan: &Plan) -> Result<String, Error> {
         let mut process = self.listening().remove(&plan.token).ok_or(Error::UnknownRound)?;
         let stdin = process.child.stdin.as_mut().expect("it is piped");
-        // One that has ended gives no answer, which says more.
+        // If the process has exited, reading its reply gives a more useful error.
         let _ = stdin.write_all(format!("{}\n", json!(plan)).as_bytes()).await;
-        process.answer(plan.limit()).await
+        process.read_reply(plan.limit()).await
     }
 }
 
 impl Process {
-    async fn answer(&mut self, within: Millis) -> Result<String, Error> {
+    async fn read_reply(&mut self, timeout: Millis) -> Result<String, Error> {
         let read = async {
             while let Ok(Some(line)) = self.lines.next_line().await {
                 if line.starts_with('{') {
@@ -138,7 +141,7 @@ impl Process {
             }
             Err(Error::Crashed)
         };
-        let read = tokio::time::timeout(Duration::from_millis(within.0), read).await;
-        read.unwrap_or(Err(Error::Timeout(within)))
+        let read = tokio::time::timeout(Duration::from_millis(timeout.0), read).await;
+        read.unwrap_or(Err(Error::Timeout(timeout)))
     }
 }

@@ -14,7 +14,7 @@ use muster_folders::FolderCache;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::own_images::images_folder;
+use super::image_puller::images_folder;
 
 /// The file in the agent's data directory from which commands learn the agent's settings.
 const SETTINGS_FILE: &str = "caches.json";
@@ -161,9 +161,13 @@ impl NodeCaches {
         FileSystem::of(&self.path(kind)).ok()
     }
 
-    /// Opens a cache if it exists. Whoever fills a cache reports why it cannot be opened.
+    /// Opens a cache if it exists. Errors are ignored here because the code that fills the cache
+    /// reports them.
     fn open(&self, kind: CacheKind, folders_in_use: &[Digest]) -> Option<Box<dyn Cache>> {
-        let path = Some(self.path(kind)).filter(|path| path.exists())?;
+        let path = self.path(kind);
+        if !path.exists() {
+            return None;
+        }
         Some(match kind {
             CacheKind::Environments => Box::new(EnvironmentStore::open(&path).ok()?),
             CacheKind::Images => Box::new(muster_images::Store::open(&path).ok()?),

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::link::{Client, Link};
 use super::sent_folders::SentFolders;
-use super::{files, logs, port, programs};
+use super::{exec, files, logs, port};
 use crate::runtime::Runtime;
 
 /// How many messages of a call may wait for the network.
@@ -27,10 +27,11 @@ pub(super) const CHANNEL_CAPACITY: usize = 4;
 
 const CALL: TaskKind = TaskKind { name: "call", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// What a caller sends. The call is over when this stream ends.
+/// The messages from a caller. The call is over when this stream ends.
 pub(super) type Inputs = Pin<Box<dyn Stream<Item = Result<Input, Status>> + Send>>;
 
-/// The RPC that carries a call. A coordinator gets its response in the form in which it has asked.
+/// The RPC that carries a call. The response must use the RPC that matches the coordinator's
+/// request.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Rpc {
     ServeCall,
@@ -76,17 +77,19 @@ impl Calls {
         let responder = Responder { id: call.id, rpc, payload, client: self.link.client() };
         let runtime = Arc::clone(&self.runtime);
         match call.kind {
-            Some(Kind::Log(log)) => self.upload(responder, |to| logs::send(log, runtime, to)),
+            Some(Kind::Log(log)) => {
+                self.upload(responder, |sender| logs::send(log, runtime, sender))
+            }
             Some(Kind::Files(wanted)) => {
                 let folders = self.folders.clone();
-                self.upload(responder, |to| files::send(wanted, runtime, folders, to));
+                self.upload(responder, |sender| files::send(wanted, runtime, folders, sender));
             }
             Some(Kind::Exec(exec)) => {
-                self.spawn(programs::serve(programs::shim_of(&*runtime, exec.replica), responder));
+                self.spawn(exec::serve(exec::connect_to_shim(&*runtime, exec.replica), responder));
             }
             Some(Kind::Port(wire::PortCall { replica, port })) => {
                 // The port is the replica's only while the replica runs.
-                let port = programs::shim_of(&*runtime, replica).map(|_| port);
+                let port = exec::connect_to_shim(&*runtime, replica).map(|_| port);
                 self.spawn(port::serve(port, responder));
             }
             None => self.upload(responder, |_| async {
@@ -95,17 +98,17 @@ impl Calls {
         }
     }
 
-    /// Cancels a log or files that nobody reads any more.
+    /// Cancels the upload of a log or of files after its reader has gone.
     pub(super) fn close(&mut self, id: u64) {
         self.uploads.remove(&id);
     }
 
-    /// Cancels all logs and files when the session ends. Programs and ports go on.
+    /// Cancels all uploads when the session ends. Exec and port calls continue.
     pub(super) fn close_uploads(&mut self) {
         self.uploads.clear();
     }
 
-    /// Serves a call without inputs: sends what `produce` writes, and then its result.
+    /// Serves a call without inputs: sends the output of `produce`, followed by its result.
     fn upload<F>(&mut self, responder: Responder, produce: impl FnOnce(mpsc::Sender<Output>) -> F)
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
@@ -122,7 +125,7 @@ impl Calls {
             std::future::pending::<()>().await;
         };
         let responding = async move {
-            // If the stream breaks, the coordinator tells the caller.
+            // If the stream breaks, the coordinator reports the error to the caller.
             let Ok(mut inputs) = responder.respond(ReceiverStream::new(outputs)).await else {
                 return;
             };
@@ -184,7 +187,7 @@ impl Responder {
     }
 }
 
-/// The last message of a log, of files, or of a port.
+/// Builds the final message of a log, files or port call.
 pub(super) fn end(result: io::Result<()>) -> Output {
     Output::End(wire::CallEnd { error: result.err().map(|error| error.to_string()) })
 }

@@ -1,4 +1,4 @@
-//! What an agent needs to know.
+//! Configuration of the agent.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
@@ -20,34 +20,34 @@ use super::environments::EnvironmentOptions;
 /// Why a configuration cannot be used.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The node's name is no DNS name.
+    /// The node name is not a valid DNS name.
     #[error("node name: {0}; choose one with --node-name")]
     NodeName(#[from] NameError),
     /// The coordinator's address has no host.
-    #[error("{0:?} is no address of a coordinator; write it as https://HOST:PORT")]
+    #[error("{0:?} is not a valid coordinator address; write it as https://HOST:PORT")]
     Coordinator(String),
-    /// The agent's own address cannot be found out.
-    #[error("the address of this node cannot be found out ({0}); give it with --address")]
+    /// The address of this node cannot be determined.
+    #[error("cannot determine the address of this node ({0}); set it with --address")]
     Address(std::io::Error),
 }
 
-/// Makes an identity for a node and an agent of these names.
+/// Issues a certificate for the given node and agent.
 pub type Certify = Arc<
     dyn Fn(&Subject) -> Result<Identity, Box<dyn std::error::Error + Send + Sync>> + Send + Sync,
 >;
 
-/// What lets an agent in.
+/// How an agent authenticates to the coordinator.
 #[derive(Clone)]
 pub enum Access {
-    /// The token of the coordinator's data directory, in the clear, on loopback.
+    /// The token from the coordinator's data directory, sent in plain text over loopback.
     OwnersToken(String),
-    /// The certificate in the agent's data directory; the first one for this token.
+    /// The certificate in the agent's data directory.
     Joined {
-        /// The token, if there is one.
+        /// The join token with which to obtain a certificate if the agent has no valid one.
         token: Option<JoinToken>,
     },
-    /// A member in the same process.
-    Here(Certify),
+    /// A certificate issued by a member that runs in the same process.
+    InProcess(Certify),
 }
 
 impl std::fmt::Debug for Access {
@@ -55,102 +55,106 @@ impl std::fmt::Debug for Access {
         f.write_str(match self {
             Self::OwnersToken(_) => "OwnersToken",
             Self::Joined { .. } => "Joined",
-            Self::Here(_) => "Here",
+            Self::InProcess(_) => "InProcess",
         })
     }
 }
 
-/// How long after the last word of a leader everything that the agent runs has stopped, unless it is sure that nobody
-/// leads. See `docs/adr/0014-cut-off-agents.md`.
+/// Self-fencing timeout: the agent has stopped all its replicas this long after the leader's last
+/// reply, unless it has confirmed that there is no leader. See `docs/adr/0014-cut-off-agents.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CutOff {
-    /// [`CutOff::DEFAULT`], or never when all coordinators are on loopback: no network can come between.
+    /// [`CutOff::DEFAULT_TIMEOUT`], or never if all coordinators are on loopback, where no network
+    /// partition can occur.
     #[default]
     ByAddress,
-    /// So long.
+    /// An explicit timeout.
     After(Duration),
-    /// Never: what runs goes on, and if its node is lost, somebody must say so.
+    /// Replicas keep running. If the node is lost, an operator must declare it so.
     Never,
 }
 
 impl CutOff {
-    /// What counts when nothing else is said.
-    pub const DEFAULT: Duration = Duration::from_secs(60);
-    /// Less would not outlast the election of a leader and the way to it.
-    pub const SHORTEST: Duration = Duration::from_secs(10);
+    /// The default timeout.
+    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+    /// The minimum timeout. A shorter one would not cover electing a leader and reconnecting to it.
+    pub const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 }
 
-/// What an agent needs to know.
+/// Configuration of the agent.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where replicas, logs and the agent's identity lie.
+    /// The directory for replicas, logs and the agent's identity.
     pub data: PathBuf,
     /// The coordinator's gRPC address, `https://HOST:PORT`, or with `http` on loopback.
     pub coordinator: String,
-    /// What lets the agent in.
+    /// How the agent authenticates.
     pub access: Access,
     /// The node's name, unique in the cluster.
     pub node_name: NodeName,
-    /// The address at which replicas of this node can be reached from others. `None`: the one from which the
-    /// coordinator is reached.
+    /// The address at which other nodes reach this node's replicas. Defaults to the local address
+    /// of the route to the coordinator.
     pub address: Option<IpAddr>,
-    /// When it stops what it runs after it was cut off.
+    /// When the agent stops its replicas after losing contact with the leader.
     pub cut_off: CutOff,
-    /// The port at which it answers other agents. `None`: any, and the same again after a restart.
+    /// The port on which the agent serves other agents. By default it picks a free port and reuses
+    /// it after a restart.
     pub witness_port: Option<u16>,
     /// Capacities that replace or add to the detected ones.
     pub overrides: Overrides,
-    /// Where environments lie and how images map to them.
+    /// Where environments are stored and how images map to them.
     pub environments: EnvironmentOptions,
-    /// The limit for all of the node's caches together, in bytes. `None`: a part of the file system.
+    /// The limit for all of the node's caches together, in bytes. Defaults to a share of the file
+    /// system.
     pub disk_budget: Option<u64>,
-    /// What runs containers.
+    /// The runtime that runs containers.
     pub runtime: RuntimeChoice,
-    /// The socket of the container engine. `None`: the first of the usual ones at which one listens.
+    /// The socket of the container engine. Defaults to the first well-known socket that accepts
+    /// connections.
     pub engine: Option<PathBuf>,
-    /// How registries are reached where no engine runs images.
+    /// Registry settings for images that run without an engine.
     pub registries: Registries,
-    /// Where the directories of claims lie, if not with the replicas.
+    /// The directory for PersistentVolumeClaims. Defaults to one in the data directory.
     pub claims: Option<PathBuf>,
-    /// Where control groups are made.
+    /// Where control groups are created.
     pub cgroups: CgroupOptions,
     /// How shims are started.
     pub shim: ShimCommand,
-    /// The agent's own environment variables, of which replicas see some.
+    /// The agent's environment variables. Replicas inherit some of them.
     pub variables: Vec<(String, String)>,
 }
 
 impl Config {
-    /// The address that the node announces.
+    /// Returns the address that the node announces.
     ///
     /// # Errors
-    /// When it is not given and cannot be found out.
+    /// When no address is configured and none can be determined.
     pub(crate) fn announced_address(&self) -> Result<String, Error> {
         if let Some(address) = self.address {
             return Ok(address.to_string());
         }
-        let mut failed = Error::Coordinator(self.coordinator.clone());
+        let mut last_error = Error::Coordinator(self.coordinator.clone());
         for member in self.coordinator.split(',').map(str::trim) {
             let authority = member.split_once("://").map_or(member, |(_, authority)| authority);
-            match self.address_towards(authority.trim_end_matches('/')) {
+            match self.local_address_for(authority.trim_end_matches('/')) {
                 Ok(address) => return Ok(address),
-                Err(error) => failed = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 
-    /// What the agent promises its cluster.
+    /// Returns the self-fencing promise that the agent makes to its cluster.
     pub(crate) fn promise(&self) -> Promise {
         match self.cut_off {
             CutOff::Never => Promise::Nothing,
             CutOff::After(after) => Promise::Stops(after.into()),
             CutOff::ByAddress if self.coordinator.split(',').all(is_loopback) => Promise::Nothing,
-            CutOff::ByAddress => Promise::Stops(CutOff::DEFAULT.into()),
+            CutOff::ByAddress => Promise::Stops(CutOff::DEFAULT_TIMEOUT.into()),
         }
     }
 
-    fn address_towards(&self, authority: &str) -> Result<String, Error> {
+    fn local_address_for(&self, authority: &str) -> Result<String, Error> {
         // Connecting a datagram socket sends nothing: it only asks the kernel which address it would use.
         let probe = |local: &str| -> std::io::Result<IpAddr> {
             let socket = UdpSocket::bind(local)?;
@@ -175,10 +179,10 @@ fn is_loopback(url: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// The machine's host name as a node name: lower case, odd characters replaced.
+/// Derives a node name from the host name by lowercasing it and replacing invalid characters.
 ///
 /// # Errors
-/// When nothing usable is left.
+/// When the result is not a valid node name.
 pub fn default_node_name() -> Result<NodeName, NameError> {
     let host = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();
     let clean: String =

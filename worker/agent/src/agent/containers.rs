@@ -1,4 +1,4 @@
-//! Which images a container engine runs itself, and which stand for environments of this machine.
+//! Decides whether a container runs from its image or in a host environment, and fetches images.
 
 use std::path::{Path, PathBuf};
 
@@ -8,37 +8,38 @@ use muster_model::annotations::{
 };
 use muster_shim::Failure;
 
-use super::own_images::{OwnImages, can_mount};
+use super::image_puller::{ImagePuller, can_mount};
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source};
 
 /// The label, and its value, of nodes that cannot run containers from their images.
 pub(super) const NO_CONTAINERS: (&str, &str) = (CONTAINERS, "false");
 
-/// What a container shall run from.
+/// What a container should run from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wish {
-    /// What the image stands for on this machine.
+pub(super) enum RunFrom {
+    /// The host environment that the image maps to.
     Environment,
-    /// The image.
+    /// The image itself.
     Image,
-    /// The image, or the same as above where no registry can be reached.
+    /// The image, or the host environment if the registry is unreachable.
     ImageIfPossible,
 }
 
-/// What an agent knows of container engines.
+/// The ways in which this agent can run containers from their images.
 #[derive(Debug, Clone)]
 pub struct Containers {
     runtime: RuntimeChoice,
-    /// Where an engine may listen, the first choice first.
+    /// Candidate engine sockets, in order of preference.
     sockets: Vec<PathBuf>,
-    /// Where logins at registries are noted.
+    /// The file that holds registry credentials.
     logins: Option<PathBuf>,
-    /// What runs images without an engine.
-    own: Option<OwnImages>,
+    /// Pulls images when no engine is available.
+    puller: Option<ImagePuller>,
 }
 
 impl Containers {
-    /// The engine at `named`, or the first that listens at one of the usual places. `variables` are the agent's own.
+    /// Uses the engine at the socket `named`, or else the first well-known socket that accepts
+    /// connections. `variables` is the agent's environment.
     #[must_use]
     pub fn new(
         runtime: RuntimeChoice,
@@ -46,65 +47,68 @@ impl Containers {
         variables: &[(String, String)],
     ) -> Self {
         let sockets = named.map_or_else(|| engine::sockets(variables), |socket| vec![socket]);
-        Self { runtime, sockets, logins: login::file(variables), own: None }
+        Self { runtime, sockets, logins: login::file(variables), puller: None }
     }
 
-    /// Where no engine listens, containers run from these images, if this process may mount them.
+    /// Runs containers from the images of `images` when no engine is available, provided that this
+    /// process may mount them.
     #[must_use]
-    pub fn with_images(self, images: OwnImages) -> Self {
-        Self { own: can_mount().then_some(images), ..self }
+    pub fn with_images(self, images: ImagePuller) -> Self {
+        Self { puller: can_mount().then_some(images), ..self }
     }
 
     /// Whether containers can run from their images here.
     pub(super) fn can_run(&self) -> bool {
-        self.own.is_some() || self.listening().is_some()
+        self.puller.is_some() || self.engine_socket().is_some()
     }
 
-    /// No engine.
+    /// Returns an instance that runs only host processes.
     pub(super) fn none() -> Self {
-        Self { runtime: RuntimeChoice::Process, sockets: Vec::new(), logins: None, own: None }
+        Self { runtime: RuntimeChoice::Process, sockets: Vec::new(), logins: None, puller: None }
     }
 
-    /// Whether the image itself shall run. `is_guess` says that no environment is meant for it.
-    pub(super) fn wants(
+    /// Decides what a container runs from. `is_unmapped` is true if the image map has no rule for
+    /// the image.
+    pub(super) fn select_source(
         &self,
         request: &ImageRequest<'_>,
-        is_guess: bool,
-    ) -> Result<Wish, ImageError> {
+        is_unmapped: bool,
+    ) -> Result<RunFrom, ImageError> {
         let options = PodOptions::new(request.annotations);
         let invalid =
-            |error: InvalidAnnotation| ImageError { why: error.to_string(), permanent: true };
+            |error: InvalidAnnotation| ImageError { reason: error.to_string(), permanent: true };
         let own = options.runtime().map_err(invalid)?;
-        let is_needed = is_guess && options.requires_image().map_err(invalid)?;
+        let is_needed = is_unmapped && options.requires_image().map_err(invalid)?;
         Ok(match own.unwrap_or(self.runtime) {
             RuntimeChoice::Process if is_needed => {
                 return Err(ImageError {
-                    why: format!(
-                        "image {} cannot be had: no rule of the image map is for it, and only processes run here; add a rule, \
+                    reason: format!(
+                        "image {} is not available: no rule of the image map matches it, and only processes run here; add a rule, \
                          or let containers run (--runtime auto, or the annotation {RUNTIME})",
                         request.image
                     ),
                     permanent: true,
                 });
             }
-            RuntimeChoice::Auto if is_needed => Wish::Image,
-            RuntimeChoice::Process => Wish::Environment,
-            RuntimeChoice::Container => Wish::Image,
-            RuntimeChoice::Auto if !is_guess && request.has_command && !request.has_script => {
-                Wish::Environment
+            RuntimeChoice::Auto if is_needed => RunFrom::Image,
+            RuntimeChoice::Process => RunFrom::Environment,
+            RuntimeChoice::Container => RunFrom::Image,
+            RuntimeChoice::Auto if !is_unmapped && request.has_command && !request.has_script => {
+                RunFrom::Environment
             }
-            RuntimeChoice::Auto if self.listening().is_some() => Wish::Image,
-            RuntimeChoice::Auto if self.own.is_none() => Wish::Environment,
-            RuntimeChoice::Auto if request.has_command => Wish::ImageIfPossible,
-            RuntimeChoice::Auto => Wish::Image,
+            RuntimeChoice::Auto if self.engine_socket().is_some() => RunFrom::Image,
+            RuntimeChoice::Auto if self.puller.is_none() => RunFrom::Environment,
+            RuntimeChoice::Auto if request.has_command => RunFrom::ImageIfPossible,
+            RuntimeChoice::Auto => RunFrom::Image,
         })
     }
 
-    fn listening(&self) -> Option<&Path> {
+    fn engine_socket(&self) -> Option<&Path> {
         self.sockets.iter().map(PathBuf::as_path).find(|socket| engine::listens(socket))
     }
 
-    /// Finds or fetches the image. `None`: it is not needed, and no registry can be reached. Blocks.
+    /// Finds or pulls the image. Returns `None` if the image is optional and its registry is
+    /// unreachable. Blocks.
     pub(super) fn fetch(
         &self,
         request: &ImageRequest<'_>,
@@ -112,19 +116,19 @@ impl Containers {
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
         let logins = || login::all(request.image, request.logins.0, self.logins.as_deref());
-        let Some(socket) = self.listening() else {
-            if let Some(own) = &self.own {
-                return own.fetch(request, &logins(), is_needed, progress);
+        let Some(socket) = self.engine_socket() else {
+            if let Some(puller) = &self.puller {
+                return puller.fetch(request, &logins(), is_needed, progress);
             }
-            let looked: Vec<String> =
+            let tried: Vec<String> =
                 self.sockets.iter().map(|socket| socket.display().to_string()).collect();
             return Err(ImageError {
-                why: format!(
+                reason: format!(
                     "image {} is to run in a container, and no engine listens on this node; install Podman and start it \
                      with systemctl enable --now podman.socket, or name the socket of an engine with --engine (looked \
                      at {})",
                     request.image,
-                    looked.join(", ")
+                    tried.join(", ")
                 ),
                 permanent: true,
             });
@@ -136,12 +140,12 @@ impl Containers {
             };
             tokio::select! {
                 found = found => found,
-                () = request.given_up() => Err(Failure::passing("nobody waits for it".to_owned())),
+                () = request.cancelled() => Err(Failure::passing("the pull was cancelled".to_owned())),
             }
         });
         let found = found.map_err(|error| Failure::passing(error.to_string())).flatten();
-        let image =
-            found.map_err(|Failure { why, permanent, .. }| ImageError { why, permanent })?;
+        let image = found
+            .map_err(|Failure { why, permanent, .. }| ImageError { reason: why, permanent })?;
         Ok(Some(ExecutionEnvironment {
             description: format!("container image {}", image.id),
             source: Source::Engine { socket: socket.to_owned(), image: image.id },
@@ -163,14 +167,15 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let socket = folder.path().join("engine.sock");
         let listener = std::os::unix::net::UnixListener::bind(&socket).expect("a socket");
-        let wants = |node, own: Option<&str>, (is_guess, has_command, has_script)| {
+        let runs_image = |node, own: Option<&str>, (is_unmapped, has_command, has_script)| {
             let own = own.map(|own| (RUNTIME.to_owned(), own.to_owned()));
             let annotations: BTreeMap<String, String> = own.into_iter().collect();
             let request =
                 ImageRequest { has_command, has_script, ..ImageRequest::new("a", &annotations) };
             let containers = Containers::new(node, Some(socket.clone()), &[]);
-            let wish = containers.wants(&request, is_guess).map_err(|error| error.permanent)?;
-            Ok(wish == Wish::Image)
+            let selected =
+                containers.select_source(&request, is_unmapped).map_err(|error| error.permanent)?;
+            Ok(selected == RunFrom::Image)
         };
         use RuntimeChoice::{Auto, Container, Process};
         for (node, own, facts, expected) in [
@@ -185,12 +190,12 @@ mod tests {
             (Container, Some("auto"), (false, true, false), Ok(false)),
             (Container, Some("docker"), (false, true, false), Err(true)),
         ] {
-            assert_eq!(wants(node, own, facts), expected, "{node:?} {own:?} {facts:?}");
+            assert_eq!(runs_image(node, own, facts), expected, "{node:?} {own:?} {facts:?}");
         }
         drop(listener);
-        // A process that another test is just starting may still have a copy of the socket.
+        // A process that another test is spawning may briefly hold a copy of the socket.
         until("nobody listens", || {
-            (wants(Auto, None, (true, false, false)) == Ok(false)).then_some(())
+            (runs_image(Auto, None, (true, false, false)) == Ok(false)).then_some(())
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Between the session's wire types and the agent's own.
+//! Conversions between the session's wire types and the agent's types.
 
 use std::collections::HashMap;
 
@@ -19,17 +19,17 @@ pub(super) fn reference(id: ReplicaId, fence: Fence) -> wire::ReplicaRef {
     }
 }
 
-/// A replica that the coordinator means.
+/// Decodes a replica reference.
 pub(super) fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
     let wire = wire?;
     let fence = Fence { attempt: Attempt(wire.attempt), generation: Generation(wire.generation) };
     Some((ReplicaId { job: JobId(wire.job), rank: Rank(wire.rank) }, fence))
 }
 
-/// What was seen of a replica, for the coordinator.
-pub(super) fn report(id: ReplicaId, fence: Fence, seen: &Observation) -> wire::Report {
+/// Encodes a replica's observed state.
+pub(super) fn report(id: ReplicaId, fence: Fence, observation: &Observation) -> wire::Report {
     use wire::report::What;
-    let what = match seen {
+    let what = match observation {
         Observation::Ready { store_port, free_port } => What::Ready(wire::Ready {
             store_port: store_port.map(u32::from),
             free_port: free_port.map(u32::from),
@@ -40,7 +40,7 @@ pub(super) fn report(id: ReplicaId, fence: Fence, seen: &Observation) -> wire::R
     wire::Report { replica: Some(reference(id, fence)), what: Some(what) }
 }
 
-/// What has changed about a running replica, for the coordinator.
+/// Encodes an update from a running replica.
 pub(super) fn update(id: ReplicaId, fence: Fence, update: Update) -> wire::Report {
     use wire::report::What;
     let what = match update {
@@ -77,7 +77,7 @@ fn sample(sample: Sample) -> wire::MetricSample {
     wire::MetricSample { number: sample.number, at_ms: sample.at.0, value: sample.value }
 }
 
-/// A notice about a replica, for its job's events.
+/// Encodes a notice about a replica, which becomes an event of its job.
 pub(super) fn notice(id: ReplicaId, fence: Fence, text: String) -> wire::Report {
     wire::Report {
         replica: Some(reference(id, fence)),
@@ -111,7 +111,7 @@ fn exited(exit: &Exit) -> wire::Exited {
                 cause,
             })
         }
-        // An init container has none of its own.
+        // `InitFailed` is never nested: an init container has no init containers.
         ExitStatus::NeverStarted | ExitStatus::InitFailed { .. } => Status::NeverStarted(true),
         ExitStatus::Lost => Status::Lost(true),
     };
@@ -123,8 +123,8 @@ fn exited(exit: &Exit) -> wire::Exited {
     }
 }
 
-/// An order. One that this version does not understand is an order all the same; `None` is only for a message without
-/// one.
+/// Decodes an order. An unreadable launch specification becomes [`Order::Unreadable`]. Returns
+/// `None` only if the message lacks the replica or the order.
 pub(super) fn order(wire: wire::Order) -> Option<(ReplicaId, Fence, Order)> {
     let reference = wire.replica?;
     let id = ReplicaId { job: JobId(reference.job), rank: Rank(reference.rank) };
@@ -157,7 +157,7 @@ pub(super) fn order(wire: wire::Order) -> Option<(ReplicaId, Fence, Order)> {
     Some((id, fence, order))
 }
 
-/// Capacities by name, in base units.
+/// Encodes capacities by resource name, in base units.
 pub(super) fn capacity(resources: &Resources) -> HashMap<String, u64> {
     resources.iter().map(|(name, amount)| (name.to_string(), amount)).collect()
 }

@@ -1,4 +1,4 @@
-//! The agent's loop.
+//! The agent's startup and main loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,7 +24,6 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
 use super::all_reduce::AllReduces;
-use super::asking::{self, Told};
 use super::blobs::local_images;
 use super::caches::NodeCaches;
 use super::calls::{Calls, Rpc};
@@ -32,42 +31,43 @@ use super::config::{Config, Error as ConfigError};
 use super::containers::{Containers, NO_CONTAINERS};
 use super::convert;
 use super::enrol;
-use super::environments::{Error as ImagesError, MappedImages, gpu_of};
+use super::environments::{Error as ImagesError, MappedImages, gpu_target};
+use super::exec;
 use super::gpus;
 use super::identity::Identity;
+use super::image_puller::{ImagePuller, images_folder};
+use super::leader_probe::{self, ProbeReply};
 use super::lighthouse;
 use super::link::{InvalidAddress, Link, LinkEvent};
-use super::own_images::{OwnImages, images_folder};
-use super::programs;
 use super::sent_folders::SentFolders;
-use super::usage::Meter;
+use super::usage::NodeInspector;
 use super::witness::{PeerListener, SharedStanding};
 use crate::machine::{self, Machine};
 use crate::runtime::{
-    Config as RuntimeConfig, Error as RuntimeError, Events, Opened, ProcessRuntime, Runtime,
-    RuntimeEvent, Seen, Until,
+    Config as RuntimeConfig, Error as RuntimeError, EventKind, Events, OpenedRuntime,
+    ProcessRuntime, Runtime, RuntimeEvent, Until,
 };
 
-const RENEW: TaskKind =
+const RENEW_CERTIFICATE: TaskKind =
     TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const LEFTOVERS: TaskKind =
+const CACHE_CLEANUP: TaskKind =
     TaskKind { name: "leftovers", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const LINK: TaskKind = TaskKind { name: "link", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 
-/// How many events of the link may wait.
-const LINK_EVENTS: usize = 64;
-/// Messages are sent this many times in the length of a lease.
-const BEATS_PER_LEASE: u32 = 4;
-/// The lease as long as no coordinator has said otherwise.
-const FIRST_LEASE: Duration = Duration::from_secs(10);
+/// Capacity of the channels for link events and probe replies.
+const EVENT_CHANNEL_CAPACITY: usize = 64;
+/// The number of heartbeats sent per lease period.
+const HEARTBEATS_PER_LEASE: u32 = 4;
+/// The lease duration until a coordinator sets one.
+const INITIAL_LEASE: Duration = Duration::from_secs(10);
 
-/// Why an agent cannot start or go on.
+/// Why an agent cannot start or continue.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The machine cannot be read.
+    /// The machine's resources cannot be detected.
     #[error(transparent)]
     Machine(#[from] machine::Error),
     /// The runtime cannot be opened.
@@ -88,14 +88,14 @@ pub enum Error {
     /// The store of folders cannot be opened.
     #[error(transparent)]
     Folders(#[from] muster_folders::Error),
-    /// What lets the agent in.
+    /// The agent cannot obtain its credentials.
     #[error(transparent)]
     Enrol(#[from] enrol::Error),
-    /// Who this agent is.
+    /// The agent's identity file cannot be read or written.
     #[error("the agent's identity: {0}")]
     Identity(std::io::Error),
-    /// The runtime has gone away.
-    #[error("the runtime tells nothing any more")]
+    /// The runtime's event channel has closed.
+    #[error("the runtime has stopped sending events")]
     RuntimeGone,
 }
 
@@ -109,32 +109,32 @@ pub struct Agent {
     link: Link,
     tasks: Tasks,
     calls: Calls,
-    /// With the moment at which its first message was sent.
+    /// The open session, and the time at which its first message was sent.
     session: Option<(mpsc::Sender<wire::AgentMessage>, Millis)>,
     lease: Duration,
-    /// Whether the coordinator of this session has said that it understands the outputs of steps.
+    /// Whether the coordinator of this session supports step outputs.
     accepts_outputs: bool,
-    /// Orders whose last piece has not come yet.
-    pieces: wire::Orders,
+    /// The chunks received so far of an incomplete batch of orders.
+    pending_orders: wire::Orders,
     data: PathBuf,
-    /// Whether its file system was almost full the last time.
+    /// Whether the data directory's file system was almost full at the last check.
     disk_full: bool,
-    /// What is promised once a session is open.
+    /// The self-fencing promise that applies once a session is open.
     promise: Promise,
     standing: SharedStanding,
-    /// Until when each replica may run, as its shim was told.
+    /// The lease deadline that was last sent to each replica's shim.
     leases: BTreeMap<(ReplicaId, Fence), Option<Until>>,
-    told: (mpsc::Sender<Told>, mpsc::Receiver<Told>),
+    probe_replies: (mpsc::Sender<ProbeReply>, mpsc::Receiver<ProbeReply>),
     lost_gpus: watch::Receiver<BTreeSet<u32>>,
     topology: Topology,
-    meter: Meter,
+    inspector: NodeInspector,
     all_reduces: Arc<AllReduces>,
 }
 
 // === impl Agent ===
 
 impl Agent {
-    /// Looks at the machine, opens the runtime and takes over what runs already.
+    /// Detects the machine's resources, opens the runtime and adopts running replicas.
     ///
     /// # Errors
     /// See [`enum@Error`].
@@ -142,9 +142,9 @@ impl Agent {
         let address = config.announced_address()?;
         std::fs::create_dir_all(&config.data)
             .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
-        // Before anything is taken over: an agent that nobody lets in shall change nothing.
+        // Authenticate before adopting replicas, so that a rejected agent changes nothing.
         let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
-        let (pass, certified) = enrol::pass(
+        let (credentials, certificate) = enrol::credentials(
             &config.access,
             &config.data,
             &config.coordinator,
@@ -155,12 +155,12 @@ impl Agent {
         let mut machine = machine::detect(&config.data, &config.overrides)?;
         let containers = Containers::new(config.runtime, config.engine.clone(), &config.variables);
         let image_folder = images_folder(&config.environments.root);
-        let own_images = OwnImages::new(image_folder.clone(), config.registries.clone());
-        let containers = containers.with_images(own_images.sharing(&pass));
+        let puller = ImagePuller::new(image_folder.clone(), config.registries.clone());
+        let containers = containers.with_images(puller.sharing(&credentials));
         if !containers.can_run() {
             machine.labels.insert(NO_CONTAINERS.0.into(), NO_CONTAINERS.1.into());
         }
-        let link = Link::new(&config.coordinator, pass)?;
+        let link = Link::new(&config.coordinator, credentials)?;
         let caches = NodeCaches {
             data: config.data.clone(),
             environments: config.environments.root.clone(),
@@ -168,17 +168,18 @@ impl Agent {
         };
         caches.save();
         let folders = SentFolders::new(caches.clone(), link.clone());
-        let images = MappedImages::open(&config.environments, gpu_of(&machine))?;
-        let images = Arc::new(images.with(containers).on_node(folders.clone(), caches.clone()));
-        // This also removes what an agent that was killed had begun to build or delete.
-        tasks.spawn(LEFTOVERS, async move {
+        let images = MappedImages::open(&config.environments, gpu_target(&machine))?;
+        let images =
+            Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
+        // This also removes partial builds and deletions left by a killed agent.
+        tasks.spawn(CACHE_CLEANUP, async move {
             tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
         });
         let sysfs = value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys");
         let topology = machine::topology(&machine.gpus, sysfs.as_ref());
         let mut variables = config.variables.clone();
         for (name, value) in machine::network_variables(&address, &topology) {
-            // An operator who has set it knows better.
+            // A value set by the operator takes precedence.
             if value_of(&variables, name).is_none() {
                 variables.push((name.into(), value));
             }
@@ -193,27 +194,29 @@ impl Agent {
         if let Some(claims) = &config.claims {
             runtime_config.claims.clone_from(claims);
         }
-        runtime_config.node.agent = programs::variables(&config.data);
+        runtime_config.node.agent = exec::variables(&config.data);
         runtime_config.topology = topology.clone();
         runtime_config.cgroups = config.cgroups.clone();
         runtime_config.shim = config.shim.clone();
-        let Opened { runtime, adopted, events } =
+        let OpenedRuntime { runtime, adopted, events } =
             ProcessRuntime::open(runtime_config, images, tasks.clone()).await?;
         let mut replicas = Replicas::new();
-        for found in adopted {
-            info!(replica = %found.spec.name, fence = %found.spec.fence, "took over a replica");
-            replicas.adopt(found.spec, found.seen, found.updates);
+        for replica in adopted {
+            info!(replica = %replica.spec.name, fence = %replica.spec.fence, "took over a replica");
+            replicas.adopt(replica.spec, replica.state, replica.updates);
         }
         let promise = config.promise();
         let (agreed, members) = identity.agreed();
-        let mut standing = Standing::new(FIRST_LEASE.into(), agreed, members);
+        let mut standing = Standing::new(INITIAL_LEASE.into(), agreed, members);
         standing.announces(promise, since_boot());
-        identity.promise(standing.promise()).map_err(Error::Identity)?;
+        identity.set_promise(standing.promise()).map_err(Error::Identity)?;
         let standing: SharedStanding = Arc::new(Mutex::new(standing));
         let mut peer_address = String::new();
         if matches!(promise, Promise::Stops(_)) {
-            let (wanted, last) = (config.witness_port, identity.witness_port());
-            let listener = PeerListener::bind(&address, wanted, last, certified.as_ref()).await;
+            let (required_port, previous_port) = (config.witness_port, identity.witness_port());
+            let listener =
+                PeerListener::bind(&address, required_port, previous_port, certificate.as_ref())
+                    .await;
             if let Some(listener) = listener? {
                 identity.set_witness_port(listener.port).map_err(Error::Identity)?;
                 peer_address.clone_from(&listener.address);
@@ -222,13 +225,13 @@ impl Agent {
                 listener.open(&standing, blobs, &tasks);
             }
         }
-        programs::listen_for_ranks(&config.data, &link, &tasks);
+        exec::listen_for_ranks(&config.data, &link, &tasks);
         lighthouse::listen_for_shims(&config.data, &link, &tasks);
-        if let Some(certified) = certified {
+        if let Some(certificate) = certificate {
             let (renewing, data) = (link.clone(), config.data.clone());
-            tasks.spawn(RENEW, async move {
+            tasks.spawn(RENEW_CERTIFICATE, async move {
                 let never: Result<(), Infallible> =
-                    Err(enrol::renew(certified, renewing, data).await);
+                    Err(enrol::renew(certificate, renewing, data).await);
                 never
             });
         }
@@ -242,7 +245,7 @@ impl Agent {
             ..hello(&config, address, &machine)
         };
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
-        let lost_gpus = gpus::lost(&machine.gpus, &tasks);
+        let lost_gpus = gpus::watch_lost(&machine.gpus, &tasks);
         let all_reduces = Arc::new(AllReduces {
             address: hello.address.clone(),
             libraries: config.data.join("libraries"),
@@ -255,7 +258,7 @@ impl Agent {
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
             calls: Calls::new(Arc::clone(&runtime), folders, link.clone(), tasks.clone()),
-            meter: Meter::new(&machine.gpus, Arc::clone(&runtime)),
+            inspector: NodeInspector::new(&machine.gpus, Arc::clone(&runtime)),
             lost_gpus,
             topology,
             all_reduces,
@@ -266,53 +269,53 @@ impl Agent {
             link,
             tasks,
             session: None,
-            lease: FIRST_LEASE,
+            lease: INITIAL_LEASE,
             accepts_outputs: false,
-            pieces: wire::Orders::default(),
+            pending_orders: wire::Orders::default(),
             data: config.data,
             disk_full: false,
             promise,
             standing,
             leases: BTreeMap::new(),
-            told: mpsc::channel(LINK_EVENTS),
+            probe_replies: mpsc::channel(EVENT_CHANNEL_CAPACITY),
         })
     }
 
-    /// Works until the daemon stops.
+    /// Runs the main loop until the daemon stops.
     ///
     /// # Errors
-    /// When the runtime fails; the coordinator's absence is no error.
+    /// When the runtime fails. An unreachable coordinator is not an error.
     pub async fn run(mut self) -> Result<Infallible, Error> {
-        let (send, mut link_events) = mpsc::channel(LINK_EVENTS);
-        self.connect(send);
-        let mut beat = tokio::time::interval(self.lease / BEATS_PER_LEASE);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (link_sender, mut link_events) = mpsc::channel(EVENT_CHANNEL_CAPACITY);
+        self.connect(link_sender);
+        let mut heartbeat = tokio::time::interval(self.lease / HEARTBEATS_PER_LEASE);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 event = self.events.next() => {
                     let event = event.ok_or(Error::RuntimeGone)?;
-                    self.take_runtime_events(event).await;
+                    self.handle_runtime_events(event).await;
                 }
                 event = link_events.recv() => match event {
                     Some(event) => {
                         let lease = self.lease;
-                        self.take_link_event(event).await;
+                        self.handle_link_event(event).await;
                         if self.lease != lease {
-                            beat = tokio::time::interval_at(Instant::now(), self.lease / BEATS_PER_LEASE);
-                            beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+                            heartbeat = tokio::time::interval_at(Instant::now(), self.lease / HEARTBEATS_PER_LEASE);
+                            heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
                         }
                     }
                     // The supervisor stops the daemon when the link's task ends.
                     None => std::future::pending().await,
                 },
-                Some(told) = self.told.1.recv() => {
-                    let Told { round, address, answer } = told;
+                Some(reply) = self.probe_replies.1.recv() => {
+                    let ProbeReply { round, address, answer } = reply;
                     self.standing().told(round, &address, answer);
                 }
                 Ok(()) = self.lost_gpus.changed() => self.withdraw_gpus(),
-                _ = beat.tick() => self.beat().await,
+                _ = heartbeat.tick() => self.send_heartbeat().await,
             }
-            self.stand();
+            self.update_leases();
         }
     }
 
@@ -335,32 +338,32 @@ impl Agent {
         });
     }
 
-    /// Takes an event and all that wait behind it, so that what happens together is reported together.
-    async fn take_runtime_events(&mut self, first: RuntimeEvent) {
+    /// Handles an event and all events queued behind it, and sends their reports in one batch.
+    async fn handle_runtime_events(&mut self, first: RuntimeEvent) {
         let mut reports = Vec::new();
         let mut next = Some(first);
-        while let Some(RuntimeEvent { id, fence, seen }) = next {
-            match seen {
-                Seen::State(seen) => {
-                    let actions = self.replicas.observed(id, fence, seen);
+        while let Some(RuntimeEvent { id, fence, kind }) = next {
+            match kind {
+                EventKind::State(observation) => {
+                    let actions = self.replicas.observed(id, fence, observation);
                     reports.extend(self.perform(actions));
                 }
-                Seen::Update(update) => {
+                EventKind::Update(update) => {
                     let action = self.replicas.updated(id, fence, update);
                     reports.extend(self.perform(action.into_iter().collect()));
                 }
-                Seen::Notice { text } => reports.push(convert::notice(id, fence, text)),
-                Seen::Progress { text } => {
+                EventKind::Notice { text } => reports.push(convert::notice(id, fence, text)),
+                EventKind::Progress { text } => {
                     let replica = Some(convert::reference(id, fence));
-                    self.say(ToCoordinator::Progress(wire::Progress { replica, text })).await;
+                    self.send(ToCoordinator::Progress(wire::Progress { replica, text })).await;
                 }
             }
-            next = self.events.waiting();
+            next = self.events.try_next();
         }
         self.report(reports).await;
     }
 
-    async fn take_link_event(&mut self, event: LinkEvent) {
+    async fn handle_link_event(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Up(session, sent) => {
                 self.session = Some((session, sent));
@@ -368,12 +371,12 @@ impl Agent {
             }
             LinkEvent::Down => {
                 self.session = None;
-                self.pieces = wire::Orders::default();
+                self.pending_orders = wire::Orders::default();
                 self.calls.close_uploads();
             }
             LinkEvent::Message(message) => match message.body {
-                Some(FromCoordinator::Welcome(welcome)) => self.welcome(welcome).await,
-                Some(FromCoordinator::Orders(orders)) => self.obey(orders).await,
+                Some(FromCoordinator::Welcome(welcome)) => self.handle_welcome(welcome).await,
+                Some(FromCoordinator::Orders(orders)) => self.handle_orders(orders).await,
                 Some(FromCoordinator::Call(call)) => self.calls.open(call, Rpc::ServeCall),
                 Some(FromCoordinator::LogOpen(open)) => {
                     self.calls.open(legacy::decode_log_open(open), Rpc::SendLog);
@@ -384,7 +387,7 @@ impl Agent {
                 Some(FromCoordinator::Question(question)) => self.answer(question),
                 Some(FromCoordinator::LogClose(close)) => self.calls.close(close.stream),
                 Some(FromCoordinator::Members(members)) => {
-                    self.members_are(members.addresses).await
+                    self.handle_members(members.addresses).await
                 }
                 Some(FromCoordinator::Heard(heard)) => {
                     self.standing().answered(heard.number, since_boot());
@@ -394,7 +397,7 @@ impl Agent {
                         self.runtime.forget_logs(&Uid(uid));
                     }
                 }
-                None => warn!("the coordinator sent something this version does not know"),
+                None => warn!("the coordinator sent a message that this version does not know"),
             },
         }
     }
@@ -405,7 +408,7 @@ impl Agent {
             Some(wire::question::About::AllReduce(round)) => {
                 Arc::clone(&self.all_reduces).answer(question.number, round, session, &self.tasks);
             }
-            _ => self.meter.answer(question, session, &self.tasks),
+            _ => self.inspector.answer(question, session, &self.tasks),
         }
     }
 
@@ -413,7 +416,7 @@ impl Agent {
         self.standing.lock()
     }
 
-    async fn beat(&mut self) {
+    async fn send_heartbeat(&mut self) {
         if self.session.is_none() {
             return;
         }
@@ -424,39 +427,39 @@ impl Agent {
         }
         self.disk_full = is_full.unwrap_or(self.disk_full);
         let beat = wire::Heartbeat { number, hearing, lapses, heard, disk_full: is_full };
-        self.say(ToCoordinator::Heartbeat(beat)).await;
+        self.send(ToCoordinator::Heartbeat(beat)).await;
     }
 
-    /// Offers what is left of the GPUs.
+    /// Removes lost GPUs from the node's capacity.
     fn withdraw_gpus(&mut self) {
         let lost = self.lost_gpus.borrow_and_update().clone();
-        let left = self.runtime.withdraw_gpus(&lost) as u64;
+        let remaining = self.runtime.withdraw_gpus(&lost) as u64;
         let mut hello = self.hello.lock();
-        hello.capacity.insert(ResourceName::nvidia_gpu().to_string(), left);
-        // The next one begins with what there is.
+        hello.capacity.insert(ResourceName::nvidia_gpu().to_string(), remaining);
+        // End the session, so that the next one announces the new capacity.
         self.session = None;
     }
 
-    /// Asks for a leader if none is heard, and says to the shims how long their replicas may run.
-    fn stand(&mut self) {
+    /// Probes for a leader if none is reachable, and sends changed lease deadlines to the shims.
+    fn update_leases(&mut self) {
         let live: Vec<_> = self.replicas.live().collect();
         let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
         let mut standing = self.standing.lock();
         let questions = standing.look(since_boot(), jobs);
         let mut leases = BTreeMap::new();
         for (id, fence, spec) in live {
-            let known = self.leases.get(&(id, fence)).copied();
+            let previous = self.leases.get(&(id, fence)).copied();
             let until = match standing.deadline(id.job) {
-                Deadline::AsBefore => match known {
-                    Some(known) => known,
+                Deadline::AsBefore => match previous {
+                    Some(previous) => previous,
                     None => continue,
                 },
                 Deadline::Never => None,
                 Deadline::At(at) => {
-                    Some(until(at, standing.promise(), spec.role.pod.termination_grace))
+                    Some(shim_deadlines(at, standing.promise(), spec.role.pod.termination_grace))
                 }
             };
-            if known != Some(until) {
+            if previous != Some(until) {
                 self.runtime.lease(id, fence, until);
             }
             leases.insert((id, fence), until);
@@ -464,34 +467,39 @@ impl Agent {
         drop(standing);
         self.leases = leases;
         if let Some(questions) = questions {
-            asking::ask(questions, self.link.pass(), &self.told.0, &self.tasks);
+            leader_probe::probe_all(
+                questions,
+                self.link.credentials(),
+                &self.probe_replies.0,
+                &self.tasks,
+            );
         }
     }
 
-    /// The members of the coordinator have changed, or are told anew.
-    async fn members_are(&mut self, addresses: Vec<String>) {
-        self.link.members_are(addresses.clone());
-        if let Err(error) = self.identity.members_are(addresses.clone()) {
-            // What is not known after a restart must not be relied on.
+    /// Stores and acknowledges the member addresses that the coordinator has sent.
+    async fn handle_members(&mut self, addresses: Vec<String>) {
+        self.link.set_members(addresses.clone());
+        if let Err(error) = self.identity.set_members(addresses.clone()) {
+            // Do not acknowledge addresses that would be lost in a restart.
             warn!(%error, "the members' addresses could not be stored");
             return;
         }
         self.standing().members_are(addresses.clone());
-        self.say(ToCoordinator::Knows(wire::Knows { members: addresses })).await;
+        self.send(ToCoordinator::Knows(wire::Knows { members: addresses })).await;
     }
 
-    async fn welcome(&mut self, welcome: wire::Welcome) {
+    async fn handle_welcome(&mut self, welcome: wire::Welcome) {
         self.lease = Duration::from_millis(welcome.lease_ms.max(100));
         self.accepts_outputs = welcome.accepts_outputs;
-        // A coordinator that answers no heartbeats knows nothing of promises either.
+        // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
         let promise = if welcome.answers { self.promise } else { Promise::Nothing };
         if let Some((_, sent)) = self.session {
             self.standing().welcomed(self.lease.into(), promise, sent, since_boot());
-            if let Err(error) = self.identity.promise(promise) {
-                warn!(%error, "what was agreed on could not be stored");
+            if let Err(error) = self.identity.set_promise(promise) {
+                warn!(%error, "the self-fencing timeout could not be stored");
             }
         }
-        self.link.members_are(welcome.members);
+        self.link.set_members(welcome.members);
         if let Err(error) = self.identity.set_cluster(&welcome.cluster) {
             warn!(%error, "the cluster's name could not be stored");
         }
@@ -499,17 +507,18 @@ impl Agent {
         let reports = self.perform(actions);
         self.report(reports).await;
         let topology = serde_json::json!(self.topology).to_string();
-        self.say(ToCoordinator::Topology(topology.into())).await;
+        self.send(ToCoordinator::Topology(topology.into())).await;
     }
 
-    /// Obeys orders once their last piece is there: a part of them would read as if the rest were to be cleared.
-    async fn obey(&mut self, orders: wire::Orders) {
-        self.pieces.full |= orders.full;
-        self.pieces.orders.extend(orders.orders);
+    /// Applies a batch of orders once its last chunk has arrived. Applying a partial batch would
+    /// clear the replicas that it does not mention.
+    async fn handle_orders(&mut self, orders: wire::Orders) {
+        self.pending_orders.full |= orders.full;
+        self.pending_orders.orders.extend(orders.orders);
         if orders.more {
             return;
         }
-        let orders = std::mem::take(&mut self.pieces);
+        let orders = std::mem::take(&mut self.pending_orders);
         for order in &orders.orders {
             if let Some((id, fence)) = convert::replica(order.replica)
                 && let Ok(training) = serde_json::from_slice(&order.training)
@@ -524,7 +533,7 @@ impl Agent {
         self.report(reports).await;
     }
 
-    /// Lets the runtime act, and gives back what is to be reported.
+    /// Passes actions to the runtime and returns the reports to send.
     fn perform(&self, actions: Vec<Action>) -> Vec<wire::Report> {
         let mut reports = Vec::new();
         for action in actions {
@@ -533,7 +542,9 @@ impl Agent {
                 Action::Start(id, fence, context) => self.runtime.start(id, fence, context),
                 Action::Stop(id, fence, grace) => self.runtime.stop(id, fence, grace),
                 Action::Remove(id, fence) => self.runtime.remove(id, fence),
-                Action::Report(id, fence, seen) => reports.push(convert::report(id, fence, &seen)),
+                Action::Report(id, fence, observation) => {
+                    reports.push(convert::report(id, fence, &observation))
+                }
                 Action::Update(id, fence, Update::Outputs(outputs)) if !self.accepts_outputs => {
                     reports.push(convert::update(
                         id,
@@ -551,13 +562,13 @@ impl Agent {
 
     async fn report(&mut self, reports: Vec<wire::Report>) {
         if !reports.is_empty() {
-            self.say(ToCoordinator::Reports(wire::Reports { reports })).await;
+            self.send(ToCoordinator::Reports(wire::Reports { reports })).await;
         }
     }
 
-    /// Says something to the coordinator. Without a session it is dropped: a new session begins with
-    /// everything that matters.
-    async fn say(&mut self, body: ToCoordinator) {
+    /// Sends a message to the coordinator. Without a session the message is dropped, because each
+    /// new session starts by sending the full state.
+    async fn send(&mut self, body: ToCoordinator) {
         let Some((session, _)) = &self.session else { return };
         if session.send(wire::AgentMessage { body: Some(body) }).await.is_err() {
             self.session = None;
@@ -575,7 +586,7 @@ fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
         protocol: muster_proto::SESSION_PROTOCOL,
         capacity: convert::capacity(&machine.capacity),
         labels: labels.into_iter().collect(),
-        instance: instance(),
+        instance: instance_id(),
         log_jobs: Vec::new(),
         cluster: String::new(),
         agent: String::new(),
@@ -586,22 +597,22 @@ fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
     }
 }
 
-/// Killing is given so much time before the end of the promise.
-const KILLING: Millis = Millis(2000);
+/// The time reserved for killing replicas before the self-fencing deadline.
+const KILL_MARGIN: Millis = Millis(2000);
 
-/// How a shim keeps a deadline: everything has been killed by then, and was asked before, as long before as its grace period
-/// says but not in the first half of what is promised.
-fn until(at: Millis, promise: Promise, grace: Millis) -> Until {
+/// Converts a self-fencing deadline to the times at which a shim stops and kills its replica. The
+/// stop precedes the kill by the grace period, capped at half of the self-fencing timeout.
+fn shim_deadlines(at: Millis, promise: Promise, grace: Millis) -> Until {
     let promised = match promise {
         Promise::Stops(after) => after.0,
         Promise::Nothing | Promise::Unknown => 0,
     };
-    let kill = at.0.saturating_sub(KILLING.0.min(promised / 4));
+    let kill = at.0.saturating_sub(KILL_MARGIN.0.min(promised / 4));
     Until { stop: Millis(kill.saturating_sub(grace.0.min(promised / 2))), kill: Millis(kill) }
 }
 
-/// Tells this agent process from every other one: its pid and start, on this boot.
-fn instance() -> Vec<u8> {
+/// Returns an id that is unique to this agent process: its pid and the current time.
+fn instance_id() -> Vec<u8> {
     let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanos = started.map_or(0, |since| since.as_nanos());
     [&std::process::id().to_le_bytes()[..], &nanos.to_le_bytes()].concat()

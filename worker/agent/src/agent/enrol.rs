@@ -1,4 +1,4 @@
-//! Who the agent proves to be: its certificate, got with a join token and renewed before it ends.
+//! The agent's certificate, which it obtains with a join token and renews before it expires.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -16,42 +16,41 @@ use tracing::{info, warn};
 use super::config::Access;
 use super::link::{Link, explain};
 
-/// How long one attempt to join may take.
-const JOIN_WITHIN: Duration = Duration::from_secs(10);
-/// How long an agent that wants to join looks for somebody who takes it in.
-const SEEK_FOR: Duration = Duration::from_secs(60);
-/// Pauses between attempts.
-const PAUSE: Duration = Duration::from_millis(500);
-/// The pause after a renewal has failed: a thousandth of a certificate's life.
-const AGAIN: Duration = Duration::from_secs(60);
+/// Timeout for one join or renewal request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the agent keeps retrying to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay after a failed renewal: a thousandth of a certificate's lifetime.
+const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why an agent has no certificate.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// There is none, and no token to get one with.
+    /// The agent has neither a valid certificate nor a join token.
     #[error(
         "{0}: on a member, `muster token create --role agent` makes a join token; give it \
          with --join-token-file"
     )]
     NoToken(MissingCertificate),
-    /// The token of the data directory has odd characters.
-    #[error("the token cannot be used: it has characters that no token has")]
+    /// The token contains invalid characters.
+    #[error("the token cannot be used: it contains invalid characters")]
     Token,
-    /// Nobody takes it in.
-    #[error("cannot join through {through}: {why}")]
+    /// Joining the cluster failed.
+    #[error("cannot join through {through}: {reason}")]
     Refused {
-        /// Who was asked.
+        /// The address of the member that was tried last.
         through: String,
-        /// What came back.
-        why: String,
-        /// Whether somebody was there to say it.
+        /// The error from that attempt.
+        reason: String,
+        /// Whether the failure is a rejection, as opposed to an unreachable member.
         answered: bool,
     },
     /// The coordinator's certificate authority does not match the join token.
     #[error("the agent's certificate: the cluster's authority is not the one that the token names")]
     WrongAuthority,
     /// The certificate is not for this agent.
-    #[error("the agent's certificate: the certificate that came is for somebody else")]
+    #[error("the agent's certificate: the issued certificate is for another agent")]
     WrongSubject,
     /// The certificate or its key cannot be created, read or stored.
     #[error("the agent's certificate: {0}")]
@@ -72,12 +71,12 @@ pub enum MissingCertificate {
     Expired,
 }
 
-fn wrong(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+fn identity_error(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Identity(Box::new(error))
 }
 
-/// What the agent shows, and its identity if that is a certificate.
-pub(super) async fn pass(
+/// Returns the agent's credentials, and its identity if it authenticates with a certificate.
+pub(super) async fn credentials(
     access: &Access,
     data: &Path,
     coordinator: &str,
@@ -90,22 +89,22 @@ pub(super) async fn pass(
         Access::OwnersToken(token) => {
             return Ok((Credentials::plain(token).ok_or(Error::Token)?, None));
         }
-        Access::Here(certify) => certify(&subject).map_err(Error::Identity)?,
+        Access::InProcess(certify) => certify(&subject).map_err(Error::Identity)?,
         Access::Joined { token } => {
-            let known = Identity::load(&path).map_err(wrong)?;
-            let is_good = |identity: &Identity| identity.expires() > SystemTime::now();
-            match (known, token) {
-                // The first one counts: a token that stays in a unit file is used up by then.
-                (Some(known), _) if is_good(&known) && *known.subject() == subject => known,
-                (known, Some(token)) => {
-                    if known.is_some() {
-                        warn!("the certificate has expired or is for another name; joining anew");
+            let stored = Identity::load(&path).map_err(identity_error)?;
+            let is_valid = |identity: &Identity| identity.expires() > SystemTime::now();
+            match (stored, token) {
+                // Prefer the stored certificate: a token left in a unit file has already been used.
+                (Some(stored), _) if is_valid(&stored) && *stored.subject() == subject => stored,
+                (stored, Some(token)) => {
+                    if stored.is_some() {
+                        warn!("the certificate has expired or is for another name; joining again");
                     }
                     let identity = join(coordinator, token, &subject).await?;
-                    identity.store(&path).map_err(wrong)?;
+                    identity.store(&path).map_err(identity_error)?;
                     identity
                 }
-                (Some(known), None) if is_good(&known) => {
+                (Some(stored), None) if is_valid(&stored) => {
                     return Err(Error::NoToken(MissingCertificate::OtherName));
                 }
                 (Some(_), None) => return Err(Error::NoToken(MissingCertificate::Expired)),
@@ -119,37 +118,42 @@ pub(super) async fn pass(
 /// Gets a certificate from one of the members with these addresses, separated by commas.
 async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<Identity, Error> {
     let Subject::Agent { node, agent } = subject else { return Err(Error::WrongSubject) };
-    let pass = Credentials::pinned(&token.shown(), token.ca).ok_or(Error::Token)?;
-    let asked = KeyAndRequest::new().map_err(wrong)?;
+    let credentials = Credentials::pinned(&token.shown(), token.ca).ok_or(Error::Token)?;
+    let signing_request = KeyAndRequest::new().map_err(identity_error)?;
     let enrol = wire::EnrolAgent { node: node.clone(), agent: agent.clone() };
     let request = wire::EnrolRequest {
-        csr: asked.request().to_vec(),
+        csr: signing_request.request().to_vec(),
         r#as: Some(wire::enrol_request::As::Agent(enrol)),
     };
     let addresses: Vec<&str> = addresses.split(',').map(str::trim).collect();
     let mut next = addresses.iter().cycle();
     let mut leader: Option<String> = None;
-    let began = tokio::time::Instant::now();
-    let mut told = String::new();
+    let started = tokio::time::Instant::now();
+    let mut last_logged = String::new();
     let reply = loop {
-        let named = next.next().copied().unwrap_or_default();
+        let configured = next.next().copied().unwrap_or_default();
         let through = leader.take().unwrap_or_else(|| {
-            named.trim_start_matches("https://").trim_end_matches('/').to_owned()
+            configured.trim_start_matches("https://").trim_end_matches('/').to_owned()
         });
-        let refused =
-            |why: String, answered| Error::Refused { through: through.clone(), why, answered };
-        let endpoint =
-            pass.dialler().endpoint(&through).map_err(|error| refused(error.to_string(), false))?;
-        let channel = pass.dialler().channel(&endpoint.connect_timeout(JOIN_WITHIN));
-        let mut client = TrustClient::new(InterceptedService::new(channel, pass.clone()));
+        let refused = |reason: String, answered| Error::Refused {
+            through: through.clone(),
+            reason,
+            answered,
+        };
+        let endpoint = credentials
+            .dialler()
+            .endpoint(&through)
+            .map_err(|error| refused(error.to_string(), false))?;
+        let channel = credentials.dialler().channel(&endpoint.connect_timeout(REQUEST_TIMEOUT));
+        let mut client = TrustClient::new(InterceptedService::new(channel, credentials.clone()));
         let mut message = tonic::Request::new(request.clone());
-        message.set_timeout(JOIN_WITHIN);
+        message.set_timeout(REQUEST_TIMEOUT);
         let status = match client.enrol(message).await {
             Ok(reply) => break reply.into_inner(),
             Err(status) => status,
         };
-        let why = explain(&status);
-        let may_pass = is_broken(&status)
+        let reason = explain(&status);
+        let is_transient = is_broken(&status)
             || matches!(
                 status.code(),
                 Code::Unavailable
@@ -157,25 +161,27 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
                     | Code::Cancelled
                     | Code::ResourceExhausted
             );
-        let is_judged = !may_pass || is_distrust(&status);
-        if is_judged || began.elapsed() > SEEK_FOR {
-            return Err(refused(why, is_judged));
+        let is_final = !is_transient || is_distrust(&status);
+        if is_final || started.elapsed() > JOIN_TIMEOUT {
+            return Err(refused(reason, is_final));
         }
         let hint = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
         leader = hint.map(ToOwned::to_owned);
         if leader.is_none() {
-            if why != told {
-                warn!(%through, reason = %why, "nobody takes this agent in; trying on");
-                told = why;
+            if reason != last_logged {
+                warn!(%through, %reason, "cannot join the cluster yet; retrying");
+                last_logged = reason;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
         }
     };
-    let ca = CaCertificate::from_pem(&reply.ca).map_err(wrong)?;
+    let ca = CaCertificate::from_pem(&reply.ca).map_err(identity_error)?;
     if ca.fingerprint() != token.ca {
         return Err(Error::WrongAuthority);
     }
-    let identity = asked.certified(&reply.certificate, &ca, &reply.cluster).map_err(wrong)?;
+    let identity = signing_request
+        .certified(&reply.certificate, &ca, &reply.cluster)
+        .map_err(identity_error)?;
     if identity.subject() != subject {
         return Err(Error::WrongSubject);
     }
@@ -183,7 +189,7 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
     Ok(identity)
 }
 
-/// Renews the certificate, for ever.
+/// Renews the certificate before each expiry. Never returns.
 pub(super) async fn renew(
     identity: Identity,
     link: Link,
@@ -192,31 +198,36 @@ pub(super) async fn renew(
     let path = data.join("trust/identity.pem");
     loop {
         tokio::time::sleep(identity.renews_in(SystemTime::now())).await;
-        match renewed(&identity, &link).await {
+        match request_renewal(&identity, &link).await {
             Ok(new) => {
                 match identity
                     .replace(&new)
-                    .map_err(wrong)
-                    .and_then(|()| identity.store(&path).map_err(wrong))
+                    .map_err(identity_error)
+                    .and_then(|()| identity.store(&path).map_err(identity_error))
                 {
                     Ok(()) => {
                         info!("renewed the agent's certificate");
                         continue;
                     }
-                    Err(why) => warn!(%why, "the renewed certificate could not be kept; trying on"),
+                    Err(error) => {
+                        warn!(%error, "the renewed certificate could not be stored; retrying")
+                    }
                 }
             }
-            Err(why) => warn!(%why, "the agent's certificate could not be renewed; trying on"),
+            Err(error) => warn!(%error, "the agent's certificate could not be renewed; retrying"),
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RENEWAL_RETRY_INTERVAL).await;
     }
 }
 
-async fn renewed(identity: &Identity, link: &Link) -> Result<Identity, Error> {
-    let asked = KeyAndRequest::new().map_err(wrong)?;
-    let mut request = tonic::Request::new(wire::RenewRequest { csr: asked.request().to_vec() });
-    request.set_timeout(JOIN_WITHIN);
+async fn request_renewal(identity: &Identity, link: &Link) -> Result<Identity, Error> {
+    let signing_request = KeyAndRequest::new().map_err(identity_error)?;
+    let mut request =
+        tonic::Request::new(wire::RenewRequest { csr: signing_request.request().to_vec() });
+    request.set_timeout(REQUEST_TIMEOUT);
     let reply = link.trust().renew(request).await.map_err(Error::Renewal)?;
     let certificate = reply.into_inner().certificate;
-    asked.certified(&certificate, identity.ca(), identity.cluster()).map_err(wrong)
+    signing_request
+        .certified(&certificate, identity.ca(), identity.cluster())
+        .map_err(identity_error)
 }

@@ -1,4 +1,4 @@
-//! Images as the environments of this machine.
+//! Maps images to environments on this machine.
 
 use std::path::{Path, PathBuf};
 
@@ -12,15 +12,15 @@ use thiserror::Error;
 use tracing::warn;
 
 use super::caches::NodeCaches;
-use super::containers::{Containers, Wish};
+use super::containers::{Containers, RunFrom};
 use super::sent_folders::SentFolders;
 use crate::machine::Machine;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Images, Source};
 
-/// Where environments lie and how images map to them.
+/// Where environments are stored and how images map to them.
 #[derive(Debug, Clone)]
 pub struct EnvironmentOptions {
-    /// The folder of the environments.
+    /// The directory of the environment store.
     pub root: PathBuf,
     /// The user's image map, if there is one.
     pub map: Option<PathBuf>,
@@ -29,18 +29,19 @@ pub struct EnvironmentOptions {
 /// Why images cannot be mapped.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The map cannot be used.
+    /// The image map is unreadable or invalid.
     #[error(transparent)]
     Map(#[from] MapError),
-    /// The folder cannot be used.
+    /// The environment store cannot be opened.
     #[error(transparent)]
     Store(#[from] BuildError),
 }
 
-/// What environments are built for on a machine: its GPUs, if any of those that the driver knows may be given to
-/// replicas. Where the capacity hides them all, or where there is only the promise of some, nothing could use them.
+/// Returns the GPU target for which environments are built. It is [`Gpu::None`] unless at least one
+/// detected GPU is offered to replicas: capacity overrides can hide real GPUs or declare GPUs that
+/// do not exist.
 #[must_use]
-pub fn gpu_of(machine: &Machine) -> Gpu {
+pub fn gpu_target(machine: &Machine) -> Gpu {
     let offered = machine.gpu_indices();
     if !machine.gpus.iter().any(|gpu| offered.contains(&gpu.index)) {
         return Gpu::None;
@@ -51,13 +52,13 @@ pub fn gpu_of(machine: &Machine) -> Gpu {
             Gpu::Cuda { driver, is_before_turing }
         }
         None => {
-            warn!(driver = ?machine.driver, "the NVIDIA driver's version is no version: environments are built without CUDA");
+            warn!(driver = ?machine.driver, "cannot parse the NVIDIA driver's version; environments are built without CUDA");
             Gpu::None
         }
     }
 }
 
-/// The number that a driver's version begins with: `550.54.15`, also of `550.54.15-grid`.
+/// Parses the leading number of a driver version, such as `550.54.15` in `550.54.15-grid`.
 fn driver_version(text: &str) -> Option<Version> {
     let number = |c: char| c.is_ascii_digit() || c == '.';
     let text = text.trim();
@@ -65,7 +66,7 @@ fn driver_version(text: &str) -> Option<Version> {
     Version::parse(text[..end].trim_end_matches('.'))
 }
 
-/// Maps images to environments and builds what is missing.
+/// Maps images to environments and builds missing environments.
 #[derive(Debug)]
 pub struct MappedImages {
     map: ImageMap,
@@ -77,10 +78,10 @@ pub struct MappedImages {
 }
 
 impl MappedImages {
-    /// Opens the store and reads the map. `gpu` is what the machine has.
+    /// Opens the store and reads the image map. Environments are built for `gpu`.
     ///
     /// # Errors
-    /// When the map has mistakes or the folder cannot be used.
+    /// When the map is invalid or the store cannot be opened.
     pub fn open(options: &EnvironmentOptions, gpu: Gpu) -> Result<Self, Error> {
         let map = match &options.map {
             Some(path) => ImageMap::load(path)?,
@@ -96,26 +97,26 @@ impl MappedImages {
         Self { folders: Some(folders), caches: Some(caches), ..self }
     }
 
-    /// Lets a container engine run images.
+    /// Lets containers run from their images.
     #[must_use]
-    pub fn with(self, containers: Containers) -> Self {
+    pub fn with_containers(self, containers: Containers) -> Self {
         Self { containers, ..self }
     }
 }
 
 impl Images for MappedImages {
-    fn folder(
+    fn materialize_folder(
         &self,
         spec: &LaunchSpec,
         folder: &str,
-        before: Option<&str>,
-        to: &Path,
+        previous: Option<&str>,
+        target: &Path,
     ) -> Result<(), ImageError> {
         match &self.folders {
-            Some(folders) => folders.materialize(spec, folder, before, to).map_err(|error| {
-                ImageError { why: error.to_string(), permanent: error.is_permanent() }
+            Some(folders) => folders.materialize(spec, folder, previous, target).map_err(|error| {
+                ImageError { reason: error.to_string(), permanent: error.is_permanent() }
             }),
-            None => Err(ImageError { why: "this agent has no cluster".into(), permanent: true }),
+            None => Err(ImageError { reason: "this agent has no cluster".into(), permanent: true }),
         }
     }
 
@@ -145,24 +146,26 @@ impl MappedImages {
     ) -> Result<ExecutionEnvironment, ImageError> {
         let ImageRequest { image, annotations, directory, .. } = *request;
         let origin = PodOptions::new(annotations).origin();
-        let permanent = |why: String| ImageError { why, permanent: true };
+        let permanent = |reason: String| ImageError { reason, permanent: true };
         let wishes = Wishes::from_annotations(annotations, directory.map(Path::new))
             .map_err(|error| permanent(error.describe(origin)))?;
         let resolved =
             self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
-        let wish = self.containers.wants(request, warning.is_some())?;
-        if wish != Wish::Environment {
+        let selected = self.containers.select_source(request, warning.is_some())?;
+        if selected != RunFrom::Environment {
             let is_mapped = warning.is_none();
-            let text = match self.containers.fetch(request, wish == Wish::Image, progress) {
+            let text = match self.containers.fetch(request, selected == RunFrom::Image, progress) {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => "its registry cannot be reached from this node".to_owned(),
-                // Its environment may do, though a script seems to be missing.
-                Err(error) if is_mapped && request.has_command && request.has_script => error.why,
+                // The mapped environment may work even though a script seems to be missing.
+                Err(error) if is_mapped && request.has_command && request.has_script => {
+                    error.reason
+                }
                 Err(error) => return Err(error),
             };
-            let instead = "the environment that stands for the image is used".to_owned();
-            warning = Some(format!("{text}; {}", warning.unwrap_or(instead)));
+            let fallback = "the environment that stands for the image is used".to_owned();
+            warning = Some(format!("{text}; {}", warning.unwrap_or(fallback)));
         }
         match resolved.target {
             Target::None => Ok(ExecutionEnvironment {
@@ -195,18 +198,19 @@ impl MappedImages {
                     gpu: self.gpu.clone(),
                     cancel: request.cancel.cloned().unwrap_or_default(),
                 };
-                let mut tell = |news: muster_environments::Progress| {
-                    if !matches!(news.phase, Phase::Done) {
-                        progress(format!("environment of {image}: {}", news.phase));
+                let mut report_progress = |update: muster_environments::Progress| {
+                    if !matches!(update.phase, Phase::Done) {
+                        progress(format!("environment of {image}: {}", update.phase));
                     }
                 };
-                let built = self.store.ensure(&spec, &context, &mut tell).map_err(|error| {
-                    let why = format!(
-                        "the environment of image {image} could not be built: {}",
-                        error.describe(origin)
-                    );
-                    ImageError { why, permanent: error.is_permanent() }
-                })?;
+                let built =
+                    self.store.ensure(&spec, &context, &mut report_progress).map_err(|error| {
+                        let reason = format!(
+                            "the environment of image {image} could not be built: {}",
+                            error.describe(origin)
+                        );
+                        ImageError { reason, permanent: error.is_permanent() }
+                    })?;
                 if warning.is_none() {
                     warning = built.notices.first().cloned();
                 }
@@ -229,7 +233,7 @@ mod tests {
     use super::*;
     use crate::machine;
 
-    /// A machine with these GPUs, so many of which it offers.
+    /// Returns a machine that has the GPUs `indices` and offers `offered` GPUs.
     fn machine(indices: &[u32], offered: u64, driver: Option<&str>) -> Machine {
         let gpu = |index: &u32| machine::Gpu {
             index: *index,
@@ -258,14 +262,14 @@ mod tests {
             (machine(&[0, 1], 2, Some("550.54.15")), cuda("550.54.15")),
             (machine(&[0, 1], 1, Some("580.65.06\n")), cuda("580.65.6")),
             (machine(&[3], 1, Some("535.183.01-grid")), cuda("535.183.1")),
-            // None, hidden, promised only, and a driver that says nothing of use.
+            // No GPUs, hidden GPUs, declared GPUs only, and unusable driver versions.
             (machine(&[], 0, None), Gpu::None),
             (machine(&[0, 1], 0, Some("550.54.15")), Gpu::None),
             (machine(&[], 4, None), Gpu::None),
             (machine(&[0], 1, None), Gpu::None),
             (machine(&[0], 1, Some("N/A")), Gpu::None),
         ] {
-            assert_eq!(gpu_of(&machine), expected, "{machine:?}");
+            assert_eq!(gpu_target(&machine), expected, "{machine:?}");
         }
     }
 }

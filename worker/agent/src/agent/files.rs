@@ -1,4 +1,4 @@
-//! Files that ranks wrote, on their way to the coordinator as a tar archive.
+//! Sends files that ranks wrote to the coordinator as a tar archive.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -41,39 +41,43 @@ fn write_archive(
     folder: &WorkingFolder,
     sent: Option<&List>,
     wanted: &wire::FilesWanted,
-    to: &mpsc::Sender<Output>,
+    outputs: &mpsc::Sender<Output>,
 ) -> io::Result<()> {
     let path = Path::new(&wanted.path);
-    if path.components().any(|one| !matches!(one, Component::Normal(_) | Component::CurDir)) {
+    if path
+        .components()
+        .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir))
+    {
         return Err(io::Error::other(format!(
             "{} must be a path in the folder that the job runs in; for other files run `muster exec JOB -- tar -cf - PATH`",
             wanted.path
         )));
     }
-    let from = folder.path.join(path);
-    // Where a link is named, what it leads to is meant.
-    let from = fs::canonicalize(&from)
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", from.display())))?;
+    let source = folder.path.join(path);
+    // If the path is a symbolic link, archive its target.
+    let source = fs::canonicalize(&source)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", source.display())))?;
     let sent = sent.filter(|_| wanted.written);
-    let mut archive = Builder::new(Messages { bytes: Vec::with_capacity(MESSAGE_BYTES), to });
+    let mut archive =
+        Builder::new(MessageWriter { bytes: Vec::with_capacity(MESSAGE_BYTES), outputs });
     archive.follow_symlinks(false);
-    append(&mut archive, &from, Path::new(&wanted.name), &|file| {
-        let inside = file.strip_prefix(&from).unwrap_or(file);
+    append(&mut archive, &source, Path::new(&wanted.name), &|file| {
+        let inside = file.strip_prefix(&source).unwrap_or(file);
         sent.is_none_or(|sent| !sent.has(inside, file))
     })?;
     archive.into_inner()?.flush()
 }
 
-/// Adds a file or directory under a name, with the files that are wanted.
+/// Adds a file or directory to the archive as `name`, skipping files that are not wanted.
 fn append(
-    archive: &mut Builder<Messages<'_>>,
+    archive: &mut Builder<MessageWriter<'_>>,
     path: &Path,
     name: &Path,
     is_wanted: &dyn Fn(&Path) -> bool,
 ) -> io::Result<()> {
-    let found = fs::symlink_metadata(path)?;
-    if !found.is_dir() {
-        let is_plain = found.is_file() || found.is_symlink();
+    let metadata = fs::symlink_metadata(path)?;
+    if !metadata.is_dir() {
+        let is_plain = metadata.is_file() || metadata.is_symlink();
         if is_plain && is_wanted(path) {
             archive.append_path_with_name(path, name)?;
         }
@@ -84,12 +88,12 @@ fn append(
     }
     for entry in fs::read_dir(path)? {
         let entry = entry?.file_name();
-        // Python writes it anew.
+        // Python regenerates this directory.
         if entry == OsStr::new("__pycache__") {
             continue;
         }
         match append(archive, &path.join(&entry), &name.join(&entry), is_wanted) {
-            // A program that runs deletes its files when it likes.
+            // A running program may delete its files at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             added => added?,
         }
@@ -97,13 +101,13 @@ fn append(
     Ok(())
 }
 
-/// Collects bytes to messages.
-struct Messages<'t> {
+/// A writer that buffers bytes and sends them as call messages.
+struct MessageWriter<'t> {
     bytes: Vec<u8>,
-    to: &'t mpsc::Sender<Output>,
+    outputs: &'t mpsc::Sender<Output>,
 }
 
-impl Write for Messages<'_> {
+impl Write for MessageWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes.extend_from_slice(bytes);
         if self.bytes.len() >= MESSAGE_BYTES {
@@ -117,7 +121,7 @@ impl Write for Messages<'_> {
             return Ok(());
         }
         let data = std::mem::replace(&mut self.bytes, Vec::with_capacity(MESSAGE_BYTES));
-        let sent = self.to.blocking_send(Output::Data(data.into()));
-        sent.map_err(|_| io::Error::other("nobody wants these files any more"))
+        let sent = self.outputs.blocking_send(Output::Data(data.into()));
+        sent.map_err(|_| io::Error::other("the caller has cancelled the download"))
     }
 }

@@ -1,4 +1,4 @@
-//! Looks from time to time whether the machine's GPUs still work.
+//! Periodic health check of the machine's GPUs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,33 +7,33 @@ use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::machine::{Checkup, Gpu, Xids};
+use crate::machine::{Gpu, GpuMonitor, XidMonitor};
 
-const CHECKUP: TaskKind =
+const HEALTH_CHECK: TaskKind =
     TaskKind { name: "gpu-checkup", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-const EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The numbers of the GPUs that are lost or broken. One that comes back is offered again by the next agent: what is wrong with it should
-/// be looked into first.
-pub(super) fn lost(gpus: &[Gpu], tasks: &Tasks) -> watch::Receiver<BTreeSet<u32>> {
-    let (tell, lost) = watch::channel(BTreeSet::new());
-    let Some(checkup) = Checkup::of(gpus) else { return lost };
-    tasks.spawn(CHECKUP, look(checkup, Xids::of(gpus), tell));
+/// Starts the health check and returns the indices of lost or broken GPUs. A GPU that recovers is
+/// offered again only after the agent restarts, so that its fault can be investigated first.
+pub(super) fn watch_lost(gpus: &[Gpu], tasks: &Tasks) -> watch::Receiver<BTreeSet<u32>> {
+    let (sender, lost) = watch::channel(BTreeSet::new());
+    let Some(monitor) = GpuMonitor::new(gpus) else { return lost };
+    tasks.spawn(HEALTH_CHECK, check_periodically(monitor, XidMonitor::new(gpus), sender));
     lost
 }
 
-async fn look(
-    mut checkup: Checkup,
-    mut xids: Xids,
-    tell: watch::Sender<BTreeSet<u32>>,
+async fn check_periodically(
+    mut monitor: GpuMonitor,
+    mut xids: XidMonitor,
+    sender: watch::Sender<BTreeSet<u32>>,
 ) -> Result<(), tokio::task::JoinError> {
     loop {
-        tokio::time::sleep(EVERY).await;
-        let ask = move || (&checkup.lost() | &xids.broken(), checkup, xids);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let check = move || (&monitor.lost() | &xids.broken(), monitor, xids);
         let found;
-        // A broken driver may not answer for long.
-        (found, checkup, xids) = tokio::task::spawn_blocking(ask).await?;
-        tell.send_if_modified(|known| {
+        // A broken driver may block for a long time.
+        (found, monitor, xids) = tokio::task::spawn_blocking(check).await?;
+        sender.send_if_modified(|known| {
             let new: Vec<u32> = found.difference(known).copied().collect();
             for gpu in &new {
                 warn!(gpu, "a GPU is lost or broken; it is not offered any more");

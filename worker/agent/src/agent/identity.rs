@@ -1,8 +1,8 @@
-//! Who this agent is, and which cluster its data belongs to.
+//! The agent's id and the cluster that its data belongs to.
 //!
-//! The agent's id is drawn when its data directory is made. It tells the agent from another machine that runs under the
-//! same node name. An agent that is pointed at another cluster by mistake is refused there, instead of having its
-//! running replicas cleared as unknown.
+//! The id is generated when the data directory is created. It distinguishes the agent from another
+//! machine that uses the same node name. An agent that connects to the wrong cluster is refused
+//! there, instead of having its running replicas cleared as unknown.
 
 use std::fs;
 use std::io;
@@ -13,68 +13,71 @@ use muster_disk::{Durability, write_atomic_private};
 use muster_model::Millis;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of an id.
 const ID_BYTES: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Stored {
+struct IdentityFile {
     #[serde(default)]
     cluster: String,
     #[serde(default)]
     agent: String,
     #[serde(default)]
-    agreed: Agreed,
-    /// The port at which it last answered other agents.
+    agreed: FencingAgreement,
+    /// The port on which the agent last served other agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     witness_port: Option<u16>,
 }
 
-/// What an agent and its cluster have agreed on. An agent that starts again while it is cut off must still know.
+/// The self-fencing terms agreed with the cluster. They are stored because an agent that restarts
+/// while it is cut off still needs them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Agreed {
-    /// Whether anything was agreed on.
+pub(super) struct FencingAgreement {
+    /// Whether an agreement exists.
     #[serde(default)]
     known: bool,
     /// See [`Promise::Stops`], in milliseconds; `None` is [`Promise::Nothing`].
     #[serde(default)]
     cut_off: Option<u64>,
-    /// HOST:PORT of the members that it would ask for a leader.
+    /// The HOST:PORT addresses of the members to probe for a leader.
     #[serde(default)]
     members: Vec<String>,
 }
 
-/// The agent's memory of itself and its cluster.
+/// The agent's persistent state, stored in `identity.json`.
 #[derive(Debug)]
 pub(super) struct Identity {
     path: PathBuf,
-    stored: Stored,
+    stored: IdentityFile,
 }
 
 impl Identity {
-    /// Reads it; an agent that has none yet gets an id and belongs to no cluster.
+    /// Loads the identity. A new agent gets a random id and belongs to no cluster.
     ///
     /// # Errors
-    /// When it cannot be read or written. A file that is damaged is an error, too: a new id would lock the node out
-    /// of its own name.
+    /// When the file cannot be read or written, or is damaged. A damaged file is not replaced,
+    /// because an agent with a new id could not claim its node name.
     pub(super) fn load(data: &Path) -> io::Result<Self> {
         let path = data.join("identity.json");
         let stored = match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| damaged(&path, &error))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Stored::default(),
+            Ok(bytes) => {
+                serde_json::from_slice(&bytes).map_err(|error| damaged_error(&path, &error))?
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => IdentityFile::default(),
             Err(error) => return Err(error),
         };
         let mut identity = Self { path, stored };
         if identity.stored.agent.is_empty() {
-            identity.stored.agent = draw()?;
+            identity.stored.agent = generate_id()?;
             identity.store()?;
         }
         Ok(identity)
     }
 
-    /// The cluster's uid as the file says now; empty when none is known.
+    /// Reads the cluster's uid from the identity file. Returns an empty string if it is unknown.
     pub(super) fn cluster_in(data: &Path) -> String {
         let read = fs::read(data.join("identity.json")).ok();
-        let stored: Option<Stored> = read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let stored: Option<IdentityFile> =
+            read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         stored.unwrap_or_default().cluster
     }
 
@@ -83,7 +86,7 @@ impl Identity {
         &self.stored.agent
     }
 
-    /// Remembers the cluster.
+    /// Stores the cluster's uid.
     pub(super) fn set_cluster(&mut self, cluster: &str) -> io::Result<()> {
         if self.stored.cluster == cluster {
             return Ok(());
@@ -92,9 +95,9 @@ impl Identity {
         self.store()
     }
 
-    /// What was agreed on: the promise, and the members.
+    /// Returns the agreed self-fencing promise and the member addresses.
     pub(super) fn agreed(&self) -> (Promise, Vec<String>) {
-        let Agreed { known, cut_off, members } = self.stored.agreed.clone();
+        let FencingAgreement { known, cut_off, members } = self.stored.agreed.clone();
         let promise = match (known, cut_off) {
             (false, _) => Promise::Unknown,
             (true, None) => Promise::Nothing,
@@ -103,23 +106,23 @@ impl Identity {
         (promise, members)
     }
 
-    /// Remembers a promise.
-    pub(super) fn promise(&mut self, promise: Promise) -> io::Result<()> {
+    /// Stores the self-fencing promise.
+    pub(super) fn set_promise(&mut self, promise: Promise) -> io::Result<()> {
         let (known, cut_off) = match promise {
             Promise::Unknown => (false, None),
             Promise::Nothing => (true, None),
             Promise::Stops(after) => (true, Some(after.0)),
         };
         let members = self.stored.agreed.members.clone();
-        self.agree(Agreed { known, cut_off, members })
+        self.set_agreement(FencingAgreement { known, cut_off, members })
     }
 
-    /// Remembers where the members are.
-    pub(super) fn members_are(&mut self, members: Vec<String>) -> io::Result<()> {
-        self.agree(Agreed { members, ..self.stored.agreed.clone() })
+    /// Stores the member addresses.
+    pub(super) fn set_members(&mut self, members: Vec<String>) -> io::Result<()> {
+        self.set_agreement(FencingAgreement { members, ..self.stored.agreed.clone() })
     }
 
-    fn agree(&mut self, agreed: Agreed) -> io::Result<()> {
+    fn set_agreement(&mut self, agreed: FencingAgreement) -> io::Result<()> {
         if self.stored.agreed == agreed {
             return Ok(());
         }
@@ -127,12 +130,12 @@ impl Identity {
         self.store()
     }
 
-    /// The port at which it last answered other agents.
+    /// Returns the port on which the agent last served other agents.
     pub(super) fn witness_port(&self) -> Option<u16> {
         self.stored.witness_port
     }
 
-    /// Remembers that port.
+    /// Stores the port on which the agent serves other agents.
     pub(super) fn set_witness_port(&mut self, port: u16) -> io::Result<()> {
         if self.stored.witness_port == Some(port) {
             return Ok(());
@@ -146,7 +149,7 @@ impl Identity {
     }
 }
 
-fn damaged(path: &Path, error: &serde_json::Error) -> io::Error {
+fn damaged_error(path: &Path, error: &serde_json::Error) -> io::Error {
     let message = format!(
         "{} is damaged ({error}); move it away and free the node's name with `muster nodes remove`",
         path.display()
@@ -154,8 +157,8 @@ fn damaged(path: &Path, error: &serde_json::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// A random id in hexadecimal digits.
-fn draw() -> io::Result<String> {
+/// Generates a random hexadecimal id.
+fn generate_id() -> io::Result<String> {
     let mut bytes = [0; ID_BYTES];
     io::Read::read_exact(&mut fs::File::open("/dev/urandom")?, &mut bytes)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
@@ -181,13 +184,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut identity = Identity::load(folder.path()).unwrap();
         assert_eq!(identity.agreed(), (Promise::Unknown, Vec::new()));
-        identity.promise(Promise::Stops(Millis(60_000))).unwrap();
-        identity.members_are(vec!["a:1".into()]).unwrap();
+        identity.set_promise(Promise::Stops(Millis(60_000))).unwrap();
+        identity.set_members(vec!["a:1".into()]).unwrap();
         identity.set_witness_port(7).unwrap();
-        let again = Identity::load(folder.path()).unwrap();
+        let reloaded = Identity::load(folder.path()).unwrap();
         let expected = (Promise::Stops(Millis(60_000)), vec!["a:1".to_owned()]);
-        assert_eq!((again.agreed(), again.witness_port()), (expected, Some(7)));
-        identity.promise(Promise::Nothing).unwrap();
+        assert_eq!((reloaded.agreed(), reloaded.witness_port()), (expected, Some(7)));
+        identity.set_promise(Promise::Nothing).unwrap();
         assert_eq!(Identity::load(folder.path()).unwrap().agreed().0, Promise::Nothing);
     }
 

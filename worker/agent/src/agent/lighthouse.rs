@@ -1,4 +1,4 @@
-//! Carries what shims and the leader say to each other about torchft's quorums.
+//! Relays torchft quorum messages between shims and the leader.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -15,8 +15,8 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::exec::relay;
 use super::link::Link;
-use super::programs::carry;
 
 const LIGHTHOUSE: TaskKind =
     TaskKind { name: "lighthouse", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -43,9 +43,9 @@ async fn accept(mut listener: UnixListener, link: Link, tasks: Tasks) -> Result<
         tasks.spawn(LIGHTHOUSE, async move {
             let (outbound, reports) = mpsc::channel(1);
             let rounds = client.lighthouse(ReceiverStream::new(reports));
-            // However it ends, the shim connects again.
+            // The result is ignored because the shim reconnects in every case.
             let _ =
-                carry(stream, Frames::up_to(MAX_MESSAGE_BYTES), outbound, rounds, |_| None).await;
+                relay(stream, Frames::up_to(MAX_MESSAGE_BYTES), outbound, rounds, |_| None).await;
             Ok::<(), Infallible>(())
         });
     }

@@ -1,4 +1,4 @@
-//! The connection to the coordinator: made, lost, and made again with growing patience.
+//! The connection to the coordinator. It reconnects with exponential backoff.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -20,28 +20,28 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
-/// How many messages may wait for the coordinator.
-const OUTBOUND: usize = 256;
+/// Capacity of the queue of messages for the coordinator.
+const OUTBOUND_CAPACITY: usize = 256;
 /// Starts low, because a dead leader is replaced within milliseconds.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(4));
-/// The metadata key with which a member that does not lead names the one that does.
-const LEADER: &str = "muster-leader";
-/// How long one attempt may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// How often a silent member is asked whether it is there, and how long it may take to answer. A leader that hangs is replaced
-/// within two seconds, and jobs start again when agents have found the new one.
-const ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(2));
+/// The metadata key in which a follower names the leader.
+const LEADER_METADATA_KEY: &str = "muster-leader";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP/2 keep-alive settings. They are short because a hung leader is replaced within two seconds,
+/// and jobs start again only once agents have found the new leader.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection that shows who the agent is.
+/// A connection that presents the agent's credentials.
 pub(super) type Connection = InterceptedService<Channel, Credentials>;
 /// A client of the coordinator.
 pub(super) type Client = AgentsClient<Connection>;
 
-/// What the link tells the agent.
+/// An event from the link to the agent's main loop.
 #[derive(Debug)]
 pub(super) enum LinkEvent {
-    /// A session is open; what goes into the sender goes to the coordinator. Its first message was sent then, by the
-    /// machine's boot clock.
+    /// A session has opened. Holds the sender for messages to the coordinator, and the boot-clock
+    /// time at which the first message was sent.
     Up(mpsc::Sender<wire::AgentMessage>, Millis),
     /// A message from the coordinator.
     Message(wire::CoordinatorMessage),
@@ -49,37 +49,38 @@ pub(super) enum LinkEvent {
     Down,
 }
 
-/// How sessions are opened, and with which member. Clones share what is known of members.
+/// Opens sessions and chooses the member to connect to. Clones share the list of members.
 #[derive(Debug, Clone)]
 pub(super) struct Link {
     members: Arc<Mutex<Members>>,
-    pass: Credentials,
+    credentials: Credentials,
 }
 
-/// The members of the coordinator, as far as they are known.
+/// The known members of the coordinator.
 #[derive(Debug)]
 struct Members {
-    /// Those that were named at the start,
-    named: Vec<String>,
-    /// and those that the last session told of.
-    told: Vec<String>,
-    /// Which of them comes next.
+    /// The addresses from the agent's configuration.
+    configured: Vec<String>,
+    /// The addresses that the last session reported.
+    discovered: Vec<String>,
+    /// The index of the next address to try.
     next: usize,
-    /// Whom to ask now.
+    /// The member to connect to now.
     current: Endpoint,
 }
 
 impl Members {
-    /// After a session that failed: the leader, if it was named, or the next member.
-    fn move_on(&mut self, pass: &Credentials, leader: Option<&str>) {
-        let known: Vec<&String> = self.named.iter().chain(&self.told).collect();
+    /// Selects the member to try after a failed session: `leader` if given, otherwise the next one.
+    fn advance(&mut self, credentials: &Credentials, leader: Option<&str>) {
+        let known: Vec<&String> = self.configured.iter().chain(&self.discovered).collect();
         let next = match leader {
-            Some(leader) => format!("{}://{leader}", pass.scheme()),
+            Some(leader) => format!("{}://{leader}", credentials.scheme()),
             None => {
                 let is_current = |address: &str| {
-                    endpoint(pass, address).is_ok_and(|one| one.uri() == self.current.uri())
+                    endpoint(credentials, address)
+                        .is_ok_and(|candidate| candidate.uri() == self.current.uri())
                 };
-                // Not the one that has just failed, if there is another.
+                // Skip the member that has just failed, if there is another.
                 if is_current(known[self.next % known.len()]) {
                     self.next += 1;
                 }
@@ -87,7 +88,7 @@ impl Members {
                 known[(self.next - 1) % known.len()].clone()
             }
         };
-        if let Ok(endpoint) = endpoint(pass, &next) {
+        if let Ok(endpoint) = endpoint(credentials, &next) {
             self.current = endpoint;
         }
     }
@@ -95,130 +96,137 @@ impl Members {
 
 /// The address of a coordinator is not a URL with the scheme that the agent's credentials need.
 #[derive(Debug, thiserror::Error)]
-#[error("{address} is no address of a coordinator; write it as {scheme}://HOST:PORT")]
+#[error("{address} is not a valid coordinator address; write it as {scheme}://HOST:PORT")]
 pub struct InvalidAddress {
     address: String,
     scheme: &'static str,
 }
 
-fn endpoint(pass: &Credentials, address: &str) -> Result<Endpoint, InvalidAddress> {
-    let wrong = || InvalidAddress { address: address.to_owned(), scheme: pass.scheme() };
-    let (scheme, authority) = address.split_once("://").ok_or_else(wrong)?;
-    if scheme != pass.scheme() {
-        return Err(wrong());
+fn endpoint(credentials: &Credentials, address: &str) -> Result<Endpoint, InvalidAddress> {
+    let invalid = || InvalidAddress { address: address.to_owned(), scheme: credentials.scheme() };
+    let (scheme, authority) = address.split_once("://").ok_or_else(invalid)?;
+    if scheme != credentials.scheme() {
+        return Err(invalid());
     }
-    Ok(pass
+    Ok(credentials
         .dialler()
         .endpoint(authority)
-        .map_err(|_| wrong())?
-        .connect_timeout(CONNECT_WITHIN)
-        .http2_keep_alive_interval(ALIVE.0)
-        .keep_alive_timeout(ALIVE.1)
+        .map_err(|_| invalid())?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true))
 }
 
 impl Link {
-    /// A link to the members at these addresses, separated by commas.
-    pub(super) fn new(addresses: &str, pass: Credentials) -> Result<Self, InvalidAddress> {
-        let named: Vec<String> =
-            addresses.split(',').map(|one| one.trim().trim_end_matches('/').to_owned()).collect();
-        for address in &named {
-            endpoint(&pass, address)?;
+    /// Creates a link to the members at these comma-separated addresses.
+    pub(super) fn new(addresses: &str, credentials: Credentials) -> Result<Self, InvalidAddress> {
+        let configured: Vec<String> = addresses
+            .split(',')
+            .map(|candidate| candidate.trim().trim_end_matches('/').to_owned())
+            .collect();
+        for address in &configured {
+            endpoint(&credentials, address)?;
         }
-        let current = endpoint(&pass, named.first().map_or(addresses, String::as_str))?;
-        let members = Members { named, told: Vec::new(), next: 1, current };
-        Ok(Self { members: Arc::new(Mutex::new(members)), pass })
+        let current = endpoint(&credentials, configured.first().map_or(addresses, String::as_str))?;
+        let members = Members { configured, discovered: Vec::new(), next: 1, current };
+        Ok(Self { members: Arc::new(Mutex::new(members)), credentials })
     }
 
     fn members(&self) -> MutexGuard<'_, Members> {
         self.members.lock()
     }
 
-    /// A session has told where the members are.
-    pub(super) fn members_are(&self, told: Vec<String>) {
-        let scheme = self.pass.scheme();
-        self.members().told =
-            told.into_iter().map(|address| format!("{scheme}://{address}")).collect();
+    /// Records the member addresses that a session has reported.
+    pub(super) fn set_members(&self, discovered: Vec<String>) {
+        let scheme = self.credentials.scheme();
+        self.members().discovered =
+            discovered.into_iter().map(|address| format!("{scheme}://{address}")).collect();
     }
 
-    /// What the agent shows.
-    pub(super) fn pass(&self) -> &Credentials {
-        &self.pass
+    pub(super) fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     fn connection(&self) -> Connection {
         self.connect(&self.members().current)
     }
 
-    fn connect(&self, to: &Endpoint) -> Connection {
-        InterceptedService::new(self.pass.dialler().channel(to), self.pass.clone())
+    fn connect(&self, endpoint: &Endpoint) -> Connection {
+        InterceptedService::new(
+            self.credentials.dialler().channel(endpoint),
+            self.credentials.clone(),
+        )
     }
 
-    /// A connection to each member, the one that is asked now first.
+    /// Returns a connection to each member, starting with the current one.
     pub(super) fn connections(&self) -> Vec<Connection> {
         let members = self.members();
-        let mut all = vec![members.current.clone()];
-        let known = members.told.iter().chain(&members.named);
-        for one in known.filter_map(|address| endpoint(&self.pass, address).ok()) {
-            if all.iter().all(|other| other.uri() != one.uri()) {
-                all.push(one);
+        let mut endpoints = vec![members.current.clone()];
+        let known = members.discovered.iter().chain(&members.configured);
+        for candidate in known.filter_map(|address| endpoint(&self.credentials, address).ok()) {
+            if endpoints.iter().all(|other| other.uri() != candidate.uri()) {
+                endpoints.push(candidate);
             }
         }
-        all.iter().map(|endpoint| self.connect(endpoint)).collect()
+        endpoints.iter().map(|endpoint| self.connect(endpoint)).collect()
     }
 
-    /// A client that connects when it is used.
+    /// Returns a client that connects on first use.
     pub(super) fn client(&self) -> Client {
         AgentsClient::new(self.connection())
             .max_decoding_message_size(muster_proto::MAX_MESSAGE_BYTES)
     }
 
-    /// A client of the cluster's trust, likewise.
+    /// Returns a client of the trust service that connects on first use.
     pub(super) fn trust(&self) -> TrustClient<Connection> {
         TrustClient::new(self.connection())
     }
 
-    /// Opens sessions for ever and tells of them. `hello` makes the first message of each.
+    /// Opens sessions in a loop and sends their events to `events`. `hello` builds the first
+    /// message of each session.
     pub(super) async fn run(
         self,
         hello: impl Fn() -> wire::Hello + Send,
         events: mpsc::Sender<LinkEvent>,
     ) -> Result<Infallible, Closed> {
         let mut backoff = RECONNECT_BACKOFF;
-        // What is in the log since the last session. A coordinator that stays away is one line there and not one a second,
-        // also when its members give different reasons in turn.
-        let mut told = BTreeSet::new();
-        let mut was_sent_on = false;
+        // The failures logged since the last session. Each reason is logged only once, even if the
+        // members of an unavailable coordinator alternate between reasons.
+        let mut logged_failures = BTreeSet::new();
+        let mut was_redirected = false;
         loop {
             let failure = match self.session(&hello, &events).await {
                 Ok(()) => {
                     backoff.reset();
-                    told.clear();
+                    logged_failures.clear();
                     "the session ended".to_owned()
                 }
-                Err(Ended::Agent) => return Err(Closed),
-                Err(Ended::Coordinator { status, welcomed }) => {
-                    let leader =
-                        status.metadata().get(LEADER).and_then(|value| value.to_str().ok());
-                    self.members().move_on(&self.pass, leader);
+                Err(SessionError::Agent) => return Err(Closed),
+                Err(SessionError::Coordinator { status, welcomed }) => {
+                    let leader = status
+                        .metadata()
+                        .get(LEADER_METADATA_KEY)
+                        .and_then(|value| value.to_str().ok());
+                    self.members().advance(&self.credentials, leader);
                     if welcomed {
                         backoff.reset();
-                        told.clear();
+                        logged_failures.clear();
                     }
-                    // The first time it was only the wrong address, which says nothing about the right one. Members that name
-                    // each other are a failure like any other.
-                    let is_hint = leader.is_some() && !welcomed && !was_sent_on;
-                    was_sent_on = is_hint;
-                    if is_hint {
+                    // A first redirect to the leader is not a failure, so retry without increasing
+                    // the backoff. Members that keep redirecting to each other count as a failure.
+                    let is_redirect = leader.is_some() && !welcomed && !was_redirected;
+                    was_redirected = is_redirect;
+                    if is_redirect {
                         RECONNECT_BACKOFF.clone().wait().await;
                         continue;
                     }
                     explain(&status)
                 }
             };
-            if !told.contains(&failure) {
+            if !logged_failures.contains(&failure) {
                 warn!(reason = %failure, "no session with the coordinator; running jobs continue; reconnecting");
-                told.insert(failure);
+                logged_failures.insert(failure);
             }
             backoff.wait().await;
         }
@@ -228,16 +236,16 @@ impl Link {
         &self,
         hello: &(impl Fn() -> wire::Hello + Send),
         events: &mpsc::Sender<LinkEvent>,
-    ) -> Result<(), Ended> {
-        let (outbound, stream) = mpsc::channel(OUTBOUND);
+    ) -> Result<(), SessionError> {
+        let (outbound, stream) = mpsc::channel(OUTBOUND_CAPACITY);
         let sent = since_boot();
         let first = wire::AgentMessage { body: Some(wire::agent_message::Body::Hello(hello())) };
-        outbound.try_send(first).map_err(|_| Ended::Agent)?;
-        let refused = |status| Ended::Coordinator { status, welcomed: false };
+        outbound.try_send(first).map_err(|_| SessionError::Agent)?;
+        let refused = |status| SessionError::Coordinator { status, welcomed: false };
         let response = self.client().session(ReceiverStream::new(stream)).await.map_err(refused)?;
         let mut inbound = response.into_inner();
-        tell(events, LinkEvent::Up(outbound, sent)).await?;
-        // Whoever is refused has a stream as well; only what comes through it is a welcome.
+        send_event(events, LinkEvent::Up(outbound, sent)).await?;
+        // A refused agent also gets a stream, so only a first message confirms the session.
         let mut welcomed = false;
         let ended = loop {
             match inbound.message().await {
@@ -246,35 +254,38 @@ impl Link {
                         info!("session with the coordinator opened");
                         welcomed = true;
                     }
-                    tell(events, LinkEvent::Message(message)).await?;
+                    send_event(events, LinkEvent::Message(message)).await?;
                 }
                 Ok(None) => break Ok(()),
-                Err(status) => break Err(Ended::Coordinator { status, welcomed }),
+                Err(status) => break Err(SessionError::Coordinator { status, welcomed }),
             }
         };
-        tell(events, LinkEvent::Down).await?;
+        send_event(events, LinkEvent::Down).await?;
         ended
     }
 }
 
-/// Why a session ended badly.
-enum Ended {
-    /// The agent is going.
+/// Why a session failed.
+enum SessionError {
+    /// The agent is shutting down.
     Agent,
-    /// The coordinator, or the way to it.
+    /// The coordinator or the network failed.
     Coordinator { status: Status, welcomed: bool },
 }
 
-/// The agent does not listen any more.
+/// The agent's main loop has dropped its receiver.
 #[derive(Debug, thiserror::Error)]
 #[error("the agent has stopped")]
 pub(super) struct Closed;
 
-async fn tell(events: &mpsc::Sender<LinkEvent>, event: LinkEvent) -> Result<(), Ended> {
-    events.send(event).await.map_err(|_| Ended::Agent)
+async fn send_event(
+    events: &mpsc::Sender<LinkEvent>,
+    event: LinkEvent,
+) -> Result<(), SessionError> {
+    events.send(event).await.map_err(|_| SessionError::Agent)
 }
 
-/// What went wrong, without the layers of the transport.
+/// Returns the root cause of a status, without the wrapping errors of the transport.
 pub(super) fn explain(status: &Status) -> String {
     let mut source = std::error::Error::source(status);
     let mut deepest = None;

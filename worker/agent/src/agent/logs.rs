@@ -1,4 +1,4 @@
-//! Logs on their way to the coordinator.
+//! Sends replica logs to the coordinator.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::runtime::{Entry, LogQuery, Runtime, Stream};
 
 const MAX_LINES_PER_MESSAGE: usize = 512;
 
-/// Sends a log until it ends, or nobody reads it any more.
+/// Sends a log until it ends or the caller disconnects.
 pub(super) async fn send(
     call: wire::LogCall,
     runtime: Arc<dyn Runtime>,
@@ -43,7 +43,7 @@ pub(super) fn query(job_uid: String, replica: &str, generation: u32) -> LogQuery
     LogQuery { generation, ..LogQuery::whole(Uid(job_uid), replica) }
 }
 
-/// Stands for lines that were deleted to keep the log within its limit before they were read.
+/// Builds the placeholder for lines that log rotation deleted before they were read.
 fn gap(next: Option<&Entry>) -> wire::LogLine {
     let text = "muster: lines are missing here: the log outgrew its limit before they were read";
     wire::LogLine {

@@ -21,7 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the caller may take to close the call after the port has closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Copies bytes between a port and a caller until both have finished, or one is gone. If `port` is an error, the caller gets it.
+/// Copies bytes between a port and a caller until both have finished or one disconnects. If `port`
+/// is an error, it is sent to the caller.
 pub(super) async fn serve(port: io::Result<u32>, responder: Responder) {
     let (read, write) = match connect(port).await.map(TcpStream::into_split) {
         Ok((read, write)) => (Ok(read), Some(write)),
@@ -74,7 +75,8 @@ async fn copy_to_port(mut inputs: Inputs, mut write: Option<OwnedWriteHalf>) {
             Input::Exec(_) => Ok(()),
         };
         if written.is_err() {
-            // The call goes on, because what the port has sent may still be unread.
+            // Keep the call open, because the caller may not have read all of the port's output
+            // yet.
             write = None;
         }
     }

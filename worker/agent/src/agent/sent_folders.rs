@@ -1,5 +1,5 @@
-//! Fetches the folders that were sent with jobs: from the agent that gets them earlier, then from the members, and then from
-//! any other agent of the gang.
+//! Fetches the folders that were sent with jobs. It tries the upstream agent of the gang first,
+//! then the members, and then the other agents of the gang.
 
 use std::io;
 use std::path::Path;
@@ -37,7 +37,7 @@ impl Error {
     }
 }
 
-/// This agent's store of folders, and its way to other machines.
+/// This agent's folder store, and the link through which it fetches missing folders.
 #[derive(Debug, Clone)]
 pub(super) struct SentFolders {
     caches: NodeCaches,
@@ -87,7 +87,7 @@ impl SentFolders {
         Ok(())
     }
 
-    /// The list of a folder, if it is still in the store.
+    /// Returns the file list of a folder, if it is still in the store.
     pub(super) fn list(&self, folder: &str) -> Option<List> {
         self.store().ok()?.list(folder.parse().ok()?).ok()?
     }
@@ -97,7 +97,7 @@ impl SentFolders {
     }
 
     fn sources(&self, spec: &LaunchSpec) -> Vec<Arc<dyn Source>> {
-        let agent = |address: &String| other_agent(address, self.link.pass());
+        let agent = |address: &String| other_agent(address, self.link.credentials());
         let members = self.link.connections().into_iter();
         let members =
             members.map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) });

@@ -1,4 +1,5 @@
-//! Answers to questions about this node: what it and its replicas use, where their processes are, and whether it has a file.
+//! Answers the coordinator's queries about this node: resource usage, stack traces, and whether a
+//! file exists.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,44 +14,44 @@ use muster_shim::machine::clock::since_boot;
 use tokio::sync::mpsc;
 
 use super::convert;
-use crate::machine::{self, Activity, Checkup, Gpu};
+use crate::machine::{self, Gpu, GpuActivity, GpuMonitor};
 use crate::runtime::{Runtime, Used};
 
 const ANSWER: TaskKind = TaskKind { name: "answer", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// Looks when it is asked.
+/// Inspects the node on demand.
 #[derive(Clone)]
-pub(super) struct Meter {
-    gpus: Option<Arc<Checkup>>,
+pub(super) struct NodeInspector {
+    gpus: Option<Arc<GpuMonitor>>,
     runtime: Arc<dyn Runtime>,
 }
 
-impl Meter {
+impl NodeInspector {
     pub(super) fn new(gpus: &[Gpu], runtime: Arc<dyn Runtime>) -> Self {
-        Self { gpus: Checkup::of(gpus).map(Arc::new), runtime }
+        Self { gpus: GpuMonitor::new(gpus).map(Arc::new), runtime }
     }
 
-    /// Sends the answer to a question once it is there.
+    /// Computes the answer in the background and sends it to the coordinator.
     pub(super) fn answer(
         &self,
         question: wire::Question,
         session: mpsc::Sender<wire::AgentMessage>,
         tasks: &Tasks,
     ) {
-        let meter = self.clone();
+        let inspector = self.clone();
         tasks.spawn(ANSWER, async move {
-            // A driver may take its time, and a file system, too.
-            let look = move || match question.about? {
-                question::About::Usage(_) => Some(answer::What::Usage(meter.measure())),
+            // Calls to the GPU driver or the file system may block.
+            let inspect = move || match question.about? {
+                question::About::Usage(_) => Some(answer::What::Usage(inspector.measure())),
                 question::About::Stacks(job) => {
-                    Some(answer::What::Stacks(meter.stacks(JobId(job))))
+                    Some(answer::What::Stacks(inspector.stacks(JobId(job))))
                 }
                 question::About::AllReduce(_) => None,
                 question::About::File(path) => {
                     Some(answer::What::HasFile(std::fs::symlink_metadata(path).is_ok()))
                 }
             };
-            if let Ok(Some(what)) = tokio::task::spawn_blocking(look).await {
+            if let Ok(Some(what)) = tokio::task::spawn_blocking(inspect).await {
                 let answer = wire::Answer { number: question.number, what: Some(what) };
                 let _ = session.send(wire::AgentMessage { body: Some(Body::Answer(answer)) }).await;
             }
@@ -59,10 +60,10 @@ impl Meter {
     }
 
     fn stacks(&self, job: JobId) -> wire::ReplicaStacks {
-        let all = self.runtime.stacks(job).into_iter();
-        let all =
-            all.filter_map(|(rank, stacks)| Some((rank.0, serde_json::to_vec(&stacks).ok()?)));
-        wire::ReplicaStacks { replicas: all.collect() }
+        let replicas = self.runtime.stacks(job).into_iter();
+        let replicas =
+            replicas.filter_map(|(rank, stacks)| Some((rank.0, serde_json::to_vec(&stacks).ok()?)));
+        wire::ReplicaStacks { replicas: replicas.collect() }
     }
 
     fn measure(&self) -> wire::Measured {
@@ -79,9 +80,9 @@ impl Meter {
     }
 }
 
-fn usage<'a>(used: Used, gpus: impl Iterator<Item = &'a Activity>) -> wire::Usage {
+fn usage<'a>(used: Used, gpus: impl Iterator<Item = &'a GpuActivity>) -> wire::Usage {
     let milliseconds = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let gpu = |gpu: &Activity| wire::GpuUsage {
+    let gpu = |gpu: &GpuActivity| wire::GpuUsage {
         index: gpu.index,
         percent: gpu.percent,
         memory: gpu.memory,

@@ -1,4 +1,5 @@
-//! The listener for other agents, and how they are told whether a leader is heard.
+//! The listener for other agents, and the witness service that tells them whether this agent can
+//! reach a leader.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,14 +25,14 @@ use super::daemon::Error;
 
 const WITNESS: TaskKind = TaskKind { name: "witness", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// What the agent knows of its standing, for its loop and for its listener.
+/// The agent's self-fencing state, shared by the main loop and the witness service.
 pub(super) type SharedStanding = Arc<Mutex<Standing>>;
 
 #[derive(Debug)]
-struct Service(SharedStanding);
+struct WitnessService(SharedStanding);
 
 #[tonic::async_trait]
-impl Witness for Service {
+impl Witness for WitnessService {
     async fn ask(&self, _: Request<wire::AskRequest>) -> Result<Response<wire::AskReply>, Status> {
         let standing = self.0.lock();
         let leader = standing.witness(since_boot()) == Answer::Leader;
@@ -39,50 +40,51 @@ impl Witness for Service {
     }
 }
 
-/// Refuses everybody but the agents of this cluster.
+/// Rejects all peers except the agents of this cluster.
 fn check_peer(request: Request<()>) -> Result<Request<()>, Status> {
     let peer = request.extensions().get::<Peer>();
-    let is_of_us = peer.is_some_and(|peer| match &peer.subject {
+    let is_cluster_agent = peer.is_some_and(|peer| match &peer.subject {
         Some(subject) => matches!(subject, Subject::Agent { .. }),
-        // A listener in the clear is one on loopback.
+        // A plain-text listener is only ever bound to loopback.
         None => !peer.is_tls,
     });
-    if is_of_us {
+    if is_cluster_agent {
         return Ok(request);
     }
-    Err(Status::permission_denied("only agents of this cluster are told"))
+    Err(Status::permission_denied("only agents of this cluster may use this service"))
 }
 
-/// A listener that is not served yet.
+/// A listener that is bound but not yet serving.
 #[derive(Debug)]
 pub(super) struct PeerListener {
     listener: TcpListener,
     identity: Option<Identity>,
-    /// HOST:PORT, for others.
+    /// The HOST:PORT address to announce.
     pub(super) address: String,
-    /// To be asked for again.
+    /// The bound port, to be reused after a restart.
     pub(super) port: u16,
 }
 
 impl PeerListener {
-    /// A listener at the node's address, or none: without TLS there is only one on loopback. `wanted` is a port that must be
-    /// had; `last` is the one of before, by which others know it.
+    /// Binds a listener to the node's address. Without TLS it binds only to loopback, and returns
+    /// `None` for other addresses. `required_port` must be bound if it is given. Otherwise
+    /// `previous_port` is preferred, because other agents already know it.
     ///
     /// # Errors
-    /// When the wanted port is not to be had.
+    /// When `required_port` cannot be bound.
     pub(super) async fn bind(
         host: &str,
-        wanted: Option<u16>,
-        last: Option<u16>,
+        required_port: Option<u16>,
+        previous_port: Option<u16>,
         identity: Option<&Identity>,
     ) -> Result<Option<Self>, Error> {
         let Ok(ip) = host.parse::<IpAddr>() else { return Ok(None) };
         if identity.is_none() && !ip.is_loopback() {
             return Ok(None);
         }
-        let first = wanted.or(last).unwrap_or(0);
-        let listener = match TcpListener::bind((ip, first)).await {
-            Err(_) if wanted.is_none() => TcpListener::bind((ip, 0)).await,
+        let preferred_port = required_port.or(previous_port).unwrap_or(0);
+        let listener = match TcpListener::bind((ip, preferred_port)).await {
+            Err(_) if required_port.is_none() => TcpListener::bind((ip, 0)).await,
             bound => bound,
         };
         let port = listener.as_ref().ok().and_then(|listener| listener.local_addr().ok());
@@ -93,8 +95,8 @@ impl PeerListener {
                 address: address.to_string(),
                 port: address.port(),
             })),
-            (Err(source), _) if wanted.is_some() => {
-                Err(Error::PeerPort { ip, port: first, source })
+            (Err(source), _) if required_port.is_some() => {
+                Err(Error::PeerPort { ip, port: preferred_port, source })
             }
             (listener, _) => {
                 let error = listener.err();
@@ -112,7 +114,7 @@ impl PeerListener {
             Some(identity) => Listener::tls(self.listener, identity, limits),
             None => Listener::plain(self.listener, limits),
         };
-        let service = WitnessServer::new(Service(Arc::clone(standing)));
+        let service = WitnessServer::new(WitnessService(Arc::clone(standing)));
         tasks.spawn(WITNESS, async move {
             let (incoming, driven) = listener.open();
             let served = tonic::transport::Server::builder()

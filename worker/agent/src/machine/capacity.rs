@@ -1,7 +1,7 @@
-//! What the machine offers: cores, memory, disk and GPUs, with the labels that describe them.
+//! The machine's capacity (cores, memory, disk and GPUs) and its labels.
 //!
-//! Cores and memory are those that the agent itself may use: its CPU affinity, and the quotas and limits
-//! of the control groups that it is in.
+//! Cores and memory are limited by the agent's own CPU affinity and by the quotas and limits of its
+//! control groups.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,51 +17,45 @@ use thiserror::Error;
 use super::gpu::{self, Gpu};
 use super::overrides::Overrides;
 
-/// Why the machine cannot be described.
+/// Why the machine's capacity cannot be detected.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// A file that every Linux has cannot be read.
+    /// A standard file in `/proc` cannot be read.
     #[error("cannot read {path}: {source}; is /proc mounted?")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The data directory's file system does not answer.
-    #[error("cannot ask how large the file system of {path} is: {source}")]
+    Read { path: PathBuf, source: io::Error },
+    /// The size of the data directory's file system cannot be queried.
+    #[error("cannot read the size of the file system of {path}: {source}")]
     FileSystem {
         /// The data directory.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
 }
 
-/// What the machine offers.
+/// The machine's capacity and labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
     /// Amounts by resource.
     pub capacity: Resources,
-    /// What describes it; the names are those of Kubernetes and of NVIDIA's feature discovery.
+    /// The node labels. Their names follow Kubernetes and NVIDIA's GPU feature discovery.
     pub labels: BTreeMap<String, String>,
-    /// Changes with every start of the machine.
+    /// An id that changes with every boot.
     pub boot_id: String,
-    /// The GPUs that were found, whatever the overrides say.
+    /// The detected GPUs, regardless of overrides.
     pub gpus: Vec<Gpu>,
-    /// The version of the NVIDIA driver, such as `550.54.15`, if there is one that says it.
+    /// The version of the NVIDIA driver, such as `550.54.15`, if it is known.
     pub driver: Option<String>,
 }
 
 impl Machine {
-    /// Its cores, in thousandths.
+    /// Returns the CPU capacity in thousandths of a core.
     #[must_use]
     pub fn millicores(&self) -> u64 {
         self.capacity.get(&muster_model::ResourceName::cpu())
     }
 
-    /// The indices of the GPUs that may be given away: as many as the capacity says. Where it says more
-    /// than were found, the indices beyond them stand for nothing real.
+    /// Returns the indices of the GPUs that may be allocated, as many as the capacity specifies. If
+    /// the capacity exceeds the detected GPUs, the extra indices refer to no real device.
     #[must_use]
     pub fn gpu_indices(&self) -> Vec<u32> {
         let count = self.capacity.get(&muster_model::ResourceName::nvidia_gpu());
@@ -71,13 +65,13 @@ impl Machine {
     }
 }
 
-/// Looks at the machine. `data` is a directory on the file system whose size is offered as
+/// Detects the machine's capacity. The size of the file system that contains `data` is offered as
 /// `ephemeral-storage`.
 ///
 /// # Errors
 /// When `/proc` or the file system cannot be read.
 pub fn detect(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
-    let gpu::Found { gpus, driver } = gpu::find();
+    let gpu::DetectedGpus { gpus, driver } = gpu::detect();
     let count = u64::try_from(gpus.len()).unwrap_or(u64::MAX);
     let detected = Resources::new()
         .with("cpu", millicores())
@@ -125,22 +119,25 @@ fn storage(data: &Path) -> Result<u64, Error> {
     Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
 }
 
-/// A file system with less free than this part, and less than this many bytes, is full.
-const FULL: (u64, u64) = (20, 1 << 30);
+/// A file system is full when its free space is below both `1 / MIN_FREE_DIVISOR` of its size and
+/// `MIN_FREE_BYTES`.
+const MIN_FREE_DIVISOR: u64 = 20;
+const MIN_FREE_BYTES: u64 = 1 << 30;
 
-/// Whether the file system of the data directory is almost full; `was_full`: it was the last time. `None`: it does not say.
+/// Whether the file system of the data directory is almost full. `was_full` is the previous result.
+/// Returns `None` if the file system cannot be queried.
 #[must_use]
 pub fn is_disk_full(data: &Path, was_full: bool) -> Option<bool> {
     let stat = rustix::fs::statvfs(data).ok()?;
-    let all = stat.f_blocks.saturating_mul(stat.f_frsize);
+    let total = stat.f_blocks.saturating_mul(stat.f_frsize);
     let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-    Some(is_full(all, free, was_full))
+    Some(is_full(total, free, was_full))
 }
 
-fn is_full(all: u64, free: u64, was_full: bool) -> bool {
-    let least = (all / FULL.0).min(FULL.1);
-    // Twice as much must be free again, so that it does not change with every file.
-    free < if was_full { least * 2 } else { least }
+fn is_full(total: u64, free: u64, was_full: bool) -> bool {
+    let min_free = (total / MIN_FREE_DIVISOR).min(MIN_FREE_BYTES);
+    // Hysteresis: a full disk needs twice the free space to recover, so the state does not flap.
+    free < if was_full { min_free * 2 } else { min_free }
 }
 
 fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
@@ -166,14 +163,14 @@ fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
     labels
 }
 
-/// A text as the value of a label: at most 63 letters, digits, `-`, `_` and `.`, beginning and ending
-/// with a letter or digit.
+/// Converts text to a valid label value: at most 63 letters, digits, `-`, `_` and `.`, beginning
+/// and ending with a letter or digit.
 fn label_value(text: &str) -> String {
-    let plain = |c: char| match c {
+    let sanitize = |c: char| match c {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') => c,
         _ => '-',
     };
-    let value: String = text.chars().map(plain).take(63).collect();
+    let value: String = text.chars().map(sanitize).take(63).collect();
     value.trim_matches(|c: char| !c.is_ascii_alphanumeric()).to_owned()
 }
 
@@ -223,10 +220,10 @@ mod tests {
 
     #[test]
     fn a_disk_is_full_until_there_is_room_again() {
-        let (all, mib) = (100 << 30, 1 << 20);
-        assert!(!is_full(all, 1100 * mib, false) && is_full(all, 1000 * mib, false));
-        assert!(is_full(all, 1100 * mib, true) && !is_full(all, 2100 * mib, true));
-        // A small one has its own measure.
+        let (total, mib) = (100 << 30, 1 << 20);
+        assert!(!is_full(total, 1100 * mib, false) && is_full(total, 1000 * mib, false));
+        assert!(is_full(total, 1100 * mib, true) && !is_full(total, 2100 * mib, true));
+        // On a small disk the threshold is a fraction of the size.
         assert!(!is_full(100 * mib, 6 * mib, false) && is_full(100 * mib, 4 * mib, false));
     }
 

@@ -1,5 +1,5 @@
-//! NVIDIA GPUs, through a management library that is looked for at run time: a machine without the
-//! driver has no GPUs, and nothing of CUDA is needed to build or to start.
+//! NVIDIA GPUs, detected through NVML. The library is loaded at run time, so CUDA is not needed to
+//! build or start the agent. A machine without the driver has no GPUs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,82 +10,84 @@ use nvml_wrapper::structs::device::CudaComputeCapability;
 use nvml_wrapper::{Device, Nvml};
 use tracing::{debug, info, warn};
 
-/// One GPU, or one slice of a card that is divided (MIG).
+/// One GPU, or one slice of a partitioned card (MIG).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gpu {
-    /// Its number on this machine. A card has its index, in the order of bus ids; a slice see `slice_number`.
+    /// The GPU's number on this machine: the card's index in bus order, or the result of
+    /// `slice_number` for a slice.
     pub index: u32,
-    /// The index of its card.
+    /// The index of the physical card.
     pub card: u32,
-    /// Its model, such as `NVIDIA H200`.
+    /// The model, such as `NVIDIA H200`.
     pub model: String,
-    /// Its uuid.
     pub uuid: String,
-    /// Its memory in bytes; 0 where the driver does not say it, as for one that shares the machine's.
+    /// The memory in bytes, or 0 if the driver does not report it, as with unified memory.
     pub memory: u64,
-    /// Whether it is older than Turing. CUDA 13 has nothing for those any more.
+    /// Whether the GPU predates Turing. CUDA 13 no longer supports such GPUs.
     pub is_before_turing: bool,
 }
 
 impl Gpu {
-    /// Whether it is a slice of a card. CUDA knows slices by their uuids only.
+    /// Whether this is a MIG slice. CUDA identifies slices only by UUID.
     #[must_use]
     pub fn is_slice(&self) -> bool {
         self.index != self.card
     }
 }
 
-/// The library that a driver package installs; the bare name without a version is only there with
-/// developer packages, so it comes second.
-const LIBRARIES: [&str; 2] = ["libnvidia-ml.so.1", "libnvidia-ml.so"];
+/// The file names of NVML. The unversioned name comes second because only development packages
+/// install it.
+const NVML_LIBRARIES: [&str; 2] = ["libnvidia-ml.so.1", "libnvidia-ml.so"];
 
-/// Whoever starts the agent may give it a part of the machine's GPUs, as Slurm does.
-const VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
+/// The variable that restricts the agent to some of the machine's GPUs. Slurm sets it, for example.
+const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
-/// The GPUs that a list of indices and uuids names. As for CUDA, the first unknown one ends the list.
+/// Selects the GPUs named by a list of indices and UUIDs. As in CUDA, the first unknown entry ends
+/// the list.
 fn only_visible(gpus: Vec<Gpu>, visible: &str) -> Vec<Gpu> {
     let find = |name: &str| {
-        let is_it = |gpu: &&Gpu| match name.parse::<u32>() {
+        let is_match = |gpu: &&Gpu| match name.parse::<u32>() {
             Ok(index) => gpu.card == index,
             Err(_) => {
                 ["GPU-", "MIG-"].iter().any(|kind| name.starts_with(kind))
                     && gpu.uuid.starts_with(name)
             }
         };
-        gpus.iter().find(is_it).cloned()
+        gpus.iter().find(is_match).cloned()
     };
     visible.split(',').map(str::trim).map_while(find).collect()
 }
 
-/// What the NVIDIA driver says.
+/// The GPUs and the version that the NVIDIA driver reports.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct DetectedGpus {
     /// All GPUs, in the order of their indices.
     pub(super) gpus: Vec<Gpu>,
     /// The driver's version, such as `550.54.15`.
     pub(super) driver: Option<String>,
 }
 
-/// Asks the driver, if there is one.
-pub(super) fn find() -> Found {
-    let Some(library) = open() else {
-        return Found::default();
+/// Queries the driver, if one is installed.
+pub(super) fn detect() -> DetectedGpus {
+    let Some(library) = load_nvml() else {
+        return DetectedGpus::default();
     };
     let driver = library.sys_driver_version();
     if let Err(error) = &driver {
-        warn!(%error, "the NVIDIA driver does not say its version");
+        warn!(%error, "the NVIDIA driver does not report its version");
     }
-    let mut gpus = all(&library);
-    if let Ok(visible) = std::env::var(VISIBLE) {
+    let mut gpus = read_all(&library);
+    if let Ok(visible) = std::env::var(VISIBLE_DEVICES) {
         gpus = only_visible(gpus, &visible);
-        info!(gpus = gpus.len(), "only the GPUs in {VISIBLE}={visible} are offered");
+        info!(gpus = gpus.len(), "only the GPUs in {VISIBLE_DEVICES}={visible} are offered");
     }
-    Found { gpus, driver: driver.ok() }
+    DetectedGpus { gpus, driver: driver.ok() }
 }
 
-/// The card of each GPU; none unless the driver names the device files of all.
+/// Returns the card of each GPU, or an empty map unless the driver reports a device file for all of
+/// them.
 pub(crate) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
-    let Some(library) = open() else { return BTreeMap::new() };
+    let Some(library) = load_nvml() else { return BTreeMap::new() };
     let card = |gpu: &Gpu| {
         let minor = library.device_by_index(gpu.card)?.minor_number()?;
         Ok((gpu.index, Card { index: gpu.card, minor }))
@@ -96,27 +98,27 @@ pub(crate) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
     })
 }
 
-fn all(library: &Nvml) -> Vec<Gpu> {
+fn read_all(library: &Nvml) -> Vec<Gpu> {
     let count = match library.device_count() {
         Ok(count) => count,
         Err(error) => {
-            warn!(%error, "the NVIDIA driver does not say how many GPUs there are; none is offered");
+            warn!(%error, "the NVIDIA driver does not report the number of GPUs; none is offered");
             return Vec::new();
         }
     };
     let mut gpus = Vec::new();
     for index in 0..count {
-        match read(library, index) {
+        match read_card(library, index) {
             Ok(found) => gpus.extend(found),
-            // Such as one that has fallen off its bus: the others can still be used.
+            // For example, the GPU has fallen off the bus. The other GPUs remain usable.
             Err(error) => warn!(index, %error, "a GPU cannot be read and is not offered"),
         }
     }
     gpus
 }
 
-pub(super) fn open() -> Option<Nvml> {
-    for library in LIBRARIES {
+pub(super) fn load_nvml() -> Option<Nvml> {
+    for library in NVML_LIBRARIES {
         match Nvml::builder().lib_path(library.as_ref()).init() {
             Ok(nvml) => return Some(nvml),
             Err(NvmlError::LibloadingError(error)) => {
@@ -131,10 +133,11 @@ pub(super) fn open() -> Option<Nvml> {
     None
 }
 
-/// A card, or its slices.
-fn read(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
+/// Describes a card, or its slices if it is in MIG mode.
+fn read_card(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
     let device = library.device_by_index(card)?;
-    let before_turing = |one: CudaComputeCapability| (one.major, one.minor) < (7, 5);
+    let before_turing =
+        |capability: CudaComputeCapability| (capability.major, capability.minor) < (7, 5);
     let is_before_turing = device.cuda_compute_capability().is_ok_and(before_turing);
     let describe = |device: &Device<'_>, index: u32| {
         Ok::<_, NvmlError>(Gpu {
@@ -146,7 +149,7 @@ fn read(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
             is_before_turing,
         })
     };
-    // Most cards cannot be divided and say so with an error.
+    // Cards without MIG support return an error here.
     if !device.mig_mode().is_ok_and(|mode| mode.current == 1) {
         return Ok(vec![describe(&device, card)?]);
     }
@@ -154,7 +157,7 @@ fn read(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
     for slice in 0..device.mig_device_count()? {
         match device.mig_device_by_index(slice) {
             Ok(found) => slices.push(describe(&found, slice_number(card, slice))?),
-            // There may be gaps.
+            // Slice indices may have gaps.
             Err(NvmlError::NotFound) => {}
             Err(error) => return Err(error),
         }
@@ -165,37 +168,37 @@ fn read(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
     Ok(slices)
 }
 
-/// What a GPU does.
+/// The current utilization of a GPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Activity {
-    /// As in [`Gpu`].
+pub(crate) struct GpuActivity {
+    /// See [`Gpu::index`].
     pub(crate) index: u32,
-    /// How busy it was in the last moment; slices do not tell.
+    /// The recent utilization. Slices do not report it.
     pub(crate) percent: Option<u32>,
     /// The memory in use, in bytes.
     pub(crate) memory: u64,
-    /// All its memory.
+    /// The total memory, in bytes.
     pub(crate) memory_total: u64,
 }
 
-/// Looks whether GPUs still work, and what they do.
-pub(crate) struct Checkup {
+/// Monitors the health and utilization of GPUs.
+pub(crate) struct GpuMonitor {
     library: Nvml,
     gpus: Vec<Gpu>,
 }
 
-impl Checkup {
-    /// Of these GPUs; `None` where there are none.
-    pub(crate) fn of(gpus: &[Gpu]) -> Option<Self> {
+impl GpuMonitor {
+    /// Returns `None` if there are no GPUs or NVML cannot be loaded.
+    pub(crate) fn new(gpus: &[Gpu]) -> Option<Self> {
         let gpus = gpus.to_vec();
-        (!gpus.is_empty()).then(open).flatten().map(|library| Self { library, gpus })
+        (!gpus.is_empty()).then(load_nvml).flatten().map(|library| Self { library, gpus })
     }
 
-    /// What each of them does at this moment.
-    pub(crate) fn activity(&self) -> Vec<Activity> {
+    /// Returns the current utilization of each GPU.
+    pub(crate) fn activity(&self) -> Vec<GpuActivity> {
         let read = |gpu: &Gpu| {
             let device = self.library.device_by_uuid(&*gpu.uuid).ok()?;
-            Some(Activity {
+            Some(GpuActivity {
                 index: gpu.index,
                 percent: device.utilization_rates().ok().map(|rates| rates.gpu),
                 memory: device.memory_info().map_or(0, |memory| memory.used),
@@ -205,11 +208,12 @@ impl Checkup {
         self.gpus.iter().filter_map(read).collect()
     }
 
-    /// The numbers of those that have fallen off their bus or have been taken away.
+    /// Returns the indices of the GPUs that have fallen off the bus or were removed.
     pub(crate) fn lost(&self) -> BTreeSet<u32> {
         let is_lost = |gpu: &&Gpu| {
-            let asked = self.library.device_by_uuid(&*gpu.uuid).and_then(|one| one.memory_info());
-            matches!(asked, Err(NvmlError::GpuLost | NvmlError::NotFound))
+            let result =
+                self.library.device_by_uuid(&*gpu.uuid).and_then(|device| device.memory_info());
+            matches!(result, Err(NvmlError::GpuLost | NvmlError::NotFound))
         };
         self.gpus.iter().filter(is_lost).map(|gpu| gpu.index).collect()
     }

@@ -7,44 +7,48 @@ use std::path::Path;
 use muster_model::Topology;
 use nix::ifaddrs::getifaddrs;
 
-/// By which interface programs find their own address: gloo, torch's RPC, and the launchers of MPICH and Intel MPI.
-const INTERFACE: [&str; 4] =
+/// The variables that select the network interface for gloo, torch's RPC, and the launchers of
+/// MPICH and Intel MPI.
+const INTERFACE_VARIABLES: [&str; 4] =
     ["GLOO_SOCKET_IFNAME", "TP_SOCKET_IFNAME", "HYDRA_IFACE", "I_MPI_HYDRA_IFACE"];
 
 /// The variables that tell ranks which networks to use, on the node with this address.
 pub(crate) fn network_variables(address: &str, topology: &Topology) -> Vec<(&'static str, String)> {
-    let mut all = Vec::from_iter(topology.nccl_ib_hca().map(|ports| ("NCCL_IB_HCA", ports)));
+    let mut variables = Vec::from_iter(topology.nccl_ib_hca().map(|ports| ("NCCL_IB_HCA", ports)));
     if let Some(interface) = interface_of(address) {
-        all.extend(INTERFACE.map(|name| (name, interface.clone())));
+        variables.extend(INTERFACE_VARIABLES.map(|name| (name, interface.clone())));
         if is_only_network(&interface) {
             // NCCL takes a name as a prefix unless it begins with `=`.
-            all.push(("NCCL_SOCKET_IFNAME", format!("={interface}")));
+            variables.push(("NCCL_SOCKET_IFNAME", format!("={interface}")));
         }
     }
-    all
+    variables
 }
 
-/// The name of the interface with this address; `None` for loopback, and when there is none.
+/// Returns the name of the interface with this address, or `None` for loopback and unknown
+/// addresses.
 ///
-/// Gloo looks its own address up by the machine's host name, and where that leads to 127.0.1.1, as on Debian, ranks of
-/// different machines do not find each other. With `GLOO_SOCKET_IFNAME` it asks the interface instead.
+/// Gloo finds its own address by resolving the host name. Where that yields 127.0.1.1, as on
+/// Debian, ranks on different machines cannot connect. With `GLOO_SOCKET_IFNAME` it uses the
+/// interface's address instead.
 fn interface_of(address: &str) -> Option<String> {
     let address: IpAddr = address.parse().ok()?;
     if address.is_loopback() {
         return None;
     }
-    let has_it = |interface: &nix::ifaddrs::InterfaceAddress| {
-        let own = interface.address.as_ref();
-        let v4 = own.and_then(|own| Some(IpAddr::V4(own.as_sockaddr_in()?.ip())));
-        let v6 = own.and_then(|own| Some(IpAddr::V6(own.as_sockaddr_in6()?.ip())));
+    let has_address = |interface: &nix::ifaddrs::InterfaceAddress| {
+        let assigned = interface.address.as_ref();
+        let v4 = assigned.and_then(|assigned| Some(IpAddr::V4(assigned.as_sockaddr_in()?.ip())));
+        let v6 = assigned.and_then(|assigned| Some(IpAddr::V6(assigned.as_sockaddr_in6()?.ip())));
         v4.or(v6) == Some(address)
     };
-    getifaddrs().ok()?.find(has_it).map(|interface| interface.interface_name)
+    getifaddrs().ok()?.find(has_address).map(|interface| interface.interface_name)
 }
 
-/// Whether no other network card, bond or VLAN has an address. Then NCCL is held to this interface, or it might pick a
-/// bridge or tunnel that other nodes cannot reach. With several it is left to choose: another one may be the fast one.
-fn is_only_network(own: &str) -> bool {
+/// Whether no other network card, bond or VLAN has an address. In that case NCCL is pinned to this
+/// interface, because it might otherwise pick a bridge or tunnel that other nodes cannot reach.
+/// With several networks NCCL chooses, because another one may be faster.
+fn is_only_network(node_interface: &str) -> bool {
     let is_network = |name: &str| {
         let folder = Path::new("/sys/class/net").join(name);
         let kind = fs::read_to_string(folder.join("uevent")).unwrap_or_default();
@@ -52,11 +56,13 @@ fn is_only_network(own: &str) -> bool {
             || kind.contains("DEVTYPE=bond")
             || kind.contains("DEVTYPE=vlan")
     };
-    let is_other = |one: nix::ifaddrs::InterfaceAddress| {
-        let has_address = one.address.is_some_and(|address| address.as_link_addr().is_none());
-        has_address && one.interface_name != own && is_network(&one.interface_name)
+    let is_other = |interface: nix::ifaddrs::InterfaceAddress| {
+        let has_address = interface.address.is_some_and(|address| address.as_link_addr().is_none());
+        has_address
+            && interface.interface_name != node_interface
+            && is_network(&interface.interface_name)
     };
-    getifaddrs().is_ok_and(|mut all| !all.any(is_other))
+    getifaddrs().is_ok_and(|mut interfaces| !interfaces.any(is_other))
 }
 
 #[cfg(test)]
@@ -73,7 +79,8 @@ mod tests {
     #[test]
     fn each_address_of_this_machine_has_an_interface() {
         for interface in getifaddrs().unwrap() {
-            let Some(address) = interface.address.and_then(|own| Some(own.as_sockaddr_in()?.ip()))
+            let Some(address) =
+                interface.address.and_then(|assigned| Some(assigned.as_sockaddr_in()?.ip()))
             else {
                 continue;
             };

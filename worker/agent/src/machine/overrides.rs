@@ -1,41 +1,40 @@
-//! Amounts that the operator of a node sets over what was detected.
+//! Capacities that the operator of a node sets in place of the detected ones.
 
 use std::str::FromStr;
 
 use muster_model::{Quantity, QuantityError, ResourceName, Resources};
 use thiserror::Error;
 
-/// Why a text is no list of amounts.
+/// Why a list of overrides cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum OverridesError {
     /// A part is not `NAME=AMOUNT`.
     #[error("{0:?} is not NAME=AMOUNT, such as nvidia.com/gpu=4 or memory=64Gi")]
     NoPair(String),
-    /// The amount is no quantity.
+    /// The amount is not a valid quantity.
     #[error("the amount of {name} {source}")]
     Quantity {
-        /// The resource.
+        /// The resource name.
         name: String,
-        /// Why.
         source: QuantityError,
     },
-    /// The amount cannot be one of this resource.
+    /// The amount is not valid for this resource.
     #[error("{name} cannot be {text}: it is counted in whole, non-negative numbers")]
     Amount {
-        /// The resource.
+        /// The resource name.
         name: String,
         /// The amount as written.
         text: String,
     },
 }
 
-/// Amounts by name; a name that is not in it is left as detected, and an amount of 0 hides what was
-/// detected.
+/// Capacity overrides by resource name. Unlisted resources keep their detected amounts, and an
+/// amount of 0 hides a resource.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Overrides(Vec<(ResourceName, u64)>);
 
 impl Overrides {
-    /// Sets the amounts over those of `detected`.
+    /// Returns `detected` with the overrides applied.
     #[must_use]
     pub fn apply(&self, mut detected: Resources) -> Resources {
         for (name, amount) in &self.0 {
@@ -48,10 +47,10 @@ impl Overrides {
 impl FromStr for Overrides {
     type Err = OverridesError;
 
-    /// Reads `nvidia.com/gpu=4,example.com/dongle=2`. Empty parts are passed over.
+    /// Parses a list such as `nvidia.com/gpu=4,example.com/dongle=2`. Empty parts are skipped.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let read = |part: &str| {
+        let parse_part = |part: &str| {
             let (name, amount) = part
                 .split_once('=')
                 .filter(|(name, _)| !name.trim().is_empty())
@@ -67,7 +66,7 @@ impl FromStr for Overrides {
                 }
             }
         };
-        parts.map(read).collect::<Result<_, _>>().map(Self)
+        parts.map(parse_part).collect::<Result<_, _>>().map(Self)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The errors that NVIDIA's driver reports by number (XIDs).
+//! XID errors, which the NVIDIA driver reports by number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +9,23 @@ use tracing::{info, warn};
 
 use super::gpu::{self, Gpu};
 
-/// After these a card needs a reset: uncorrectable memory errors (48, 95, 140), a failed remapping of memory (64), NVLink
-/// (74), a lost bus (79), firmware (119, 120). Many others are caused by programs.
-const FATAL: [u64; 8] = [48, 64, 74, 79, 95, 119, 120, 140];
-/// How many events of a card are read at a time.
-const AT_A_TIME: usize = 1000;
+/// The XIDs after which a card needs a reset: uncorrectable memory errors (48, 95, 140), a failed
+/// memory remapping (64), NVLink errors (74), falling off the bus (79), and firmware errors (119,
+/// 120). Many other XIDs are caused by programs.
+const FATAL_XIDS: [u64; 8] = [48, 64, 74, 79, 95, 119, 120, 140];
+/// The maximum number of events read from a card in one poll.
+const MAX_EVENTS_PER_POLL: usize = 1000;
 
-/// Collects the XIDs of cards from its creation on.
-pub(crate) struct Xids {
+/// Collects the XIDs that cards report after the monitor was created.
+pub(crate) struct XidMonitor {
     gpus: Vec<Gpu>,
     by_card: BTreeMap<u32, EventSet<'static>>,
 }
 
-impl Xids {
-    /// To be called once: the library stays loaded for good.
-    pub(crate) fn of(gpus: &[Gpu]) -> Self {
-        let library: Option<&Nvml> = gpu::open().map(|library| &*Box::leak(Box::new(library)));
+impl XidMonitor {
+    /// Call this only once, because it leaks the NVML handle.
+    pub(crate) fn new(gpus: &[Gpu]) -> Self {
+        let library: Option<&Nvml> = gpu::load_nvml().map(|library| &*Box::leak(Box::new(library)));
         let watch = |card: u32| {
             let (device, set) = (library?.device_by_index(card), library?.create_event_set());
             let set = device.ok()?.register_events(EventTypes::CRITICAL_XID_ERROR, set.ok()?);
@@ -37,20 +38,20 @@ impl Xids {
         Self { gpus: gpus.to_vec(), by_card: cards.into_iter().filter_map(watch).collect() }
     }
 
-    /// The numbers of the GPUs whose card has had a fatal one since the last call.
+    /// Returns the indices of the GPUs whose card has reported a fatal XID since the last call.
     pub(crate) fn broken(&self) -> BTreeSet<u32> {
         let mut broken = BTreeSet::new();
         for (card, set) in &self.by_card {
-            let events = std::iter::from_fn(|| set.wait(0).ok()).take(AT_A_TIME);
+            let events = std::iter::from_fn(|| set.wait(0).ok()).take(MAX_EVENTS_PER_POLL);
             let xids = events.filter_map(|event| match event.event_data? {
                 XidError::Value(xid) => Some(xid),
                 XidError::Unknown => None,
             });
             for xid in xids.collect::<BTreeSet<u64>>() {
                 warn!(card, xid, "the driver reports an error of a GPU");
-                if FATAL.contains(&xid) {
-                    let of_card = self.gpus.iter().filter(|gpu| gpu.card == *card);
-                    broken.extend(of_card.map(|gpu| gpu.index));
+                if FATAL_XIDS.contains(&xid) {
+                    let card_gpus = self.gpus.iter().filter(|gpu| gpu.card == *card);
+                    broken.extend(card_gpus.map(|gpu| gpu.index));
                 }
             }
         }

@@ -1,15 +1,14 @@
-//! What an agent expects of a runtime.
+//! The contract between the agent and a runtime.
 //!
-//! * Every call returns at once and may be repeated: the same call twice has the effect of one. What comes
-//!   of it is told as events.
-//! * A replica is named by its id and its fence. Calls for one that the runtime does not know have no effect,
-//!   except for `prepare`, which makes it known.
-//! * A removed replica does not come again: whatever is prepared later has a newer fence.
-//! * For each replica the states come in the order `Ready`, `Running`, `Exited`, each once at most, and
-//!   nothing follows `Exited`. When `Exited` is told, no process of the replica exists any more, its GPUs are
-//!   free, and its log is complete.
-//! * A replica outlives the agent. A runtime that is opened again knows every replica that was not removed, and
-//!   tells of each how far it is before it tells anything else.
+//! * Every call returns immediately and is idempotent. Results are reported as events.
+//! * A replica is identified by its id and its fence. Calls for an unknown replica have no effect,
+//!   except for `prepare`, which creates it.
+//! * A removed replica never returns: any replica prepared later has a newer fence.
+//! * The states of a replica are reported in the order `Ready`, `Running`, `Exited`, each at most
+//!   once, and no event follows `Exited`. When `Exited` is reported, the replica has no processes
+//!   left, its GPUs are free, and its log is complete.
+//! * Replicas outlive the agent. A reopened runtime knows every replica that was not removed, and
+//!   reports the state of each before any other event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,33 +25,35 @@ use super::logs::{LogError, LogQuery, LogStream};
 pub use muster_shim::machine::processes::Used;
 pub use muster_shim::protocol::Until;
 
-/// Something that runs replicas.
+/// Runs replicas.
 pub trait Runtime: Send + Sync + 'static {
-    /// Prepares a replica: everything up to `Ready`, or `Exited` with the reason why not.
+    /// Prepares a replica. The result is `Ready`, or `Exited` with the reason for the failure.
     fn prepare(&self, spec: LaunchSpec);
 
     /// Starts a replica's processes, as soon as it is ready.
     fn start(&self, id: ReplicaId, fence: Fence, context: GenerationContext);
 
-    /// Asks a replica to end, and kills what is left of it when the grace period is over. Ordered again,
-    /// the earlier end of the period holds.
+    /// Asks a replica to exit, and kills its remaining processes after the grace period. If this is
+    /// called again, the earlier deadline applies.
     fn stop(&self, id: ReplicaId, fence: Fence, grace: Millis);
 
-    /// Says until when a replica may run; it is ended then, whether the agent lives or not. `None`: for ever. What was said
-    /// before does not count any more.
+    /// Sets the deadline at which a replica is stopped, even if the agent has died. `None` means no
+    /// deadline. Each call replaces the previous deadline.
     fn lease(&self, id: ReplicaId, fence: Fence, until: Option<Until>);
 
-    /// Tells a replica's training processes how their checkpoints stand, before any later call takes effect.
+    /// Sends the checkpoint state to a replica's training processes, before any later call takes
+    /// effect.
     fn training(&self, id: ReplicaId, fence: Fence, order: Box<TrainingOrder>);
 
-    /// Where the training processes of a job's replicas are. Unlike other calls it waits, for some seconds at most.
+    /// Returns the stack traces of a job's training processes. Unlike the other calls, this blocks
+    /// for up to a few seconds.
     fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<Stack>>;
 
-    /// Forgets a replica once it has ended, with everything that it left behind except its log. One that
-    /// has not ended is killed first.
+    /// Removes a replica and everything that it left behind except its log. A running replica is
+    /// killed first.
     fn remove(&self, id: ReplicaId, fence: Fence);
 
-    /// Gives GPUs to no replica any more. Answers how many are left.
+    /// Stops allocating the `lost` GPUs. Returns the number of remaining GPUs.
     fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> usize;
 
     /// Deletes the logs of a job.
@@ -61,14 +62,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// The jobs whose logs are kept here.
     fn jobs_with_logs(&self) -> Vec<Uid>;
 
-    /// Connects to where programs are started in a replica that runs. What is said there stands in
-    /// `muster/v1/exec.proto`, each message framed as by [`muster_shim::frame::encode`].
+    /// Connects to the exec socket of a running replica. It carries the messages of
+    /// `muster/v1/exec.proto`, framed by [`muster_shim::frame::encode`].
     ///
     /// # Errors
-    /// When the replica is not there, or its supervisor does not answer.
-    fn programs(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream>;
+    /// When the replica does not exist or its shim does not accept the connection.
+    fn connect_exec(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream>;
 
-    /// What the replicas use whose processes run.
+    /// Returns the resource usage of the running replicas.
     fn usage(&self) -> Vec<ReplicaUsage>;
 
     /// Reads a replica's log.
@@ -77,10 +78,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// When there is no such log.
     fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError>;
 
-    /// The folder in which a replica runs, or ran: the one that was sent for its job, or else `submitted`.
+    /// Returns a replica's working folder: the copy of the folder sent with its job, or else
+    /// `submitted`.
     ///
     /// # Errors
-    /// When it has no log here.
+    /// When the replica has no log on this node.
     fn working_folder(
         &self,
         query: &LogQuery,
@@ -93,96 +95,92 @@ pub trait Runtime: Send + Sync + 'static {
 /// A folder in which replicas run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkingFolder {
-    /// Where it is.
     pub path: PathBuf,
-    /// If it is a copy: the name of the folder that was sent.
+    /// The name of the sent folder, if this is a copy of one.
     pub sent: Option<String>,
 }
 
-/// What a replica uses.
+/// The resource usage of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaUsage {
-    /// The replica.
     pub id: ReplicaId,
-    /// Its placement and generation.
+    /// The replica's attempt and generation.
     pub fence: Fence,
-    /// Its processes.
+    /// The CPU time and memory used by the replica's processes.
     pub used: Used,
-    /// The GPUs that it was given.
+    /// The indices of the GPUs allocated to the replica.
     pub gpus: Vec<u32>,
 }
 
-/// Something about a replica.
+/// The content of a [`RuntimeEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Seen {
-    /// How far it is.
+pub enum EventKind {
+    /// The replica has reached a new state.
     State(Observation),
-    /// What has changed while it runs. A runtime that is opened again tells it again.
+    /// A running replica has new data. A reopened runtime reports it again.
     Update(Update),
-    /// What goes on while it is being prepared; the latest is enough.
+    /// The current preparation step. Only the latest one matters.
     Progress {
-        /// As a phrase, such as `init container fetch (1 of 2)`.
+        /// A phrase such as `init container fetch (1 of 2)`.
         text: String,
     },
-    /// Something that the owner of the job should know: a warning event.
+    /// A warning event for the owner of the job.
     Notice {
-        /// As a sentence.
+        /// A complete sentence.
         text: String,
     },
 }
 
-/// An event of a runtime.
+/// An event about a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuntimeEvent {
-    /// The replica.
     pub id: ReplicaId,
-    /// Its placement and generation.
+    /// The replica's attempt and generation.
     pub fence: Fence,
-    /// What was seen.
-    pub seen: Seen,
+    pub kind: EventKind,
 }
 
-/// A replica that was there when the runtime was opened.
+/// A replica that already existed when the runtime was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Adopted {
-    /// What it was prepared from.
+pub struct AdoptedReplica {
+    /// The specification that the replica was prepared from.
     pub spec: LaunchSpec,
-    /// How far it is; `None` while it is being prepared.
-    pub seen: Option<Observation>,
-    /// Its metrics and outputs, if it has ended.
+    /// The replica's state, or `None` while it is being prepared.
+    pub state: Option<Observation>,
+    /// The replica's metrics and outputs, if it has exited.
     pub updates: Vec<Update>,
 }
 
-/// A runtime that was opened.
+/// The result of opening a runtime.
 #[derive(Debug)]
-pub struct Opened<R> {
-    /// The runtime.
+pub struct OpenedRuntime<R> {
     pub runtime: R,
-    /// Every replica that it found.
-    pub adopted: Vec<Adopted>,
-    /// What it tells from now on.
+    /// The replicas that already existed.
+    pub adopted: Vec<AdoptedReplica>,
+    /// The events from now on.
     pub events: Events,
 }
 
-/// The events of a runtime, in order. They must be taken: a runtime waits when too many are not.
+/// The events of a runtime, in order. They must be consumed, because the runtime waits while the
+/// channel is full.
 #[derive(Debug)]
 pub struct Events(mpsc::Receiver<RuntimeEvent>);
 
-/// How many events may wait. Each replica has a handful in its life.
-const WAITING: usize = 1024;
+/// Each replica produces only a handful of events in its lifetime.
+const EVENT_CHANNEL_CAPACITY: usize = 1024;
 
 impl Events {
     pub(crate) fn channel() -> (mpsc::Sender<RuntimeEvent>, Self) {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(EVENT_CHANNEL_CAPACITY);
         (sender, Self(receiver))
     }
 
-    /// The next event if one waits already.
-    pub fn waiting(&mut self) -> Option<RuntimeEvent> {
+    /// Returns the next event if one is already queued.
+    pub fn try_next(&mut self) -> Option<RuntimeEvent> {
         self.0.try_recv().ok()
     }
 
-    /// The next event; `None` when the runtime is gone.
+    /// Waits for the next event. Returns `None` once the runtime has been dropped.
     pub async fn next(&mut self) -> Option<RuntimeEvent> {
         self.0.recv().await
     }

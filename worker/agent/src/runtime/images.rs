@@ -1,4 +1,4 @@
-//! Images, as the process runtime sees them: names of environments of this machine.
+//! The interface through which the process runtime resolves images to execution environments.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,63 +14,64 @@ use muster_shim::record::{EnginePlan, ImagePlan};
 use thiserror::Error;
 use tokio::sync::Mutex;
 
-/// Finds, and makes where it is missing, the environment that an image stands for.
+/// Resolves images to execution environments, and builds those that are missing.
 pub trait Images: Send + Sync + 'static {
-    /// The environment of an image. May take minutes the first time, and tells meanwhile what goes on. It is
-    /// called on a thread that may block, and for one image only once at a time.
+    /// Returns the environment for an image. The first call may take minutes, and reports its steps
+    /// to `progress`. It is called on a thread that may block, and never concurrently for the same
+    /// image.
     ///
     /// # Errors
-    /// When there is none and none can be made.
+    /// When the environment does not exist and cannot be built.
     fn environment_for(
         &self,
         image: &ImageRequest<'_>,
         progress: &mut dyn FnMut(String),
     ) -> Result<ExecutionEnvironment, ImageError>;
 
-    /// Writes the folder that was sent for a replica's job to a directory, which has another one already if `before` names it.
-    /// Likewise called on a thread that may block.
+    /// Writes the folder that was sent with a replica's job to `target`, which already holds the
+    /// folder `previous` if that is given. It is called on a thread that may block.
     ///
     /// # Errors
-    /// When it cannot be had.
-    fn folder(
+    /// When the folder cannot be fetched or written.
+    fn materialize_folder(
         &self,
-        _for: &LaunchSpec,
+        _spec: &LaunchSpec,
         _folder: &str,
-        _before: Option<&str>,
-        _to: &Path,
+        _previous: Option<&str>,
+        _target: &Path,
     ) -> Result<(), ImageError> {
-        Err(ImageError { why: "this agent brings no folders".into(), permanent: true })
+        Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
     }
 }
 
-/// An image that containers of a pod name.
+/// A request for an image that containers of a pod use.
 #[derive(Debug, Clone, Copy)]
 pub struct ImageRequest<'a> {
-    /// Its name.
+    /// The image reference.
     pub image: &'a str,
     /// The annotations of the pod.
     pub annotations: &'a BTreeMap<String, String>,
     /// The directory that the job was submitted from.
     pub directory: Option<&'a str>,
-    /// When it is fetched, as the first of the containers says that says anything.
+    /// The pull policy of the first container that specifies one.
     pub pull: Option<PullPolicy>,
-    /// Whether all of the containers say what they run. What others run only the image itself knows.
+    /// Whether all of the containers specify a command. Otherwise the image's entry point is
+    /// needed.
     pub has_command: bool,
-    /// Whether they name a script that can only be in the image.
+    /// Whether a command refers to a script that can only be in the image.
     pub has_script: bool,
-    /// What the pod brings along for private registries.
+    /// The pod's credentials for private registries.
     pub logins: Logins<'a>,
     /// The gang, if other nodes need the image, too.
     pub gang: Option<Gang<'a>>,
-    /// Switched on when nobody waits for it any more.
+    /// Cancelled when no replica is waiting for the image any more.
     pub cancel: Option<&'a Cancel>,
 }
 
-/// How often is asked whether somebody still waits.
-const GIVEN_UP: Duration = Duration::from_millis(200);
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<'a> ImageRequest<'a> {
-    /// For containers that say what they run, and bring nothing along.
+    /// Creates a request with default settings, for containers that specify a command.
     pub(crate) fn new(image: &'a str, annotations: &'a BTreeMap<String, String>) -> Self {
         Self {
             image,
@@ -85,10 +86,10 @@ impl<'a> ImageRequest<'a> {
         }
     }
 
-    /// Returns once nobody waits for the image any more.
-    pub(crate) async fn given_up(&self) {
+    /// Waits until the request is cancelled.
+    pub(crate) async fn cancelled(&self) {
         while !self.cancel.is_some_and(Cancel::is_cancelled) {
-            tokio::time::sleep(GIVEN_UP).await;
+            tokio::time::sleep(CANCEL_POLL_INTERVAL).await;
         }
     }
 }
@@ -96,13 +97,13 @@ impl<'a> ImageRequest<'a> {
 /// Nodes that pull an image at the same time.
 #[derive(Debug, Clone, Copy)]
 pub struct Gang<'a> {
-    /// The same text on all of them, and another for each generation.
+    /// An id that is the same on all nodes of the gang and differs between generations.
     pub id: &'a str,
     /// The address of an agent that has it earlier.
     pub fetch_from: Option<&'a str>,
 }
 
-/// Logins at registries, each a text as `docker login` writes it. `Debug` does not show them.
+/// Registry credentials, each in the format that `docker login` writes. `Debug` hides them.
 #[derive(Clone, Copy, Default)]
 pub struct Logins<'a>(pub &'a [String]);
 
@@ -112,29 +113,29 @@ impl fmt::Debug for Logins<'_> {
     }
 }
 
-/// What an image stands for on this machine.
+/// The environment that an image resolves to on this machine.
 #[derive(Debug, Clone, Default)]
 pub struct ExecutionEnvironment {
-    /// What its containers find first.
+    /// Where the containers' programs come from.
     pub source: Source,
-    /// What it is, as a phrase, such as `virtualenv torch-2.4`.
+    /// A short description, such as `virtualenv torch-2.4`.
     pub description: String,
-    /// What the owner of the job should know, such as that the image is not mapped.
+    /// A warning for the owner of the job, for example that the image is not mapped.
     pub warning: Option<String>,
 }
 
 /// Where the programs of an image's containers come from.
 #[derive(Debug, Clone)]
 pub enum Source {
-    /// From the machine, or from folders of it.
+    /// From the host.
     Machine {
-        /// Folders that come first in `PATH`. None: the machine's own environment.
+        /// The directories to prepend to `PATH`. Empty for the host's default environment.
         path_prefix: Vec<PathBuf>,
-        /// Variables that they need.
+        /// The environment variables that those programs need.
         variables: Vec<(String, String)>,
     },
-    /// From an environment that other replicas use too. Each container is given a layer over it: what it
-    /// installs stays its own.
+    /// From an environment shared with other replicas. Each container gets its own layer on top, so
+    /// the packages that it installs stay private.
     Shared(Environment),
     /// From the image itself, which a container engine runs.
     Engine {
@@ -155,16 +156,17 @@ impl Default for Source {
 
 /// Why an image has no environment.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{why}")]
+#[error("{reason}")]
 pub struct ImageError {
-    /// Why, and what to do, as a sentence.
-    pub why: String,
-    /// Whether trying again without a change is pointless.
+    /// A sentence that states the cause and what to do.
+    pub reason: String,
+    /// Whether a retry would fail in the same way.
     pub permanent: bool,
 }
 
 impl Source {
-    /// What a container finds first; its own layer, if it has one, is made in a folder that does not exist yet.
+    /// Returns the search path and variables for a container. If the container needs its own layer,
+    /// this creates it at `layer`, which must not exist yet.
     pub(crate) fn toolbox(&self, layer: &Path) -> Result<Toolbox, muster_environments::Error> {
         let text = |path: &PathBuf| path.to_string_lossy().into_owned();
         Ok(match self {
@@ -176,7 +178,7 @@ impl Source {
             Self::Engine { .. } => Toolbox { in_container: true, ..Toolbox::default() },
             Self::Image(image) => {
                 let variables = image.configuration.environment.iter();
-                let variables = variables.filter_map(|one| one.split_once('='));
+                let variables = variables.filter_map(|entry| entry.split_once('='));
                 Toolbox {
                     variables: variables.map(|(name, value)| (name.into(), value.into())).collect(),
                     is_root: true,
@@ -194,7 +196,7 @@ impl Source {
         })
     }
 
-    /// Who runs the image.
+    /// Returns the engine and the image id, if an engine runs the image.
     pub(crate) fn engine(&self) -> Option<EnginePlan> {
         match self {
             Self::Engine { socket, image } => {
@@ -204,25 +206,25 @@ impl Source {
         }
     }
 
-    /// The image that is the container's root.
+    /// Returns the image to mount as the container's root, if it runs without an engine.
     pub(crate) fn image(&self) -> Option<ImagePlan> {
         let Self::Image(image) = self else { return None };
-        let told = &image.configuration;
+        let configuration = &image.configuration;
         Some(ImagePlan {
             layers: image.layers.clone(),
             lock: image.lock().to_owned(),
-            entry_point: told.entrypoint.clone(),
-            command: told.command.clone(),
-            working_dir: told.working_directory.clone(),
-            user: told.user.clone(),
-            stop_signal: told.stop_signal.clone(),
-            volumes: told.volumes.clone(),
+            entry_point: configuration.entrypoint.clone(),
+            command: configuration.command.clone(),
+            working_dir: configuration.working_directory.clone(),
+            user: configuration.user.clone(),
+            stop_signal: configuration.stop_signal.clone(),
+            volumes: configuration.volumes.clone(),
             submit_dir: None,
             variables: Vec::new(),
         })
     }
 
-    /// Where the environment's users are noted.
+    /// Returns the registry of the environment's users, if the environment is shared.
     pub(crate) fn users(&self) -> Option<Users> {
         match self {
             Self::Machine { .. } | Self::Engine { .. } | Self::Image(_) => None,
@@ -231,47 +233,48 @@ impl Source {
     }
 }
 
-type Wanted = (String, BTreeMap<String, String>);
+type ImageKey = (String, BTreeMap<String, String>);
 
-/// Lets one replica at a time ask for an image; the others wait and then find it made.
+/// Lets one replica at a time resolve an image. The others wait, and then find it in the cache.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(parking_lot::Mutex<BTreeMap<Wanted, Queue>>);
+pub(crate) struct ImageLocks(parking_lot::Mutex<BTreeMap<ImageKey, LockEntry>>);
 
-/// What those share who want the same image.
+/// The state shared by the replicas that need the same image.
 #[derive(Debug, Default)]
-struct Queue {
+struct LockEntry {
     lock: Arc<Mutex<()>>,
-    waiting: Weak<Waiting>,
+    cancel_guard: Weak<CancelOnDrop>,
 }
 
-/// A replica that waits for an image.
+/// One replica's handle on the lock of an image.
 #[derive(Debug)]
-pub(crate) struct Turn {
-    /// Held by the one that asks.
+pub(crate) struct ImageLock {
+    /// Held by the replica that is resolving the image.
     pub(crate) lock: Arc<Mutex<()>>,
     /// Held as long as the replica waits.
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) cancel_guard: Arc<CancelOnDrop>,
 }
 
-/// The replicas that wait for an image. What is done for them ends with the last.
+/// Shared by the replicas that wait for an image. Cancels the work when the last one drops it.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting(pub(crate) Cancel);
+pub(crate) struct CancelOnDrop(pub(crate) Cancel);
 
-impl Drop for Waiting {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.cancel();
     }
 }
 
-impl Turns {
-    /// Waits for an image, together with others that do. Images that nobody waits for are forgotten.
-    pub(crate) fn of(&self, image: &str, annotations: &BTreeMap<String, String>) -> Turn {
-        let mut turns = self.0.lock();
-        turns.retain(|_, queue| Arc::strong_count(&queue.lock) > 1);
-        let wanted = (image.to_owned(), annotations.clone());
-        let queue = turns.entry(wanted).or_default();
-        let waiting = queue.waiting.upgrade().unwrap_or_default();
-        queue.waiting = Arc::downgrade(&waiting);
-        Turn { lock: Arc::clone(&queue.lock), waiting }
+impl ImageLocks {
+    /// Returns the lock for an image, and removes the entries of images that no replica is waiting
+    /// for.
+    pub(crate) fn get(&self, image: &str, annotations: &BTreeMap<String, String>) -> ImageLock {
+        let mut entries = self.0.lock();
+        entries.retain(|_, entry| Arc::strong_count(&entry.lock) > 1);
+        let key = (image.to_owned(), annotations.clone());
+        let entry = entries.entry(key).or_default();
+        let cancel_guard = entry.cancel_guard.upgrade().unwrap_or_default();
+        entry.cancel_guard = Arc::downgrade(&cancel_guard);
+        ImageLock { lock: Arc::clone(&entry.lock), cancel_guard }
     }
 }

@@ -1,8 +1,8 @@
-//! The logs of replicas, as they are read: from the beginning, the last lines, or live.
+//! Reads the logs of replicas: from the beginning, from the last lines, or live.
 //!
-//! Nothing is buffered for a reader: it asks for the next piece and gets what the file has, at most a quarter
-//! of a megabyte. A live reader waits for the kernel's word that something changed; so it costs nothing while
-//! nothing is written, and holds nobody up when it is slow.
+//! Nothing is buffered for a reader: it requests the next chunk and gets up to 256 KiB from the
+//! file. A live reader waits for inotify events, so it costs nothing while the log is idle, and a
+//! slow reader blocks no one else.
 
 mod files;
 mod query;
@@ -10,7 +10,7 @@ mod stream;
 mod tail;
 mod watcher;
 
-pub(crate) use files::forget_old;
+pub(crate) use files::remove_old_generations;
 pub use muster_shim::log_line::{Entry, Stamp, Stream};
 pub use query::{LogError, LogQuery};
 pub use stream::{LogChunk, LogStream};

@@ -1,8 +1,8 @@
-//! The runtime that runs replicas as processes of the machine, each under a shim of its own.
+//! The runtime that runs replicas as host processes, each under its own shim.
 //!
-//! The runtime itself holds nothing that is not also in the replicas' directories or known to their shims. Each
-//! replica has one task here, which prepares it, talks to its shim, and tells what it sees; the calls
-//! of the trait only change what is wanted of it.
+//! All of the runtime's state can be recovered from the replicas' directories and their shims. Each
+//! replica has one task, which prepares it, communicates with its shim and emits its events. The
+//! trait's methods only change the replica's desired state.
 
 mod adopt;
 mod config;
@@ -29,7 +29,7 @@ use muster_model::{
 };
 use muster_service::Tasks;
 
-use super::contract::{Opened, ReplicaUsage, Runtime, Until, WorkingFolder};
+use super::contract::{OpenedRuntime, ReplicaUsage, Runtime, Until, WorkingFolder};
 use super::images::Images;
 use super::logs::{LogError, LogQuery, LogStream};
 pub use adopt::Error;
@@ -37,16 +37,17 @@ pub use config::{Config, ShimCommand};
 use replica::Origin;
 use shared::Shared;
 
-/// The process runtime. Its calls must be made within the tokio runtime of `Tasks`.
+/// The process runtime. Its methods must be called within the tokio runtime of `Tasks`.
 #[derive(Debug)]
 pub struct ProcessRuntime {
     shared: Arc<Shared>,
 }
 
 impl ProcessRuntime {
-    /// Opens the runtime on its data directory and finds out about every replica in it.
+    /// Opens the runtime on its data directory and adopts the replicas in it.
     ///
-    /// When `tasks` are stopped, the runtime does no more; the replicas go on under their shims.
+    /// When `tasks` are stopped, the runtime stops too, but the replicas keep running under their
+    /// shims.
     ///
     /// # Errors
     /// When the directory cannot be used, or another agent uses it.
@@ -54,17 +55,17 @@ impl ProcessRuntime {
         config: Config,
         images: Arc<dyn Images>,
         tasks: Tasks,
-    ) -> Result<Opened<Self>, Error> {
+    ) -> Result<OpenedRuntime<Self>, Error> {
         let (shared, events) = Shared::open(config, images, tasks).await?;
         let adopted = adopt::adopt(&shared).await?;
-        shared.leave_no_groups();
-        Ok(Opened { runtime: Self { shared }, adopted, events })
+        shared.remove_groups_on_shutdown();
+        Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
 }
 
 impl Runtime for ProcessRuntime {
     fn prepare(&self, spec: LaunchSpec) {
-        replica::begin(&self.shared, Origin::New(Box::new(spec)));
+        replica::spawn(&self.shared, Origin::New(Box::new(spec)));
     }
 
     fn start(&self, id: ReplicaId, fence: Fence, context: GenerationContext) {
@@ -86,7 +87,7 @@ impl Runtime for ProcessRuntime {
     }
 
     fn stacks(&self, job: JobId) -> BTreeMap<Rank, Vec<Stack>> {
-        stacks::of(&self.shared, job)
+        stacks::collect(&self.shared, job)
     }
 
     fn remove(&self, id: ReplicaId, fence: Fence) {
@@ -97,7 +98,7 @@ impl Runtime for ProcessRuntime {
     }
 
     fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> usize {
-        // What ran on them hangs or fails, and so does its gang.
+        // A replica on a lost GPU would hang or fail, and its gang with it.
         let holders = self.shared.devices().holders(lost);
         holders.into_iter().for_each(|(id, fence)| self.stop(id, fence, Millis(0)));
         self.shared.devices().withdraw(lost)
@@ -111,12 +112,12 @@ impl Runtime for ProcessRuntime {
         self.shared.jobs_with_logs()
     }
 
-    fn programs(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream> {
-        self.shared.programs((id, fence))
+    fn connect_exec(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream> {
+        self.shared.connect_exec((id, fence))
     }
 
     fn usage(&self) -> Vec<ReplicaUsage> {
-        usage::of(&self.shared)
+        usage::measure(&self.shared)
     }
 
     fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {
@@ -129,6 +130,6 @@ impl Runtime for ProcessRuntime {
         submitted: &Path,
     ) -> Result<WorkingFolder, LogError> {
         self.shared.logs(query)?;
-        Ok(folder::of_job(&self.shared.data.folder_of(&query.job), submitted))
+        Ok(folder::working_folder(&self.shared.data.folder_of(&query.job), submitted))
     }
 }

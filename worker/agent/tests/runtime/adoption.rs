@@ -1,4 +1,4 @@
-//! An agent that starts finds what another has left, whatever state that is in.
+//! A starting agent adopts the replicas of its predecessor, in any state.
 
 use muster_model::LaunchSpec;
 use rustix::process::Signal;
@@ -11,9 +11,10 @@ fn sleeper(lab: &Lab, rank: u32) -> LaunchSpec {
     at_rank(replica(&lab.job, script("main", "exec sleep 1000")), rank)
 }
 
-fn seen(node: &Node, spec: &LaunchSpec) -> String {
-    let one = node.adopted.iter().find(|one| one.spec.id == spec.id).expect("it is found");
-    format!("{:?}", one.seen)
+fn adopted_state(node: &Node, spec: &LaunchSpec) -> String {
+    let adopted =
+        node.adopted.iter().find(|adopted| adopted.spec.id == spec.id).expect("it is found");
+    format!("{:?}", adopted.state)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,17 +27,21 @@ async fn a_shim_that_does_not_answer_costs_the_others_nothing() {
     }
     let shims: Vec<i32> = specs.iter().map(|spec| node.shim(spec)).collect();
     node.close().await;
-    // The first that is asked, and one in the middle.
+    // Hang the first shim that is queried, and one in the middle.
     for hung in [0, 2] {
         kill(shims[hung], Signal::STOP);
     }
     let mut node = lab.open().await;
     for hung in [0, 2] {
-        assert!(seen(&node, &specs[hung]).contains("Lost"), "{}", seen(&node, &specs[hung]));
+        assert!(
+            adopted_state(&node, &specs[hung]).contains("Lost"),
+            "{}",
+            adopted_state(&node, &specs[hung])
+        );
         until("the shim to die", || !is_alive(shims[hung])).await;
     }
     for healthy in [1, 3] {
-        assert!(seen(&node, &specs[healthy]).contains("Running"), "rank {healthy}");
+        assert!(adopted_state(&node, &specs[healthy]).contains("Running"), "rank {healthy}");
         assert!(is_alive(shims[healthy]));
         node.stop(&specs[healthy], 0);
         node.exit(&specs[healthy]).await;

@@ -1,4 +1,4 @@
-//! What is particular to replicas that a container engine runs.
+//! Behavior specific to replicas that a container engine runs.
 
 use std::fs;
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
-use muster_agent::runtime::{Seen, Stream, Until};
+use muster_agent::runtime::{EventKind, Stream, Until};
 use muster_model::{
     Content, Datum, EnvSource, EnvVar, ExitStatus, HostPathKind, LaunchSpec, Millis, Projection,
     PullPolicy, Resources, SourceKind, SourceRef, Volume, VolumeMount, VolumeSource,
@@ -18,7 +18,7 @@ use crate::lab::{Lab, is_alive, key, kill, until};
 use crate::replica::{at_rank, container, env, replica, script};
 use crate::traces;
 
-fn empty(name: &str, memory: bool) -> Volume {
+fn empty_dir(name: &str, memory: bool) -> Volume {
     let source = VolumeSource::EmptyDir { memory, size_limit: memory.then_some(1 << 20) };
     Volume { name: name.into(), source }
 }
@@ -49,21 +49,21 @@ async fn a_container_is_its_image_and_what_the_manifest_says() {
     let mut init = script("init", "echo by the init container > /data/made; echo ready");
     init.mounts = vec![mount("data", "/data")];
     spec.role.pod.init_containers = vec![init];
-    spec.role.pod.volumes = vec![empty("data", false), empty("cache", true)];
+    spec.role.pod.volumes = vec![empty_dir("data", false), empty_dir("cache", true)];
     assert_eq!(node.run(&spec).await, ExitStatus::Code(3));
     let entries = node.entries(&spec).await;
-    let said = |stream, container: Option<&str>| {
+    let lines_of = |stream, container: Option<&str>| {
         let wanted = entries
             .iter()
             .filter(|entry| entry.stream == stream && entry.container.as_deref() == container);
         wanted.map(|entry| String::from_utf8_lossy(&entry.text).into_owned()).collect::<Vec<_>>()
     };
-    assert_eq!(said(Stream::Stdout, Some("init")), ["ready"]);
+    assert_eq!(lines_of(Stream::Stdout, Some("init")), ["ready"]);
     assert_eq!(
-        said(Stream::Stdout, None),
+        lines_of(Stream::Stdout, None),
         ["by the init container", "/data", "/bin variable /root", "tmpfs"]
     );
-    assert_eq!(said(Stream::Stderr, None), ["to the other side"]);
+    assert_eq!(lines_of(Stream::Stderr, None), ["to the other side"]);
     node.finish(&lab).await;
 }
 
@@ -75,8 +75,8 @@ async fn a_container_has_its_secrets_as_files_and_variables_and_shares_its_claim
     let text = "cat /keys/token /one; echo $TOKEN; (echo x > /keys/new) 2>/dev/null || echo refused; \
                 echo kept > /data/file";
     let mut main = script("main", text);
-    let one = VolumeMount { sub_path: "token".into(), ..mount("keys", "/one") };
-    main.mounts = vec![mount("keys", "/keys"), one, mount("data", "/data")];
+    let single_file = VolumeMount { sub_path: "token".into(), ..mount("keys", "/one") };
+    main.mounts = vec![mount("keys", "/keys"), single_file, mount("data", "/data")];
     let key = EnvSource::Key { source: source.clone(), key: "token".into(), optional: false };
     main.env = vec![EnvVar { name: "TOKEN".into(), source: key }];
     let mut spec = replica(&lab.job, main);
@@ -103,7 +103,8 @@ async fn what_cannot_run_says_why() {
     assert!(permanent && why.starts_with("container main cannot be started"), "{why}");
     assert!(why.contains("\"trainer\": executable file not found"), "{why}");
 
-    // Where engines do not tell, its monitor does, once it has found it: what it says is passed on from then on.
+    // If the engine does not report the OOM kill, the monitor does. Forwarded output shows that the
+    // monitor has attached.
     let text = "echo here; until [ -e /gate/open ]; do sleep 0.1; done; tail -n 1 /dev/zero";
     let mut greedy = script("main", text);
     greedy.limits = Resources::new().with("memory", 32 << 20);
@@ -122,7 +123,7 @@ async fn what_cannot_run_says_why() {
     node.finish(&lab).await;
 }
 
-/// A registry that lets nobody in without a password.
+/// A registry that requires a password.
 struct Registry(Child);
 
 impl Registry {
@@ -134,7 +135,7 @@ impl Registry {
             "http": {"addr": format!("127.0.0.1:{port}")},
             "auth": {"htpasswd": {"realm": "test", "path": folder.join("users")}},
         });
-        fs::write(folder.join("users"), USER).expect("the folder is there");
+        fs::write(folder.join("users"), HTPASSWD).expect("the folder is there");
         fs::write(folder.join("config.yml"), config.to_string()).expect("the folder is there");
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(folder.join("config.yml")).stderr(Stdio::null());
@@ -155,8 +156,8 @@ impl Drop for Registry {
     }
 }
 
-/// The user `muster` with the password `secret`.
-const USER: &str = "muster:$2y$04$BB56RNFzyBrjVJXvPqGKzeqwa3DawZrhRwob51vnom8VgHmJ6lOSW\n";
+/// An htpasswd entry for the user `muster` with the password `secret`.
+const HTPASSWD: &str = "muster:$2y$04$BB56RNFzyBrjVJXvPqGKzeqwa3DawZrhRwob51vnom8VgHmJ6lOSW\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_is_pulled_with_the_login_of_its_registry() {
@@ -196,11 +197,10 @@ async fn an_image_is_pulled_with_the_login_of_its_registry() {
     let spec = at_rank(spec, 2);
     assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
     assert_eq!(node.output(&spec).await, "from the image\n");
-    let fetched =
-        |seen: &Seen| matches!(seen, Seen::Progress { text } if text.contains("fetching image"));
-    assert!(node.told(key(&spec)).iter().any(fetched), "{:?}", node.told(key(&spec)));
+    let fetched = |event: &EventKind| matches!(event, EventKind::Progress { text } if text.contains("fetching image"));
+    assert!(node.received(key(&spec)).iter().any(fetched), "{:?}", node.received(key(&spec)));
 
-    // The job may bring the login along; one that is wrong is no obstacle.
+    // The job can supply the credentials. Wrong credentials in another secret do no harm.
     fs::remove_file(lab.path("logins/config.json")).expect("it is there");
     let secret = |name: &str, password: &str| {
         let login = serde_json::json!({"username": "muster", "password": password});
@@ -219,18 +219,18 @@ async fn an_image_is_pulled_with_the_login_of_its_registry() {
     spec.contents = vec![secret("old", "wrong"), secret("new", "secret")];
     assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
 
-    // Now it is there, and nobody is asked.
+    // The image is now cached, so the registry is not contacted.
     drop(registry);
     spec.role.pod.containers[0].pull = None;
     assert_eq!(node.run(&at_rank(spec, 5)).await, ExitStatus::Code(0));
     node.finish(&lab).await;
 }
 
-/// Tells the engines of the machine of devices that only set a variable, until it is dropped.
+/// Registers fake CDI devices, which only set a variable, until it is dropped.
 struct FakeGpus(PathBuf);
 
 impl FakeGpus {
-    /// `None` on a machine that has real ones.
+    /// Returns `None` on a machine that has real GPUs.
     fn announce(indices: &[u32]) -> Option<Self> {
         let folders = [Path::new("/etc/cdi"), Path::new("/var/run/cdi")];
         let known =
@@ -278,7 +278,7 @@ async fn a_container_is_given_its_gpus_and_no_others() {
         let mut init = script("init", "echo data > /data/made");
         init.mounts = vec![mount("data", "/data")];
         spec.role.pod.init_containers = vec![init];
-        spec.role.pod.volumes = vec![empty("data", false)];
+        spec.role.pod.volumes = vec![empty_dir("data", false)];
         spec
     };
     for (rank, count, expected) in [(1, 2, "yes yes"), (2, 1, "yes"), (3, 0, "void")] {
@@ -287,23 +287,23 @@ async fn a_container_is_given_its_gpus_and_no_others() {
         assert_eq!(node.output(&spec).await, format!("data\n{expected}\n"));
         node.remove(&spec);
     }
-    // The engine knows nothing of the third.
+    // The engine does not know the third GPU.
     let (why, permanent) = node.fail(&at_rank(with_gpus(3), 4)).await;
     assert!(permanent && why.contains("nvidia.com/gpu=7"), "{why}");
     node.finish(&lab).await;
 }
 
-/// Runs until it is killed.
+/// Returns a replica that runs until it is killed.
 fn sleeper(lab: &Lab, rank: u32) -> LaunchSpec {
     let text = "trap '' TERM; echo armed; while :; do sleep 1; done";
     at_rank(replica(&lab.job, script("main", text)), rank)
 }
 
-/// Waits until its monitor hears it.
-async fn heard(lab: &Lab, rank: u32) {
+/// Waits until the container's monitor has forwarded its first output.
+async fn wait_for_output(lab: &Lab, rank: u32) {
     let log = format!("logs/{}/worker-{rank}.g1.log", lab.job);
     let log = lab.options.data.join(log);
-    until("the container's word", || {
+    until("the container's output", || {
         fs::read_to_string(&log).is_ok_and(|text| text.contains("armed"))
     })
     .await;
@@ -315,7 +315,7 @@ async fn a_container_ends_with_its_monitor_and_with_its_shim() {
     let mut node = lab.open().await;
     let spec = sleeper(&lab, 1);
     node.start(&spec).await;
-    heard(&lab, 1).await;
+    wait_for_output(&lab, 1).await;
     let shims = traces::shims(&lab.options.data);
     let monitor = shims.into_iter().find(|pid| *pid != node.shim(&spec)).expect("it has one");
     kill(monitor, Signal::KILL);
@@ -324,18 +324,18 @@ async fn a_container_ends_with_its_monitor_and_with_its_shim() {
 
     node.remove(&spec);
 
-    // While no agent is there to clean up.
+    // Kill the shim while no agent is running to clean up.
     let spec = sleeper(&lab, 2);
     node.start(&spec).await;
-    heard(&lab, 2).await;
+    wait_for_output(&lab, 2).await;
     let shim = node.shim(&spec);
     node.close().await;
     kill(shim, Signal::KILL);
     until("the container to go", || traces::processes(&lab.job).is_empty()).await;
     let node = lab.open().await;
-    let seen = node.adopted.iter().find(|one| one.spec.id == spec.id);
-    let seen = seen.and_then(|one| one.seen.clone()).expect("it is known");
-    assert!(format!("{seen:?}").contains("Lost"), "{seen:?}");
+    let state = node.adopted.iter().find(|adopted| adopted.spec.id == spec.id);
+    let state = state.and_then(|adopted| adopted.state.clone()).expect("it is known");
+    assert!(format!("{state:?}").contains("Lost"), "{state:?}");
     node.remove(&spec);
     node.finish(&lab).await;
 }
@@ -347,11 +347,11 @@ async fn a_lease_is_kept_without_an_engine_and_without_an_agent() {
     let mut node = lab.open().await;
     let spec = sleeper(&lab, 1);
     node.start(&spec).await;
-    heard(&lab, 1).await;
+    wait_for_output(&lab, 1).await;
     podman.stop();
     let clock = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let now = u64::try_from(clock.tv_sec).expect("it counts up") * 1000;
-    // It is asked to end at once, which it does not want to, and killed in ten seconds or less.
+    // The replica ignores the immediate stop signal, and is killed within ten seconds.
     let lease = Until { stop: Millis(now), kill: Millis(now + 10_000) };
     node.runtime.lease(spec.id, spec.fence, Some(lease));
     let notice = node.notice(&spec).await;

@@ -1,45 +1,47 @@
-//! The promises of the trait, for any runtime.
+//! The guarantees of the `Runtime` trait, tested for every runtime.
 
 use std::time::{Duration, Instant};
 
-use muster_agent::runtime::{LogError, LogQuery, Observation, Seen};
+use muster_agent::runtime::{EventKind, LogError, LogQuery, Observation};
 use muster_model::{ExitStatus, Generation, Rank, Uid};
 
 use crate::lab::{Lab, key, read, text, until};
-use crate::replica::{at_rank, in_generation, opening, replica, script, waits};
+use crate::replica::{
+    at_rank, generation_context, in_generation, replica, script, wait_for_signal,
+};
 use crate::traces;
 
-/// Makes a test of each promise for each way in which replicas run.
-macro_rules! promises {
-    ($($promise:ident,)*) => {
+/// Generates a test of each guarantee for each way of running replicas.
+macro_rules! contract_tests {
+    ($($test:ident,)*) => {
         mod in_processes {
             $(#[tokio::test(flavor = "multi_thread")]
-            async fn $promise() {
-                super::$promise(crate::lab::Lab::new()).await;
+            async fn $test() {
+                super::$test(crate::lab::Lab::new()).await;
             })*
         }
 
         mod in_images {
             $(#[tokio::test(flavor = "multi_thread")]
-            async fn $promise() {
+            async fn $test() {
                 if let Some(lab) = crate::lab::Lab::with_images(serde_json::json!({})) {
-                    super::$promise(lab).await;
+                    super::$test(lab).await;
                 }
             })*
         }
 
         mod in_containers {
             $(#[tokio::test(flavor = "multi_thread")]
-            async fn $promise() {
+            async fn $test() {
                 if let Some(lab) = crate::lab::Lab::with_containers() {
-                    super::$promise(lab).await;
+                    super::$test(lab).await;
                 }
             })*
         }
     };
 }
 
-promises! {
+contract_tests! {
     a_replica_is_prepared_started_and_ends_with_its_code,
     nothing_runs_before_the_start,
     every_call_may_be_repeated,
@@ -48,7 +50,7 @@ promises! {
     a_stopped_program_may_end_in_its_own_way,
     a_program_that_does_not_want_to_end_is_killed_after_the_grace_period,
     what_ended_by_itself_was_not_stopped,
-    a_running_replica_that_is_removed_is_killed_and_told,
+    a_running_replica_that_is_removed_is_killed_and_its_exit_reported,
     a_runtime_that_is_opened_again_knows_everything_and_goes_on,
     generations_have_logs_of_their_own_until_the_job_is_forgotten,
     a_data_directory_belongs_to_one_runtime,
@@ -65,22 +67,25 @@ async fn a_replica_is_prepared_started_and_ends_with_its_code(lab: Lab) {
         (5, "kill -KILL $$", ExitStatus::Signal(9)),
     ] {
         if lab.has_containers() && matches!(status, ExitStatus::Signal(_)) {
-            // The first process of a container cannot send itself a deadly signal.
+            // A container's PID 1 cannot send itself a fatal signal.
             continue;
         }
         let spec = at_rank(replica(&lab.job, script("main", text)), rank);
         node.start(&spec).await;
         let exit = node.exit(&spec).await;
         assert_eq!((exit.status, exit.after_stop), (status, false), "{text}");
-        let states: Vec<&Seen> =
-            node.told(key(&spec)).iter().filter(|seen| matches!(seen, Seen::State(_))).collect();
+        let states: Vec<&EventKind> = node
+            .received(key(&spec))
+            .iter()
+            .filter(|event| matches!(event, EventKind::State(_)))
+            .collect();
         assert!(
             matches!(
                 states[..],
                 [
-                    Seen::State(Observation::Ready { .. }),
-                    Seen::State(Observation::Running),
-                    Seen::State(Observation::Exited(_))
+                    EventKind::State(Observation::Ready { .. }),
+                    EventKind::State(Observation::Running),
+                    EventKind::State(Observation::Exited(_))
                 ]
             ),
             "{states:?}"
@@ -97,7 +102,7 @@ async fn nothing_runs_before_the_start(lab: Lab) {
     node.ready(&spec).await;
     assert_eq!(traces::processes(&lab.job), Vec::<i32>::new());
     assert!(!mark.exists());
-    node.runtime.start(spec.id, spec.fence, opening(&spec));
+    node.runtime.start(spec.id, spec.fence, generation_context(&spec));
     assert!(node.exit(&spec).await.status.is_success());
     assert!(mark.exists());
     node.finish(&lab).await;
@@ -112,11 +117,11 @@ async fn every_call_may_be_repeated(lab: Lab) {
         node.runtime.prepare(spec.clone());
     }
     for _ in 0..3 {
-        node.runtime.start(spec.id, spec.fence, opening(&spec));
+        node.runtime.start(spec.id, spec.fence, generation_context(&spec));
     }
     node.running(&spec).await;
     node.runtime.prepare(spec.clone());
-    node.runtime.start(spec.id, spec.fence, opening(&spec));
+    node.runtime.start(spec.id, spec.fence, generation_context(&spec));
     until("the first line", || std::fs::read(&count).is_ok_and(|text| !text.is_empty())).await;
     for _ in 0..3 {
         node.stop(&spec, 5000);
@@ -124,7 +129,7 @@ async fn every_call_may_be_repeated(lab: Lab) {
     let exit = node.exit(&spec).await;
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::Signal(15), true));
     node.stop(&spec, 0);
-    node.runtime.start(spec.id, spec.fence, opening(&spec));
+    node.runtime.start(spec.id, spec.fence, generation_context(&spec));
     node.runtime.prepare(spec.clone());
     for _ in 0..3 {
         node.remove(&spec);
@@ -136,7 +141,7 @@ async fn every_call_may_be_repeated(lab: Lab) {
 async fn calls_for_unknown_replicas_have_no_effect(lab: Lab) {
     let node = lab.open().await;
     let spec = replica(&lab.job, script("main", "exit 0"));
-    node.runtime.start(spec.id, spec.fence, opening(&spec));
+    node.runtime.start(spec.id, spec.fence, generation_context(&spec));
     node.stop(&spec, 0);
     node.remove(&spec);
     node.runtime.forget_logs(&spec.job_uid);
@@ -156,7 +161,7 @@ async fn a_stop_before_the_start_ends_a_replica_that_never_ran(lab: Lab) {
     let exit = node.exit(&spec).await;
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::NeverStarted, true));
 
-    // And while it is being prepared, at once.
+    // A stop immediately after the prepare call.
     let mut slow = at_rank(replica(&lab.job, script("main", "exit 0")), 2);
     slow.role.pod.init_containers.push(script("slow", "trap '' TERM; sleep 1000"));
     node.runtime.prepare(slow.clone());
@@ -164,7 +169,7 @@ async fn a_stop_before_the_start_ends_a_replica_that_never_ran(lab: Lab) {
     let exit = node.exit(&slow).await;
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::NeverStarted, true));
 
-    // And in the middle of an init container, within the grace period.
+    // A stop during an init container does not wait for the whole grace period.
     let mut slow = at_rank(slow, 3);
     slow.role.pod.init_containers = vec![script("slow", "sleep 1000")];
     node.runtime.prepare(slow.clone());
@@ -178,7 +183,8 @@ async fn a_stop_before_the_start_ends_a_replica_that_never_ran(lab: Lab) {
 async fn a_stopped_program_may_end_in_its_own_way(lab: Lab) {
     let mut node = lab.open().await;
     let mark = lab.path("armed");
-    let text = format!("trap 'echo bye; exit 7' TERM; {}", waits(&mark.to_string_lossy()));
+    let text =
+        format!("trap 'echo bye; exit 7' TERM; {}", wait_for_signal(&mark.to_string_lossy()));
     let spec = replica(&lab.job, script("main", &text));
     node.start(&spec).await;
     until("the trap", || mark.exists()).await;
@@ -198,14 +204,14 @@ async fn a_program_that_does_not_want_to_end_is_killed_after_the_grace_period(la
     let spec = replica(&lab.job, script("main", &text(&mark)));
     node.start(&spec).await;
     until("the trap", || mark.exists()).await;
-    let began = Instant::now();
+    let started = Instant::now();
     node.stop(&spec, 300);
     let exit = node.exit(&spec).await;
-    let took = began.elapsed();
+    let elapsed = started.elapsed();
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::Signal(9), true));
-    assert!(took >= Duration::from_millis(299), "killed after {took:?}");
+    assert!(elapsed >= Duration::from_millis(299), "killed after {elapsed:?}");
 
-    // A later order with less time cuts it; one with more does not give any.
+    // A later order can shorten the grace period but not extend it.
     let mark = lab.path("two");
     let spec = at_rank(replica(&lab.job, script("main", &text(&mark))), 2);
     node.start(&spec).await;
@@ -219,25 +225,25 @@ async fn a_program_that_does_not_want_to_end_is_killed_after_the_grace_period(la
 
 async fn what_ended_by_itself_was_not_stopped(lab: Lab) {
     let mut node = lab.open().await;
-    // The sidecar holds the replica back after its main container has ended.
-    let (armed, asked) = (lab.path("armed"), lab.path("asked"));
+    // The sidecar delays the replica's exit after its main container has exited.
+    let (armed, signalled) = (lab.path("armed"), lab.path("asked"));
     let side = format!(
         "trap 'echo > {}' TERM; echo > {}; while :; do sleep 0.01; done",
-        asked.display(),
+        signalled.display(),
         armed.display()
     );
     let main = format!("while [ ! -e {} ]; do sleep 0.01; done; exit 4", armed.display());
     let mut spec = replica(&lab.job, script("main", &main));
     spec.role.pod.containers.push(script("side", &side));
     node.start(&spec).await;
-    until("the sidecar to be asked to end", || asked.exists()).await;
+    until("the sidecar to be asked to end", || signalled.exists()).await;
     node.stop(&spec, 0);
     let exit = node.exit(&spec).await;
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::Code(4), false));
     node.finish(&lab).await;
 }
 
-async fn a_running_replica_that_is_removed_is_killed_and_told(lab: Lab) {
+async fn a_running_replica_that_is_removed_is_killed_and_its_exit_reported(lab: Lab) {
     let mut node = lab.open().await;
     let spec = replica(&lab.job, script("main", "trap '' TERM; while :; do sleep 1000; done"));
     node.start(&spec).await;
@@ -255,8 +261,8 @@ async fn a_runtime_that_is_opened_again_knows_everything_and_goes_on(lab: Lab) {
     let mark = lab.path("go");
     let wait = format!("while [ ! -e {} ]; do sleep 0.01; done; exit 5", mark.display());
     let mut slow = at_rank(replica(&lab.job, script("main", "exit 0")), 4);
-    let begun = lab.path("begun");
-    let init = format!("echo > {}; {}", begun.display(), wait.replace("exit 5", "exit 0"));
+    let init_started = lab.path("begun");
+    let init = format!("echo > {}; {}", init_started.display(), wait.replace("exit 5", "exit 0"));
     slow.role.pod.init_containers.push(script("slow", &init));
     let ready = at_rank(replica(&lab.job, script("main", "exit 6")), 1);
     let running = at_rank(replica(&lab.job, script("main", &wait)), 2);
@@ -266,14 +272,14 @@ async fn a_runtime_that_is_opened_again_knows_everything_and_goes_on(lab: Lab) {
     node.start(&running).await;
     assert_eq!(node.run(&ended).await, ExitStatus::Code(3));
     node.runtime.prepare(slow.clone());
-    until("the init container", || begun.exists()).await;
+    until("the init container", || init_started.exists()).await;
     node.close().await;
     assert!(!traces::processes(&lab.job).is_empty(), "replicas outlive their agent");
 
     let mut node = lab.open().await;
-    let mut seen: Vec<(Rank, Option<Observation>)> =
-        node.adopted.iter().map(|one| (one.spec.id.rank, one.seen.clone())).collect();
-    seen.sort_by_key(|(rank, _)| *rank);
+    let mut states: Vec<(Rank, Option<Observation>)> =
+        node.adopted.iter().map(|adopted| (adopted.spec.id.rank, adopted.state.clone())).collect();
+    states.sort_by_key(|(rank, _)| *rank);
     let exited = |code| {
         Observation::Exited(muster_model::Exit {
             status: ExitStatus::Code(code),
@@ -283,7 +289,7 @@ async fn a_runtime_that_is_opened_again_knows_everything_and_goes_on(lab: Lab) {
     };
     let was_ready = Observation::Ready { store_port: ports.0, free_port: ports.1 };
     assert_eq!(
-        seen,
+        states,
         [
             (Rank(1), Some(was_ready)),
             (Rank(2), Some(Observation::Running)),
@@ -291,13 +297,13 @@ async fn a_runtime_that_is_opened_again_knows_everything_and_goes_on(lab: Lab) {
             (Rank(4), None),
         ]
     );
-    assert!(node.adopted.iter().any(|one| one.spec == lab.as_told(running.clone())));
-    node.runtime.start(ready.id, ready.fence, opening(&ready));
+    assert!(node.adopted.iter().any(|adopted| adopted.spec == lab.as_received(running.clone())));
+    node.runtime.start(ready.id, ready.fence, generation_context(&ready));
     assert_eq!(node.exit(&ready).await.status, ExitStatus::Code(6));
     std::fs::write(&mark, "").unwrap();
     assert_eq!(node.exit(&running).await.status, ExitStatus::Code(5));
     node.ready(&slow).await;
-    node.runtime.start(slow.id, slow.fence, opening(&slow));
+    node.runtime.start(slow.id, slow.fence, generation_context(&slow));
     assert_eq!(node.exit(&slow).await.status, ExitStatus::Code(0));
     node.remove(&ended);
     node.finish(&lab).await;

@@ -1,5 +1,5 @@
-//! SIGKILL to ranks, shims and agents at any moment of a replica's life: afterwards nothing is left, and the end
-//! that is told is right, and told once by each agent.
+//! Sends SIGKILL to ranks, shims and agents at random moments of a replica's life. Afterwards
+//! nothing may be left, and each agent must report the correct exit exactly once.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,24 +8,23 @@ use muster_model::{Exit, ExitStatus, LaunchSpec, Millis, Volume, VolumeMount, Vo
 use rustix::process::Signal;
 
 use crate::lab::{Key, Lab, is_alive, key, kill};
-use crate::remote::{Call, News, Options, Told};
-use crate::replica::{at_rank, opening, replica, script};
+use crate::remote::{AgentMessage, Call, Options, ReplicaState};
+use crate::replica::{at_rank, generation_context, replica, script};
 use crate::testbed::Testbed;
-use crate::traces::{self, PATIENCE};
+use crate::traces::{self, TEST_TIMEOUT};
 
-/// How many times something is killed.
-const ROUNDS: u64 = 60;
+const KILL_ROUNDS: u64 = 60;
 
-/// The dice. `MUSTER_CRASH_SEED` repeats a run.
+/// Returns the random seed. Set `MUSTER_CRASH_SEED` to repeat a run.
 fn seed() -> u64 {
     let given = std::env::var("MUSTER_CRASH_SEED").ok().and_then(|text| text.parse().ok());
     given.unwrap_or(0x6d75_7374)
 }
 
-/// SplitMix64.
-struct Dice(u64);
+/// A SplitMix64 random number generator.
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -45,9 +44,9 @@ enum Victim {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
-    /// It ends by itself with this code.
+    /// The replica exits by itself with this code.
     Code(u8),
-    /// It is stopped.
+    /// The replica is ordered to stop.
     Stopped,
 }
 
@@ -55,12 +54,12 @@ struct Round {
     spec: LaunchSpec,
     victim: Victim,
     ending: Ending,
-    /// When the kill comes, after the first call.
+    /// The delay from the first call to the kill.
     after: Duration,
     log: Vec<String>,
 }
 
-/// A program that leaves a daemon behind, and ends by itself if it is to.
+/// Returns a script that leaves a daemon behind and then ends as `ending` specifies.
 fn program(ending: Ending) -> String {
     let rest = match ending {
         Ending::Code(code) => format!("sleep 0.03; exit {code}"),
@@ -69,8 +68,8 @@ fn program(ending: Ending) -> String {
     format!("(setsid sh -c 'exec sleep 1000' &); sleep 1000 & {rest}")
 }
 
-/// Gives a replica an init container that leaves a daemon behind and, where that is possible, a volume.
-fn furnish(spec: &mut LaunchSpec) {
+/// Adds an init container that leaves a daemon behind and, when running as root, a volume.
+fn add_init_container(spec: &mut LaunchSpec) {
     let pod = &mut spec.role.pod;
     pod.init_containers.push(script("init", "(setsid sh -c 'exec sleep 1000' &); sleep 0.005"));
     if traces::is_root() {
@@ -86,21 +85,21 @@ fn furnish(spec: &mut LaunchSpec) {
     }
 }
 
-/// What a replica's agents have told, all of them together.
+/// The states that agents have reported for one replica.
 #[derive(Default)]
-struct Heard {
-    /// Each agent's words, one agent after the other.
-    agents: Vec<Vec<Told>>,
+struct History {
+    /// The reports of each successive agent.
+    agents: Vec<Vec<ReplicaState>>,
 }
 
-impl Heard {
-    fn last(&self) -> Option<&Told> {
-        self.agents.last().and_then(|told| told.last())
+impl History {
+    fn last(&self) -> Option<&ReplicaState> {
+        self.agents.last().and_then(|states| states.last())
     }
 
     fn exit(&self) -> Option<&Exit> {
         match self.last() {
-            Some(Told::Exited(exit)) => Some(exit),
+            Some(ReplicaState::Exited(exit)) => Some(exit),
             _ => None,
         }
     }
@@ -113,80 +112,82 @@ fn shim_of(options: &Options, spec: &LaunchSpec) -> Option<i32> {
     i32::try_from(json["pid"].as_i64()?).ok()
 }
 
-/// An agent that knows what it wants of a replica, and orders it again after each restart, as the coordinator does.
+/// Drives an agent and repeats its orders after each restart, as the coordinator does.
 struct Driver<'a> {
     options: &'a Options,
     agent: Testbed,
-    heard: BTreeMap<Key, Heard>,
+    history: BTreeMap<Key, History>,
 }
 
 impl<'a> Driver<'a> {
     fn start(options: &'a Options) -> Self {
         let mut driver =
-            Self { options, agent: Testbed::start(options, None), heard: BTreeMap::new() };
+            Self { options, agent: Testbed::start(options, None), history: BTreeMap::new() };
         driver.adopt();
         driver
     }
 
-    /// Starts another agent in the place of one that was killed.
+    /// Starts a new agent to replace a killed one.
     fn restart(&mut self) {
         self.agent = Testbed::start(self.options, None);
         self.adopt();
     }
 
     fn adopt(&mut self) {
-        for heard in self.heard.values_mut() {
-            heard.agents.push(Vec::new());
+        for history in self.history.values_mut() {
+            history.agents.push(Vec::new());
         }
         loop {
             match self.agent.next().expect("the agent opens") {
-                News::Open => return,
-                news => self.hear(news),
+                AgentMessage::Open => return,
+                message => self.record(message),
             }
         }
     }
 
-    fn hear(&mut self, news: News) {
-        let (News::Adopted(id, fence, told) | News::Seen(id, fence, told)) = news else {
+    fn record(&mut self, message: AgentMessage) {
+        let (AgentMessage::Adopted(id, fence, state) | AgentMessage::State(id, fence, state)) =
+            message
+        else {
             return;
         };
-        let heard = self.heard.entry((id, fence)).or_default();
-        if heard.agents.is_empty() {
-            heard.agents.push(Vec::new());
+        let history = self.history.entry((id, fence)).or_default();
+        if history.agents.is_empty() {
+            history.agents.push(Vec::new());
         }
-        let current = heard.agents.last_mut().expect("there is one");
-        let ended = current.iter().any(|one| matches!(one, Told::Exited(_)));
-        assert!(!ended, "{told:?} came after the end: {current:?}");
-        current.push(told);
+        let current = history.agents.last_mut().expect("there is one");
+        let ended = current.iter().any(|earlier| matches!(earlier, ReplicaState::Exited(_)));
+        assert!(!ended, "{state:?} came after the end: {current:?}");
+        current.push(state);
     }
 
-    fn hear_until(&mut self, moment: Instant) {
-        for news in self.agent.until(moment) {
-            self.hear(news);
+    fn record_until(&mut self, deadline: Instant) {
+        for message in self.agent.until(deadline) {
+            self.record(message);
         }
     }
 
-    /// Orders what is wanted of a replica, whatever it is told to be.
+    /// Sends the orders for a replica, regardless of its reported state.
     fn order(&mut self, spec: &LaunchSpec, ending: Ending) {
         self.agent.call(&Call::Prepare(Box::new(spec.clone())));
-        self.agent.call(&Call::Start(spec.id, spec.fence, opening(spec)));
+        self.agent.call(&Call::Start(spec.id, spec.fence, generation_context(spec)));
         if ending == Ending::Stopped
-            && self.heard.get(&key(spec)).and_then(Heard::last) == Some(&Told::Running)
+            && self.history.get(&key(spec)).and_then(History::last) == Some(&ReplicaState::Running)
         {
             self.agent.call(&Call::Stop(spec.id, spec.fence, Millis(5000)));
         }
     }
 
-    /// Hears and orders until the replica has ended.
+    /// Repeats the orders and collects reports until the replica has exited.
     fn finish(&mut self, spec: &LaunchSpec, ending: Ending) -> Exit {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            if let Some(exit) = self.heard.get(&key(spec)).and_then(Heard::exit) {
+            if let Some(exit) = self.history.get(&key(spec)).and_then(History::exit) {
                 return exit.clone();
             }
-            assert!(Instant::now() < deadline, "{}: waited in vain for its end", spec.name);
+            assert!(Instant::now() < deadline, "{}: timed out waiting for its end", spec.name);
             self.order(spec, ending);
-            self.hear_until(Instant::now() + Duration::from_millis(20));
+            self.record_until(Instant::now() + Duration::from_millis(20));
         }
     }
 }
@@ -205,12 +206,13 @@ fn kill_rank(spec: &LaunchSpec, log: &mut Vec<String>) -> bool {
     }
 }
 
-fn play(driver: &mut Driver<'_>, round: &mut Round) {
-    let began = Instant::now();
+fn run_round(driver: &mut Driver<'_>, round: &mut Round) {
+    let started = Instant::now();
     let spec = &round.spec;
     driver.order(spec, Ending::Code(0));
-    driver.hear_until(began + round.after);
-    let was_running = driver.heard.get(&key(spec)).and_then(Heard::last) == Some(&Told::Running);
+    driver.record_until(started + round.after);
+    let was_running =
+        driver.history.get(&key(spec)).and_then(History::last) == Some(&ReplicaState::Running);
     let shim = shim_of(driver.options, spec);
     let hit = match round.victim {
         Victim::Rank => kill_rank(spec, &mut round.log),
@@ -222,7 +224,7 @@ fn play(driver: &mut Driver<'_>, round: &mut Round) {
         }
         Victim::AgentAndShim => {
             driver.agent.kill();
-            // Looked for again: it may have been started since.
+            // Look the shim up again, because it may have started in the meantime.
             let shim = shim_of(driver.options, spec);
             if let Some(pid) = shim {
                 kill(pid, Signal::KILL);
@@ -248,26 +250,26 @@ fn play(driver: &mut Driver<'_>, round: &mut Round) {
     }
 }
 
-/// Whether the end that was told is one that can have been.
+/// Asserts that the reported exit is possible for this round.
 fn check(round: &Round, exit: &Exit, hit: bool) {
-    let natural = match round.ending {
+    let is_undisturbed = match round.ending {
         Ending::Code(code) => exit.status == ExitStatus::Code(code) && !exit.after_stop,
         Ending::Stopped => exit.status == ExitStatus::Signal(15) && exit.after_stop,
     };
     let possible = match round.victim {
-        _ if !hit => natural,
-        // Whoever was hit may have been any process of the replica, and the main one survives the others.
-        // A process dies a moment after the signal; the order to stop may come between the two.
+        _ if !hit => is_undisturbed,
+        // The victim may have been any process of the replica, and the main process survives the
+        // others. A process dies shortly after the signal, so the stop order may arrive in between.
         Victim::Rank => {
             let may_be_stopped = round.ending == Ending::Stopped;
-            // The init container is among them while it runs.
+            // The victim may also have been the init container.
             let killed = ExitStatus::Signal(9);
             let was_killed =
                 [killed.clone(), killed.of_init_container("init")].contains(&exit.status);
-            natural || (was_killed && (!exit.after_stop || may_be_stopped))
+            is_undisturbed || (was_killed && (!exit.after_stop || may_be_stopped))
         }
-        Victim::Agent => natural,
-        Victim::Shim | Victim::AgentAndShim => natural || exit.status == ExitStatus::Lost,
+        Victim::Agent => is_undisturbed,
+        Victim::Shim | Victim::AgentAndShim => is_undisturbed || exit.status == ExitStatus::Lost,
     };
     assert!(possible, "victim {:?}, ending {:?}: {:#?}", round.victim, round.ending, round.log);
 }
@@ -276,19 +278,19 @@ fn check(round: &Round, exit: &Exit, hit: bool) {
 fn whatever_is_killed_whenever_nothing_is_left_and_the_end_is_right() {
     let seed = seed();
     eprintln!("MUSTER_CRASH_SEED={seed}");
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     for cgroups in [true, false] {
         let mut lab = Lab::new();
         lab.options.cgroups = cgroups;
         let mut driver = Driver::start(&lab.options);
         let mut ends: BTreeMap<String, usize> = BTreeMap::new();
-        for number in 0..ROUNDS / 2 {
-            let ending = match dice.below(3) {
+        for number in 0..KILL_ROUNDS / 2 {
+            let ending = match rng.below(3) {
                 0 => Ending::Code(0),
                 1 => Ending::Code(7),
                 _ => Ending::Stopped,
             };
-            let victim = match dice.below(6) {
+            let victim = match rng.below(6) {
                 0 => Victim::Rank,
                 1 => Victim::Shim,
                 2 | 3 => Victim::Agent,
@@ -296,16 +298,16 @@ fn whatever_is_killed_whenever_nothing_is_left_and_the_end_is_right() {
             };
             let rank = u32::try_from(number).expect("rounds are few");
             let mut spec = at_rank(replica(&lab.job, script("main", &program(ending))), rank);
-            if dice.below(3) == 0 {
-                furnish(&mut spec);
+            if rng.below(3) == 0 {
+                add_init_container(&mut spec);
             }
-            // From before anything is there to after the end; half of them while it is being prepared.
-            let span = if dice.below(2) == 0 { 8_000 } else { 60_000 };
-            let after = Duration::from_micros(dice.below(span));
+            // The kill times span the replica's whole life. Half of them fall into its preparation.
+            let span = if rng.below(2) == 0 { 8_000 } else { 60_000 };
+            let after = Duration::from_micros(rng.below(span));
             let log =
                 vec![format!("round {number}, seed {seed}, cgroups {cgroups}, after {after:?}")];
             let mut round = Round { spec, victim, ending, after, log };
-            play(&mut driver, &mut round);
+            run_round(&mut driver, &mut round);
             let end = round.log.last().cloned().unwrap_or_default();
             *ends.entry(format!("{victim:?}: {end}")).or_default() += 1;
         }

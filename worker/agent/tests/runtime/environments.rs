@@ -1,4 +1,5 @@
-//! Replicas in environments that they share: what one installs stays its own, and what one uses stays there.
+//! Replicas in shared environments: installed packages stay private, and environments in use are
+//! not pruned.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,15 +9,15 @@ use muster_model::{ContainerSpec, ExitStatus, LaunchSpec, Millis};
 use tempfile::TempDir;
 
 use crate::lab::{Lab, until};
-use crate::remote::{Call, News, Told};
-use crate::replica::{at_rank, container, fresh_uid, opening, replica, script};
+use crate::remote::{AgentMessage, Call, ReplicaState};
+use crate::replica::{at_rank, container, fresh_uid, generation_context, replica, script};
 use crate::testbed::Testbed;
 use crate::traces;
 
-/// An image that stands for Python and pip alone, so that no index is needed.
+/// An image that maps to only Python and pip, so that no package index is needed.
 const IMAGE: &str = "python";
 
-/// A lab whose images are environments in a folder of the test's own.
+/// Returns a lab that builds environments in a temporary directory.
 fn lab() -> (Lab, TempDir) {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
     let mut lab = Lab::new();
@@ -37,17 +38,17 @@ fn python(name: &str, text: &str) -> ContainerSpec {
     ContainerSpec { image: IMAGE.into(), ..script(name, text) }
 }
 
-/// Every file of an environment, bytecode too.
+/// Lists every file of an environment, including bytecode.
 fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut all = Vec::new();
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
         match entry.file_type().expect("a file").is_dir() {
-            true => all.extend(files(&entry.path())),
-            false => all.push(entry.path()),
+            true => paths.extend(files(&entry.path())),
+            false => paths.push(entry.path()),
         }
     }
-    all.sort();
-    all
+    paths.sort();
+    paths
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +65,8 @@ async fn what_a_replica_installs_is_its_own_and_the_environment_stays_as_it_was(
     let environment = store(&folder).list().expect("a list")[0].path.clone();
     let before = files(&environment);
 
-    // An init container and a main container have one image, and a layer each, as in Kubernetes.
+    // The init container and the main container share an image but get separate layers, as in
+    // Kubernetes.
     let text = format!(
         "{missing}; {install} && {where_is} && tiny && echo $VIRTUAL_ENV; command -v python"
     );
@@ -83,7 +85,7 @@ async fn what_a_replica_installs_is_its_own_and_the_environment_stays_as_it_was(
         assert_eq!(container[3], layer.join("bin/python").display().to_string());
     }
 
-    // Another replica knows nothing of it, nor does the same one in its next generation.
+    // Another replica does not see the package.
     let third = at_rank(replica(&lab.job, python("main", missing)), 3);
     assert!(matches!(node.run(&third).await, muster_model::ExitStatus::Code(1)));
     assert_eq!(files(&environment), before);
@@ -96,21 +98,21 @@ async fn an_environment_is_kept_as_long_as_a_replica_uses_it_whoever_started_the
     let spec = replica(&fresh_uid(), python("main", "sleep 1000"));
     let mut agent = Testbed::start(&lab.options, None);
     agent.call(&Call::Prepare(Box::new(spec.clone())));
-    agent.call(&Call::Start(spec.id, spec.fence, opening(&spec)));
-    told(&agent, &spec, &Told::Running);
+    agent.call(&Call::Start(spec.id, spec.fence, generation_context(&spec)));
+    wait_for_state(&agent, &spec, &ReplicaState::Running);
     assert_kept(&folder, "the agent lives");
 
     agent.kill();
     assert_kept(&folder, "nobody but the shim lives");
 
     let mut agent = Testbed::start(&lab.options, None);
-    while agent.next().expect("the agent opens") != News::Open {}
+    while agent.next().expect("the agent opens") != AgentMessage::Open {}
     assert_kept(&folder, "another agent has taken it over");
 
     agent.call(&Call::Stop(spec.id, spec.fence, Millis(100)));
     loop {
         match agent.next().expect("the agent lives") {
-            News::Seen(_, _, Told::Exited(_)) => break,
+            AgentMessage::State(_, _, ReplicaState::Exited(_)) => break,
             _ => continue,
         }
     }
@@ -120,17 +122,19 @@ async fn an_environment_is_kept_as_long_as_a_replica_uses_it_whoever_started_the
         std::fs::read_dir(&replicas).is_ok_and(|mut entries| entries.next().is_none())
     })
     .await;
-    // An agent that has nothing to run holds no environment.
+    // An idle agent holds no environment.
     let pruned = prune(&folder);
     assert_eq!((pruned.removed.len(), pruned.in_use.len()), (1, 0), "{pruned:?}");
     agent.kill();
 }
 
-fn told(agent: &Testbed, spec: &LaunchSpec, wanted: &Told) {
+fn wait_for_state(agent: &Testbed, spec: &LaunchSpec, wanted: &ReplicaState) {
     loop {
         match agent.next().expect("the agent lives") {
-            News::Seen(id, _, seen) if id == spec.id && seen == *wanted => return,
-            News::Seen(_, _, Told::Exited(exit)) => panic!("it ended instead: {exit:?}"),
+            AgentMessage::State(id, _, state) if id == spec.id && state == *wanted => return,
+            AgentMessage::State(_, _, ReplicaState::Exited(exit)) => {
+                panic!("it ended instead: {exit:?}")
+            }
             _ => {}
         }
     }
@@ -147,7 +151,7 @@ fn assert_kept(folder: &TempDir, when: &str) {
 async fn a_build_ends_with_the_last_replica_that_waits_for_it() {
     let (lab, folder) = lab();
     let root = folder.path().join("environments");
-    let is_begun = || {
+    let build_exists = || {
         let entries = std::fs::read_dir(&root).into_iter().flatten().flatten();
         entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).count() == 1
     };
@@ -157,17 +161,17 @@ async fn a_build_ends_with_the_last_replica_that_waits_for_it() {
     for stopped in [&first, &second] {
         node.runtime.prepare(stopped.clone());
     }
-    until("the build to begin", is_begun).await;
+    until("the build to begin", build_exists).await;
     node.stop(&first, 0);
     assert_eq!(node.exit(&first).await.status, ExitStatus::NeverStarted);
-    assert!(is_begun(), "the other one still waits");
+    assert!(build_exists(), "the other one still waits");
     node.stop(&second, 0);
     assert_eq!(node.exit(&second).await.status, ExitStatus::NeverStarted);
-    until("the build to go", || !is_begun()).await;
-    // Its tools have this folder in their commands.
+    until("the build to go", || !build_exists()).await;
+    // The build tools have this directory in their command lines.
     let root = root.to_string_lossy().into_owned();
     until("its processes to go", || traces::commands(&root).is_empty()).await;
-    // Nothing of it is in the way of the next.
+    // The cancelled build does not block the next one.
     let third = at_rank(first.clone(), 3);
     assert!(node.run(&third).await.is_success());
     node.finish(&lab).await;
@@ -179,14 +183,14 @@ async fn an_environment_that_somebody_deleted_is_built_again() {
     let mut node = lab.open().await;
     let first = replica(&lab.job, python("main", "true"));
     assert!(node.run(&first).await.is_success());
-    // By hand, as no prune would do it.
+    // Delete the environment directly instead of pruning it.
     std::fs::remove_dir_all(&store(&folder).list().expect("a list")[0].path).expect("it is there");
     let second = at_rank(replica(&lab.job, python("main", "python -c 'print(1)'")), 2);
     assert!(node.run(&second).await.is_success(), "it is built again");
     node.finish(&lab).await;
 }
 
-/// What a layer costs is between the order to prepare and the word that the replica is ready.
+/// Measures the cost of a layer as the time from the prepare call to `Ready`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_in_an_environment_of_its_own_is_ready_as_soon_as_one_without() {
     let (lab, _folder) = lab();
@@ -202,11 +206,11 @@ async fn a_replica_in_an_environment_of_its_own_is_ready_as_soon_as_one_without(
                 spec.role.pod.annotations.extend([host]);
             }
             spec.fence.attempt.0 += u32::try_from(which).expect("0 or 1");
-            let began = Instant::now();
+            let started = Instant::now();
             node.runtime.prepare(spec.clone());
             node.ready(&spec).await;
-            times[which].push(began.elapsed());
-            node.runtime.start(spec.id, spec.fence, opening(&spec));
+            times[which].push(started.elapsed());
+            node.runtime.start(spec.id, spec.fence, generation_context(&spec));
             node.exit(&spec).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Files of the job's kind, which name the replicas of the generation.
+//! Files that a job's kind generates, which list the replicas of the generation.
 
 use muster_model::{
     EnvTemplate, ExitStatus, FileTemplate, HostPathKind, LaunchSpec, Part, Peer, PeerPart, PeerSet,
@@ -7,12 +7,12 @@ use muster_model::{
 use muster_tests::skip;
 
 use crate::lab::{Lab, Node};
-use crate::replica::{env, opening, replica, script};
+use crate::replica::{env, generation_context, replica, script};
 use crate::traces;
 
-/// Says what `HOSTS` names, and what is in it.
-const LOOK: &str = "echo $HOSTS; stat -c %a $HOSTS; cat $HOSTS";
-const HOSTS: &str = "444\n10.0.0.1 slots=2\n10.0.0.2 slots=2\n";
+/// Prints the path, mode and content of the file that `HOSTS` names.
+const PRINT_HOSTS: &str = "echo $HOSTS; stat -c %a $HOSTS; cat $HOSTS";
+const EXPECTED_HOSTS: &str = "444\n10.0.0.1 slots=2\n10.0.0.2 slots=2\n";
 
 /// A replica with a host file that `HOSTS` names.
 fn with_hosts(lab: &Lab, text: &str) -> LaunchSpec {
@@ -36,11 +36,11 @@ fn with_hosts(lab: &Lab, text: &str) -> LaunchSpec {
     spec
 }
 
-/// Runs it among two peers; answers what it said.
+/// Runs the replica in a gang of two and returns its output.
 async fn run(node: &mut Node, spec: &LaunchSpec) -> String {
     node.runtime.prepare(spec.clone());
     node.ready(spec).await;
-    let mut context = opening(spec);
+    let mut context = generation_context(spec);
     let peer = |address: &str| Peer { address: address.into(), port: None };
     context.peers = vec![vec![peer("10.0.0.1"), peer("10.0.0.2")]];
     node.runtime.start(spec.id, spec.fence, context);
@@ -54,22 +54,22 @@ async fn run(node: &mut Node, spec: &LaunchSpec) -> String {
 async fn a_replica_finds_its_files_where_its_variables_say() {
     let lab = Lab::new();
     let mut node = lab.open().await;
-    // A volume of the job's own in their place wins.
-    let mut spec = with_hosts(&lab, LOOK);
-    let place = lab.path("own");
-    std::fs::create_dir_all(&place).expect("the lab is the test's own");
-    let place = place.to_string_lossy().into_owned();
-    spec.role.files[0].path = format!("{place}/hostfile");
-    spec.role.env[0].value.0[1] = Part::Text(format!("{place}/hostfile"));
+    // A job's own volume at the files' path takes precedence.
+    let mut spec = with_hosts(&lab, PRINT_HOSTS);
+    let directory = lab.path("own");
+    std::fs::create_dir_all(&directory).expect("the lab is the test's own");
+    let directory = directory.to_string_lossy().into_owned();
+    spec.role.files[0].path = format!("{directory}/hostfile");
+    spec.role.env[0].value.0[1] = Part::Text(format!("{directory}/hostfile"));
     let kind = HostPathKind::Directory;
-    let source = VolumeSource::HostPath { path: place.clone(), kind };
+    let source = VolumeSource::HostPath { path: directory.clone(), kind };
     spec.role.pod.volumes = vec![Volume { name: "own".into(), source }];
     spec.role.pod.containers[0].mounts =
-        vec![VolumeMount { volume: "own".into(), path: place, ..VolumeMount::default() }];
-    let said = run(&mut node, &spec).await;
-    let (path, content) = said.split_once('\n').expect("several lines");
-    assert!(path.starts_with(&*node.directory(&spec).to_string_lossy()), "{said}");
-    assert_eq!(content, HOSTS);
+        vec![VolumeMount { volume: "own".into(), path: directory, ..VolumeMount::default() }];
+    let output = run(&mut node, &spec).await;
+    let (path, content) = output.split_once('\n').expect("several lines");
+    assert!(path.starts_with(&*node.directory(&spec).to_string_lossy()), "{output}");
+    assert_eq!(content, EXPECTED_HOSTS);
     node.finish(&lab).await;
 }
 
@@ -81,10 +81,10 @@ async fn a_replica_finds_its_files_in_their_place_without_a_trace_on_the_machine
     }
     let lab = Lab::new();
     let mut node = lab.open().await;
-    let mut spec = with_hosts(&lab, &format!("{LOOK}; cat $OWN | wc -l; ls /etc/passwd"));
+    let mut spec = with_hosts(&lab, &format!("{PRINT_HOSTS}; cat $OWN | wc -l; ls /etc/passwd"));
     spec.role.pod.containers[0].env = vec![env("OWN", "/etc/muster-test/hostfile")];
-    let said = run(&mut node, &spec).await;
-    assert_eq!(said, format!("/etc/muster-test/hostfile\n{HOSTS}2\n/etc/passwd\n"));
+    let output = run(&mut node, &spec).await;
+    assert_eq!(output, format!("/etc/muster-test/hostfile\n{EXPECTED_HOSTS}2\n/etc/passwd\n"));
     assert!(!std::path::Path::new("/etc/muster-test").exists());
     node.finish(&lab).await;
 }

@@ -1,4 +1,4 @@
-//! A disk that is full when a replica ends: its end is not lost.
+//! A replica's exit is not lost when the disk is full.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::replica::{replica, script};
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// `None` where nothing can be mounted.
+    /// Returns `None` if this process cannot mount file systems.
     fn mount(path: &Path) -> Option<Self> {
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"])
@@ -46,7 +46,7 @@ async fn a_replica_that_ends_on_a_full_disk_ended_as_it_did() {
     );
     let spec = replica(&lab.job, script("main", &fill));
     assert_eq!(node.run(&spec).await, ExitStatus::Code(3));
-    // An agent that starts now finds the shim, which still tries to write the end down.
+    // The shim is still retrying to write the exit record when the next agent starts.
     node.close().await;
     fs::remove_file(&ballast).expect("it is there");
     let node = lab.open().await;

@@ -1,4 +1,4 @@
-//! Containers that have an image as their root, without an engine.
+//! Containers that run with an image as their root file system, without an engine.
 
 use muster_model::{ContainerSpec, ExitStatus, SecurityContext, Volume, VolumeMount, VolumeSource};
 use serde_json::json;
@@ -21,7 +21,7 @@ async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
     let Some(lab) = Lab::with_images(image()) else { return };
     let mut node = lab.open().await;
     let bare = || ContainerSpec { command: Vec::new(), args: Vec::new(), ..script("main", "") };
-    let told = "id -un; id -gn; pwd; echo $COLOUR $HOME; ls /; echo 1 > /dev/stdout; test -w /srv || echo read-only";
+    let inspect = "id -un; id -gn; pwd; echo $COLOUR $HOME; ls /; echo 1 > /dev/stdout; test -w /srv || echo read-only";
     for (rank, container, expected) in [
         (1, bare(), "from the image by itself\n"),
         (
@@ -31,7 +31,10 @@ async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
         ),
         (
             3,
-            ContainerSpec { command: vec!["/bin/sh".into(), "-c".into(), told.into()], ..bare() },
+            ContainerSpec {
+                command: vec!["/bin/sh".into(), "-c".into(), inspect.into()],
+                ..bare()
+            },
             "ann\nusers\n/srv/here\nblue /home/ann\n",
         ),
     ] {
@@ -83,8 +86,8 @@ async fn containers_write_for_themselves_and_share_volumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_says_who_runs_a_container_and_whether_it_writes() {
-    let own = Lab::with_images(json!({"Env": ["PATH=/bin"]}));
-    for lab in [own, Lab::with_containers()].into_iter().flatten() {
+    let without_engine = Lab::with_images(json!({"Env": ["PATH=/bin"]}));
+    for lab in [without_engine, Lab::with_containers()].into_iter().flatten() {
         let mut node = lab.open().await;
         let text = "id -u; id -g; id -G; (echo > /here) 2> /dev/null || echo read-only";
         let mut spec = replica(&lab.job, script("main", text));

@@ -1,4 +1,4 @@
-//! Replicas in containers: every test can run with them as with processes.
+//! A runtime wrapper that lets tests for host processes run in containers too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +16,8 @@ use muster_model::{
 use muster_tests::Podman;
 use parking_lot::Mutex;
 
-/// The engine that the tests of this process share; the last of them ends it. `None` where there can be none.
+/// Returns the engine that the tests of this process share. It stops when the last of them drops
+/// it. Returns `None` if no engine is available.
 pub(crate) fn shared() -> Option<Arc<Podman>> {
     static SHARED: Mutex<Weak<Podman>> = Mutex::new(Weak::new());
     let mut shared = SHARED.lock();
@@ -28,10 +29,11 @@ pub(crate) fn shared() -> Option<Arc<Podman>> {
     Some(podman)
 }
 
-/// The replica with its containers made from an image, unless they name another, and with a folder of the machine at its own path.
-pub(crate) fn seeing(mut spec: LaunchSpec, folder: &Path, image: &str) -> LaunchSpec {
+/// Makes the replica's containers use `image`, unless they name another, and mounts the host
+/// directory `folder` at the same path.
+pub(crate) fn containerize(mut spec: LaunchSpec, folder: &Path, image: &str) -> LaunchSpec {
     let path = folder.to_str().expect("test paths are text").to_owned();
-    // One alone has process ids of its own.
+    // A replica without peers gets its own PID namespace.
     spec.gang_size = 1;
     let pod = &mut spec.role.pod;
     for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
@@ -51,7 +53,7 @@ pub(crate) fn seeing(mut spec: LaunchSpec, folder: &Path, image: &str) -> Launch
     spec
 }
 
-/// A runtime that is told of every replica as [`seeing`] makes it.
+/// A runtime that applies [`containerize`] to every replica.
 pub(crate) struct InContainers {
     runtime: ProcessRuntime,
     folder: PathBuf,
@@ -66,7 +68,7 @@ impl InContainers {
 
 impl Runtime for InContainers {
     fn prepare(&self, spec: LaunchSpec) {
-        self.runtime.prepare(seeing(spec, &self.folder, &self.image));
+        self.runtime.prepare(containerize(spec, &self.folder, &self.image));
     }
 
     fn start(&self, id: ReplicaId, fence: Fence, context: GenerationContext) {
@@ -105,8 +107,8 @@ impl Runtime for InContainers {
         self.runtime.jobs_with_logs()
     }
 
-    fn programs(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream> {
-        self.runtime.programs(id, fence)
+    fn connect_exec(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream> {
+        self.runtime.connect_exec(id, fence)
     }
 
     fn usage(&self) -> Vec<ReplicaUsage> {

@@ -1,4 +1,5 @@
-//! A node in a temporary directory: its runtime, and what it told so far.
+//! The test fixture: a node in a temporary directory, with its runtime and the events received so
+//! far.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent::runtime::{
-    Adopted, Entry, Events, LogQuery, LogStream, Observation, ProcessRuntime, Runtime, Seen,
+    AdoptedReplica, Entry, EventKind, Events, LogQuery, LogStream, Observation, ProcessRuntime,
+    Runtime,
 };
 use muster_model::{Exit, ExitStatus, Fence, LaunchSpec, Millis, ReplicaId, Uid};
 use muster_service::Supervisor;
@@ -16,8 +18,8 @@ use tempfile::TempDir;
 
 use crate::in_containers::{self, InContainers};
 use crate::remote::Options;
-use crate::replica::opening;
-use crate::traces::{self, PATIENCE};
+use crate::replica::generation_context;
+use crate::traces::{self, TEST_TIMEOUT};
 
 pub(crate) type Key = (ReplicaId, Fence);
 
@@ -25,13 +27,13 @@ pub(crate) fn key(spec: &LaunchSpec) -> Key {
     (spec.id, spec.fence)
 }
 
-/// A data directory, and what runtimes are opened with on it.
+/// A data directory, and the options for opening runtimes on it.
 pub(crate) struct Lab {
     pub(crate) options: Options,
     pub(crate) job: Uid,
-    /// The engine that runs its replicas, if they are containers.
+    /// The engine that runs the replicas, if they are containers.
     podman: Option<Arc<Podman>>,
-    /// What their containers are made from, if they are not processes of the machine.
+    /// The image of the containers, unless they run as host processes.
     image: Option<String>,
     _folder: TempDir,
 }
@@ -49,7 +51,7 @@ impl Lab {
                 gpus: Vec::new(),
                 log_limit: 64 << 20,
                 cgroups: true,
-                stop_patience: 60_000,
+                stop_timeout: 60_000,
             },
             job: crate::replica::fresh_uid(),
             podman: None,
@@ -58,12 +60,12 @@ impl Lab {
         }
     }
 
-    /// One whose replicas run in containers; `None`, and a word why, where that cannot be.
+    /// Returns a lab whose replicas run in containers, or reports a skip and returns `None`.
     pub(crate) fn with_containers() -> Option<Self> {
         in_containers::shared().map(Self::with)
     }
 
-    /// One whose replicas this engine runs.
+    /// Returns a lab whose replicas run in this engine.
     pub(crate) fn with(podman: Arc<Podman>) -> Self {
         let mut lab = Self::new();
         lab.options.environments = Some(lab.path("environments"));
@@ -73,7 +75,8 @@ impl Lab {
         lab
     }
 
-    /// One whose replicas have an image as their root, without an engine; `None`, and a word why, where that cannot be.
+    /// Returns a lab whose replicas run from an image without an engine, or reports a skip and
+    /// returns `None`.
     pub(crate) fn with_images(config: Value) -> Option<Self> {
         let mut lab = Self::new();
         if !rustix::process::geteuid().is_root() {
@@ -92,10 +95,10 @@ impl Lab {
         self.podman.is_some()
     }
 
-    /// A replica as the runtime is told of it.
-    pub(crate) fn as_told(&self, spec: LaunchSpec) -> LaunchSpec {
+    /// Returns the specification as the runtime receives it.
+    pub(crate) fn as_received(&self, spec: LaunchSpec) -> LaunchSpec {
         match &self.image {
-            Some(image) => in_containers::seeing(spec, self._folder.path(), image),
+            Some(image) => in_containers::containerize(spec, self._folder.path(), image),
             None => spec,
         }
     }
@@ -122,7 +125,7 @@ impl Lab {
             runtime,
             adopted: opened.adopted,
             events: opened.events,
-            told: BTreeMap::new(),
+            received: BTreeMap::new(),
             job: self.job.clone(),
             data: self.options.data.clone(),
             supervisor,
@@ -130,28 +133,29 @@ impl Lab {
     }
 }
 
-/// An opened runtime, known by its trait only.
+/// An open runtime, accessed only through its trait.
 pub(crate) struct Node {
     pub(crate) runtime: Box<dyn Runtime>,
-    pub(crate) adopted: Vec<Adopted>,
+    pub(crate) adopted: Vec<AdoptedReplica>,
     events: Events,
-    told: BTreeMap<Key, Vec<Seen>>,
+    received: BTreeMap<Key, Vec<EventKind>>,
     job: Uid,
     data: PathBuf,
     supervisor: Supervisor,
 }
 
 impl Node {
-    /// Closes the runtime, as an agent that ends; replicas go on.
+    /// Closes the runtime, as an exiting agent does. Replicas keep running.
     pub(crate) async fn close(self) {
         drop(self.runtime);
         assert!(self.supervisor.stop(Duration::from_secs(5)).await);
     }
 
-    /// Closes the runtime and checks that nothing of the job is left. To be called at the end of each test.
+    /// Closes the runtime and checks that nothing of the job is left. Call this at the end of each
+    /// test.
     pub(crate) async fn finish(self, lab: &Lab) {
-        let told: Vec<Key> = self.told.keys().copied().collect();
-        for (id, fence) in told {
+        let keys: Vec<Key> = self.received.keys().copied().collect();
+        for (id, fence) in keys {
             self.runtime.remove(id, fence);
         }
         let replicas = lab.options.data.join("replicas");
@@ -166,71 +170,74 @@ impl Node {
         assert_eq!(traces::mounts(&lab.options.data), Vec::<String>::new());
     }
 
-    async fn take(&mut self, what: &str) {
-        let event = tokio::time::timeout(PATIENCE, self.events.next())
+    async fn receive_event(&mut self, what: &str) {
+        let event = tokio::time::timeout(TEST_TIMEOUT, self.events.next())
             .await
-            .unwrap_or_else(|_| panic!("waited in vain for {what}; told so far: {:#?}", self.told))
+            .unwrap_or_else(|_| {
+                panic!("timed out waiting for {what}; received so far: {:#?}", self.received)
+            })
             .expect("the runtime is alive");
-        let told = self.told.entry((event.id, event.fence)).or_default();
-        let ended = told.iter().any(|seen| matches!(seen, Seen::State(Observation::Exited(_))));
-        assert!(!ended, "{:?} came after the end: {told:?}", event.seen);
-        if let Seen::State(_) = &event.seen {
-            assert!(!told.contains(&event.seen), "{:?} came twice", event.seen);
+        let received = self.received.entry((event.id, event.fence)).or_default();
+        let ended =
+            received.iter().any(|kind| matches!(kind, EventKind::State(Observation::Exited(_))));
+        assert!(!ended, "{:?} came after the end: {received:?}", event.kind);
+        if let EventKind::State(_) = &event.kind {
+            assert!(!received.contains(&event.kind), "{:?} came twice", event.kind);
         }
-        told.push(event.seen);
+        received.push(event.kind);
     }
 
-    /// Everything that was told of a replica so far.
-    pub(crate) fn told(&self, key: Key) -> &[Seen] {
-        self.told.get(&key).map_or(&[], Vec::as_slice)
+    /// Returns the events received for a replica so far.
+    pub(crate) fn received(&self, key: Key) -> &[EventKind] {
+        self.received.get(&key).map_or(&[], Vec::as_slice)
     }
 
-    /// Waits until something was told of a replica.
+    /// Waits for an event of a replica for which `find` returns a value.
     pub(crate) async fn until<T>(
         &mut self,
         key: Key,
         what: &str,
-        find: impl Fn(&Seen) -> Option<T>,
+        find: impl Fn(&EventKind) -> Option<T>,
     ) -> T {
         loop {
-            if let Some(found) = self.told(key).iter().find_map(&find) {
+            if let Some(found) = self.received(key).iter().find_map(&find) {
                 return found;
             }
-            self.take(what).await;
+            self.receive_event(what).await;
         }
     }
 
     pub(crate) async fn ready(&mut self, spec: &LaunchSpec) -> (Option<u16>, Option<u16>) {
-        self.until(key(spec), "ready", |seen| match seen {
-            Seen::State(Observation::Ready { store_port, free_port }) => {
+        self.until(key(spec), "ready", |kind| match kind {
+            EventKind::State(Observation::Ready { store_port, free_port }) => {
                 Some((*store_port, *free_port))
             }
-            Seen::State(Observation::Exited(exit)) => panic!("it ended instead: {exit:?}"),
+            EventKind::State(Observation::Exited(exit)) => panic!("it ended instead: {exit:?}"),
             _ => None,
         })
         .await
     }
 
     pub(crate) async fn running(&mut self, spec: &LaunchSpec) {
-        self.until(key(spec), "running", |seen| match seen {
-            Seen::State(Observation::Running) => Some(()),
-            Seen::State(Observation::Exited(exit)) => panic!("it ended instead: {exit:?}"),
+        self.until(key(spec), "running", |kind| match kind {
+            EventKind::State(Observation::Running) => Some(()),
+            EventKind::State(Observation::Exited(exit)) => panic!("it ended instead: {exit:?}"),
             _ => None,
         })
         .await;
     }
 
     pub(crate) async fn exit(&mut self, spec: &LaunchSpec) -> Exit {
-        self.until(key(spec), "its end", |seen| match seen {
-            Seen::State(Observation::Exited(exit)) => Some(exit.clone()),
+        self.until(key(spec), "its end", |kind| match kind {
+            EventKind::State(Observation::Exited(exit)) => Some(exit.clone()),
             _ => None,
         })
         .await
     }
 
     pub(crate) async fn notice(&mut self, spec: &LaunchSpec) -> String {
-        self.until(key(spec), "a notice", |seen| match seen {
-            Seen::Notice { text } => Some(text.clone()),
+        self.until(key(spec), "a notice", |kind| match kind {
+            EventKind::Notice { text } => Some(text.clone()),
             _ => None,
         })
         .await
@@ -240,18 +247,18 @@ impl Node {
     pub(crate) async fn start(&mut self, spec: &LaunchSpec) {
         self.runtime.prepare(spec.clone());
         self.ready(spec).await;
-        self.runtime.start(spec.id, spec.fence, opening(spec));
+        self.runtime.start(spec.id, spec.fence, generation_context(spec));
         self.running(spec).await;
     }
 
     /// Prepares and starts a replica, and waits for its end.
     pub(crate) async fn run(&mut self, spec: &LaunchSpec) -> ExitStatus {
         self.runtime.prepare(spec.clone());
-        self.runtime.start(spec.id, spec.fence, opening(spec));
+        self.runtime.start(spec.id, spec.fence, generation_context(spec));
         self.exit(spec).await.status
     }
 
-    /// Runs a replica that cannot be started, and answers why.
+    /// Runs a replica that fails to start. Returns the reason and whether the failure is permanent.
     pub(crate) async fn fail(&mut self, spec: &LaunchSpec) -> (String, bool) {
         match self.run(spec).await {
             ExitStatus::StartFailed { why, permanent, .. } => (why, permanent),
@@ -280,7 +287,7 @@ impl Node {
         read(&mut self.log(&query)).await
     }
 
-    /// The same as text, both streams together.
+    /// Returns a replica's output as text, with both streams merged.
     pub(crate) async fn output(&self, spec: &LaunchSpec) -> String {
         text(&self.entries(spec).await)
     }
@@ -301,20 +308,20 @@ impl Node {
     }
 }
 
-/// Waits until a condition holds, without holding a thread up.
+/// Waits until a condition holds, without blocking a thread.
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-/// Everything from a log, to its end.
+/// Reads a log to its end.
 pub(crate) async fn read(stream: &mut LogStream) -> Vec<Entry> {
     let mut entries = Vec::new();
     loop {
-        let chunk = tokio::time::timeout(PATIENCE, stream.next())
+        let chunk = tokio::time::timeout(TEST_TIMEOUT, stream.next())
             .await
             .expect("a log ends when its replica has");
         match chunk.expect("the log can be read") {
@@ -324,7 +331,7 @@ pub(crate) async fn read(stream: &mut LogStream) -> Vec<Entry> {
     }
 }
 
-/// Entries as the program wrote them.
+/// Reassembles the text that the program wrote.
 pub(crate) fn text(entries: &[Entry]) -> String {
     let mut text = Vec::new();
     for entry in entries {
@@ -343,7 +350,7 @@ pub(crate) async fn pid_in(file: &Path) -> i32 {
     read().trim().parse().expect("it is a pid")
 }
 
-/// Whether there is a process with this pid that is no zombie.
+/// Whether a process with this pid exists and is not a zombie.
 pub(crate) fn is_alive(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(')').next().and_then(|rest| rest.trim().chars().next());

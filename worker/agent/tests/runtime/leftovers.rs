@@ -1,4 +1,5 @@
-//! Whatever a program leaves behind goes with the replica: forked how it may be, with control groups and without.
+//! Processes that a program leaves behind are killed with the replica, however they were forked,
+//! with or without control groups.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use crate::lab::{Lab, is_alive, kill, pid_in, until};
 use crate::replica::{at_rank, container, replica, script};
 use crate::traces;
 
-/// Ways to leave processes behind. Each writes the pid of what it leaves into `$F.<number>` and then goes on.
-const SHAPES: &[(&str, &str)] = &[
+/// Ways to leave processes behind. Each script writes the pids to `$F.<number>` and then continues.
+const LEFTOVER_SCRIPTS: &[(&str, &str)] = &[
     ("in the background", "sleep 1000 & echo $! > $F.1"),
     ("with nohup", "nohup sleep 1000 > /dev/null 2>&1 & echo $! > $F.1"),
     (
@@ -59,21 +60,21 @@ open(os.environ[\"F\"] + \".1\", \"w\").write(str(pid) + \"\\n\")
     ),
 ];
 
-fn left(lab: &Lab, name: &str) -> Vec<i32> {
+fn leftover_pids(lab: &Lab, name: &str) -> Vec<i32> {
     let read = |number: u32| fs::read_to_string(lab.path(&format!("{name}.{number}"))).ok();
     [1, 2].into_iter().filter_map(read).map(|text| text.trim().parse().unwrap()).collect()
 }
 
-async fn ends_clean(cgroups: bool) {
+async fn assert_no_leftovers(cgroups: bool) {
     let mut lab = Lab::new();
     lab.options.cgroups = cgroups;
     let mut node = lab.open().await;
-    for (rank, (what, shape)) in (0..).zip(SHAPES) {
+    for (rank, (what, leftover_script)) in (0..).zip(LEFTOVER_SCRIPTS) {
         let file = format!("left{rank}");
-        let text = format!("export F={}; {shape}; exit 6", lab.path(&file).display());
+        let text = format!("export F={}; {leftover_script}; exit 6", lab.path(&file).display());
         let spec = at_rank(replica(&lab.job, script("main", &text)), rank);
         assert_eq!(node.run(&spec).await, ExitStatus::Code(6), "{what}");
-        let pids = left(&lab, &file);
+        let pids = leftover_pids(&lab, &file);
         assert!(!pids.is_empty(), "{what}: it left nothing, so the test shows nothing");
         for pid in pids {
             assert!(!is_alive(pid), "{what}: {pid} is alive");
@@ -85,43 +86,48 @@ async fn ends_clean(cgroups: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_control_groups_nothing_outlives_the_main_process() {
-    ends_clean(true).await;
+    assert_no_leftovers(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_control_groups_nothing_outlives_the_main_process() {
-    ends_clean(false).await;
+    assert_no_leftovers(false).await;
 }
 
-/// Kills the shim of a running replica that has left processes behind, and checks that the agent notices at
-/// once and ends what is left.
+/// Kills the shim of a running replica that has left processes behind, and checks that the agent
+/// notices immediately and kills them.
 async fn shim_is_killed(cgroups: bool) {
     let mut lab = Lab::new();
     lab.options.cgroups = cgroups;
     let mut node = lab.open().await;
-    for (rank, (what, shape)) in (0..).zip(SHAPES) {
-        // Without control groups what hides its environment cannot be told from anybody else's process.
+    for (rank, (what, leftover_script)) in (0..).zip(LEFTOVER_SCRIPTS) {
+        // Without control groups, a process that clears its environment cannot be attributed to the
+        // replica.
         if !cgroups && what.contains("overwritten") {
             skip!(Machine, "a leftover {what}, which needs control groups to be found");
             continue;
         }
         let file = format!("left{rank}");
         let path = lab.path(&file);
-        let text =
-            format!("export F={0}; {shape}; echo $$ > {0}.0; exec sleep 1000", path.display());
+        let text = format!(
+            "export F={0}; {leftover_script}; echo $$ > {0}.0; exec sleep 1000",
+            path.display()
+        );
         let spec = at_rank(replica(&lab.job, script("main", &text)), rank);
         node.start(&spec).await;
         let main = pid_in(&lab.path(&format!("{file}.0"))).await;
-        let pids = left(&lab, &file);
-        let began = Instant::now();
+        let pids = leftover_pids(&lab, &file);
+        let started = Instant::now();
         kill(node.shim(&spec), Signal::KILL);
         until("the main process to die with its shim", || !is_alive(main)).await;
-        let died = began.elapsed();
+        let died = started.elapsed();
         let exit = node.exit(&spec).await;
-        let told = began.elapsed();
-        eprintln!("cgroups {cgroups}, {what}: main died after {died:?}, told after {told:?}");
+        let reported = started.elapsed();
+        eprintln!(
+            "cgroups {cgroups}, {what}: main died after {died:?}, reported after {reported:?}"
+        );
         assert_eq!((exit.status, exit.after_stop), (ExitStatus::Lost, false), "{what}");
-        assert!(told < Duration::from_secs(2), "{what}: told after {told:?}");
+        assert!(reported < Duration::from_secs(2), "{what}: reported after {reported:?}");
         for pid in pids {
             assert!(!is_alive(pid), "{what}: {pid} is alive");
         }
@@ -160,12 +166,12 @@ async fn a_shim_that_was_killed_while_no_agent_was_there_is_found_lost() {
         until("the shim to die", || !is_alive(shim)).await;
     }
     for _ in 0..2 {
-        // Told again by each runtime that is opened, until it is removed.
+        // Each reopened runtime reports the exit again, until the replica is removed.
         let node = lab.open().await;
         assert_eq!(node.adopted.len(), 2);
-        for one in &node.adopted {
-            let seen = format!("{:?}", one.seen);
-            assert!(seen.contains("Lost"), "{seen}");
+        for adopted in &node.adopted {
+            let state = format!("{:?}", adopted.state);
+            assert!(state.contains("Lost"), "{state}");
         }
         assert!(!is_alive(daemon));
         node.close().await;
@@ -179,7 +185,7 @@ async fn a_shim_that_was_killed_while_no_agent_was_there_is_found_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shim_that_hangs_is_killed_when_its_replica_does_not_stop() {
     let mut lab = Lab::new();
-    lab.options.stop_patience = 300;
+    lab.options.stop_timeout = 300;
     let mut node = lab.open().await;
     let spec = replica(&lab.job, script("main", "sleep 1000 & sleep 1000"));
     node.start(&spec).await;
@@ -211,8 +217,9 @@ async fn what_an_init_container_leaves_behind_ends_with_it() {
     }
 }
 
-/// Makes groups below the container's own, with a daemon in the innermost, and prints its pid.
-const NESTED: &str = "
+/// Creates control groups below the container's own, starts a daemon in the innermost one, and
+/// prints its pid.
+const NESTED_GROUPS_SCRIPT: &str = "
 own=$(sed -n 's/^0:://p' /proc/self/cgroup)
 for root in /sys/fs/cgroup/unified /sys/fs/cgroup; do
     case $own in */c0) ;; *) continue;; esac
@@ -226,7 +233,7 @@ exit 77";
 async fn control_groups_that_a_program_made_below_its_own_go_with_it() {
     let lab = Lab::new();
     let mut node = lab.open().await;
-    let spec = replica(&lab.job, script("main", NESTED));
+    let spec = replica(&lab.job, script("main", NESTED_GROUPS_SCRIPT));
     match node.run(&spec).await {
         ExitStatus::Code(77) => {
             skip!(Machine, "groups below a container's own (none can be made here)");
@@ -237,12 +244,12 @@ async fn control_groups_that_a_program_made_below_its_own_go_with_it() {
             assert!(!is_alive(pid));
         }
     }
-    let began = Instant::now();
+    let started = Instant::now();
     node.finish(&lab).await;
-    assert!(began.elapsed() < Duration::from_secs(10), "nothing stood in the way of the removal");
+    assert!(started.elapsed() < Duration::from_secs(10), "nothing stood in the way of the removal");
 }
 
-/// A shell ends at SIGTERM, and not what runs in it.
+/// A shell exits on SIGTERM without passing the signal to its children.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_stopped_shell_runs_has_the_whole_grace_period() {
     let saves = "trap 'sleep 0.3; echo saved; exit' TERM; echo > $F; while :; do sleep 0.02; done";

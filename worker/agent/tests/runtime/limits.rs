@@ -1,4 +1,4 @@
-//! What the control groups enforce and tell.
+//! The limits that control groups enforce, and how violations are reported.
 
 use muster_model::{ExitStatus, Resources};
 use muster_tests::skip;
@@ -6,7 +6,7 @@ use muster_tests::skip;
 use crate::lab::Lab;
 use crate::replica::{at_rank, container, replica, script};
 
-/// Whether this machine enforces limits; says on stderr when a test is skipped because it does not.
+/// Whether this machine enforces limits. Reports a skip if it does not.
 fn enforced(what: &str) -> bool {
     let writable = |file: &str| std::fs::OpenOptions::new().write(true).open(file).is_ok();
     let found = writable("/sys/fs/cgroup/memory/cgroup.procs")
@@ -19,11 +19,11 @@ fn enforced(what: &str) -> bool {
     found
 }
 
-/// Takes a quarter of a gigabyte.
-const HOG: &str = "x = bytearray(256 << 20); print(len(x))";
+/// Allocates 256 MiB.
+const MEMORY_HOG: &str = "x = bytearray(256 << 20); print(len(x))";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn passing_the_memory_limit_is_told_from_being_killed() {
+async fn passing_the_memory_limit_is_distinguished_from_being_killed() {
     if !enforced("running out of memory") {
         return;
     }
@@ -34,20 +34,20 @@ async fn passing_the_memory_limit_is_told_from_being_killed() {
         spec.role.pod.containers[0].limits = limits;
         spec
     };
-    let hog = container("main", &["python3", "-c", HOG]);
+    let hog = container("main", &["python3", "-c", MEMORY_HOG]);
     let spec = limit(at_rank(replica(&lab.job, hog.clone()), 1), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::OutOfMemory);
-    // As a shell reports it of its child.
-    let shell = script("main", &format!("python3 -c '{HOG}'; exit $?"));
+    // The shell's child runs out of memory, and the shell passes on its status.
+    let shell = script("main", &format!("python3 -c '{MEMORY_HOG}'; exit $?"));
     let spec = limit(at_rank(replica(&lab.job, shell), 2), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::OutOfMemory);
-    // Enough memory, and a kill that has nothing to do with memory.
+    // One replica has enough memory, and another is killed for an unrelated reason.
     let spec = limit(at_rank(replica(&lab.job, hog), 3), 512);
     assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
     let spec = limit(at_rank(replica(&lab.job, script("main", "kill -9 $$")), 4), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::Signal(9));
-    // A child ran out of memory, and the program ended in its own way: both are told.
-    let handled = script("main", &format!("python3 -c '{HOG}'; exit 12"));
+    // A child runs out of memory and the program exits with its own code. Both are reported.
+    let handled = script("main", &format!("python3 -c '{MEMORY_HOG}'; exit 12"));
     let spec = limit(at_rank(replica(&lab.job, handled), 5), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::Code(12));
     assert!(node.notice(&spec).await.contains("memory ran out"));
@@ -62,7 +62,7 @@ async fn a_failing_init_container_can_be_out_of_memory_too() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let mut spec = replica(&lab.job, container("main", &["true"]));
-    let mut init = container("load", &["python3", "-c", HOG]);
+    let mut init = container("load", &["python3", "-c", MEMORY_HOG]);
     init.limits = Resources::new().with("memory", 64 << 20);
     spec.role.pod.init_containers.push(init);
     assert_eq!(node.run(&spec).await, ExitStatus::OutOfMemory.of_init_container("load"));
@@ -76,7 +76,7 @@ async fn a_cpu_limit_slows_a_program_down() {
     }
     let lab = Lab::new();
     let mut node = lab.open().await;
-    // Tells how much of the elapsed time it had a core.
+    // Prints the percentage of the elapsed time during which it had a core.
     let text = "import time
 began, used = time.monotonic(), time.process_time()
 while time.monotonic() - began < 1.0: pass
@@ -91,7 +91,7 @@ print(int(100 * (time.process_time() - used) / (time.monotonic() - began)))";
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_that_cannot_be_enforced_are_told_once_for_each_job() {
+async fn limits_that_cannot_be_enforced_are_reported_once_for_each_job() {
     let mut lab = Lab::new();
     lab.options.cgroups = false;
     let mut node = lab.open().await;
@@ -104,9 +104,9 @@ async fn limits_that_cannot_be_enforced_are_told_once_for_each_job() {
         assert!(node.run(spec).await.is_success());
     }
     let notices = |spec: &muster_model::LaunchSpec| {
-        let told = node.told((spec.id, spec.fence));
-        let notice = |seen: &&muster_agent::runtime::Seen| matches!(seen, muster_agent::runtime::Seen::Notice { text } if text.contains("not enforced"));
-        told.iter().filter(notice).count()
+        let events = node.received((spec.id, spec.fence));
+        let notice = |event: &&muster_agent::runtime::EventKind| matches!(event, muster_agent::runtime::EventKind::Notice { text } if text.contains("not enforced"));
+        events.iter().filter(notice).count()
     };
     assert_eq!((notices(&free), notices(&first), notices(&second)), (0, 1, 0));
     node.finish(&lab).await;

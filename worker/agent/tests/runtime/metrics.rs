@@ -1,6 +1,6 @@
-//! What programs measure is read while they run, and whole when they have ended.
+//! Metrics are collected while programs run, and are complete when they have exited.
 
-use muster_agent::runtime::{Observation, Seen, Update};
+use muster_agent::runtime::{EventKind, Observation, Update};
 use muster_model::{
     ExitStatus, LaunchSpec, Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, Rank,
     Volume, VolumeMount, VolumeSource,
@@ -9,8 +9,8 @@ use muster_model::{
 use crate::lab::{Lab, key};
 use crate::replica::{at_rank, container, replica, script};
 
-/// Serves metrics until they were read twice.
-const ENDPOINT: &str = r"
+/// Serves metrics until they have been read twice.
+const PROMETHEUS_SERVER: &str = r"
 import http.server
 class Handler(http.server.BaseHTTPRequestHandler):
     asked = 0
@@ -25,7 +25,7 @@ while Handler.asked < 2:
 ";
 
 /// Writes two scalars as `tf.summary` does: records of `Event { wall_time, summary { value { tag, simple_value } } }`.
-const EVENTS: &str = r"
+const TF_EVENTS_WRITER: &str = r"
 import os, struct
 os.makedirs('/metrics/run', exist_ok=True)
 with open('/metrics/run/events.out.tfevents.1', 'wb') as file:
@@ -36,7 +36,7 @@ with open('/metrics/run/events.out.tfevents.1', 'wb') as file:
         file.write(struct.pack('<Q', len(event)) + bytes(4) + event + bytes(4))
 ";
 
-fn measured(spec: LaunchSpec, source: MetricsSource) -> LaunchSpec {
+fn with_metrics(spec: LaunchSpec, source: MetricsSource) -> LaunchSpec {
     let names = vec!["loss".into()];
     let metrics = Some(MetricsSpec { rank: spec.id.rank, names, source, every: Millis(100) });
     let mut spec = LaunchSpec { metrics, ..spec };
@@ -53,11 +53,12 @@ fn measured(spec: LaunchSpec, source: MetricsSource) -> LaunchSpec {
     spec
 }
 
-/// What was told before the end, the latest of it.
-fn last(told: &[Seen]) -> Option<Metric> {
-    let end = told.iter().position(|seen| matches!(seen, Seen::State(Observation::Exited(_))));
-    let mut metrics = told[..end?].iter().filter_map(|seen| match seen {
-        Seen::Update(Update::Metrics(metrics)) => metrics.first().cloned(),
+/// Returns the last metric reported before the exit.
+fn last_metric(events: &[EventKind]) -> Option<Metric> {
+    let end =
+        events.iter().position(|event| matches!(event, EventKind::State(Observation::Exited(_))));
+    let mut metrics = events[..end?].iter().filter_map(|event| match event {
+        EventKind::Update(Update::Metrics(metrics)) => metrics.first().cloned(),
         _ => None,
     });
     metrics.next_back()
@@ -88,24 +89,28 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
             ["4", "4"],
         ),
         (
-            container("main", &["python3", "-c", EVENTS]),
+            container("main", &["python3", "-c", TF_EVENTS_WRITER]),
             MetricsSource::TensorFlowEvents { folder: "/metrics".into() },
             ["0.25", "0.25"],
         ),
         (
-            container("main", &["python3", "-c", &ENDPOINT.replace("PORT", &port.to_string())]),
+            container(
+                "main",
+                &["python3", "-c", &PROMETHEUS_SERVER.replace("PORT", &port.to_string())],
+            ),
             MetricsSource::Prometheus { port, path: "/metrics".into() },
             ["8", "8"],
         ),
     ];
     for (rank, (main, source, expected)) in (1..).zip(cases) {
-        let spec = measured(at_rank(replica(&lab.job, main), rank), source);
+        let spec = with_metrics(at_rank(replica(&lab.job, main), rank), source);
         assert_eq!(spec.id.rank, Rank(rank));
         assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
-        let told = node.told(key(&spec));
-        let metric = last(told).unwrap_or_else(|| panic!("{:?}: {told:?}", spec.metrics));
+        let events = node.received(key(&spec));
+        let metric =
+            last_metric(events).unwrap_or_else(|| panic!("{:?}: {events:?}", spec.metrics));
         let least = metric.least.map(|least| least.value);
-        assert_eq!([Some(metric.latest.value), least], expected.map(|one| Some(one.into())));
+        assert_eq!([Some(metric.latest.value), least], expected.map(|value| Some(value.into())));
     }
     node.finish(&lab).await;
 }

@@ -6,11 +6,11 @@ use muster_model::{LaunchSpec, Naming, Peer, RoleNaming, Volume, VolumeMount, Vo
 use muster_tests::skip;
 
 use crate::lab::Lab;
-use crate::replica::{opening, replica, script};
+use crate::replica::{generation_context, replica, script};
 use crate::traces;
 
-/// The same replica as a coordinator sends it: with the names of its gang.
-pub(crate) fn named(mut spec: LaunchSpec) -> LaunchSpec {
+/// Adds the gang's naming scheme to the replica, as a coordinator does.
+pub(crate) fn with_naming(mut spec: LaunchSpec) -> LaunchSpec {
     let role = spec.role.name.clone();
     spec.naming = vec![RoleNaming { role, naming: Naming::RoleAndIndex }];
     spec
@@ -25,12 +25,12 @@ async fn replicas_are_found_by_name_in_all_containers() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let machine = fs::read("/etc/hosts").unwrap();
-    let look =
+    let lookup =
         "getent hosts test-worker-0 test-worker-1.test.default.svc localhost | awk '{print $1}'";
     let gate = lab.path("gate");
-    let main = format!("while [ ! -e {} ]; do sleep 0.01; done; {look}", gate.display());
-    let mut spec = named(replica(&lab.job, script("main", &main)));
-    let mut side = script("side", &format!("{look}; echo > {}; sleep 1000", gate.display()));
+    let main = format!("while [ ! -e {} ]; do sleep 0.01; done; {lookup}", gate.display());
+    let mut spec = with_naming(replica(&lab.job, script("main", &main)));
+    let mut side = script("side", &format!("{lookup}; echo > {}; sleep 1000", gate.display()));
     side.mounts = vec![VolumeMount {
         volume: "v".into(),
         path: "/etc/of-the-job".into(),
@@ -43,7 +43,7 @@ async fn replicas_are_found_by_name_in_all_containers() {
     spec.role.pod.volumes = vec![Volume { name: "v".into(), source }];
     node.runtime.prepare(spec.clone());
     node.ready(&spec).await;
-    let mut context = opening(&spec);
+    let mut context = generation_context(&spec);
     let peer = |address: &str| Peer { address: address.into(), port: None };
     context.peers = vec![vec![peer("10.1.2.3"), peer("10.1.2.4")]];
     node.runtime.start(spec.id, spec.fence, context);

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use muster_agent::runtime::Seen;
+use muster_agent::runtime::EventKind;
 use muster_model::{EnvTemplate, ExitStatus, Millis, Template, Variable};
 
 use crate::lab::{Lab, key, until};
-use crate::replica::{at_rank, container, replica, script, waits};
+use crate::replica::{at_rank, container, replica, script, wait_for_signal};
 use crate::traces;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,8 +37,8 @@ async fn init_containers_run_one_after_the_other_before_the_replica_is_ready() {
     spec.role.pod.init_containers =
         vec![script("first", &first), script("second", &note("second"))];
     node.runtime.prepare(spec.clone());
-    let is_first = |seen: &Seen| match seen {
-        Seen::Progress { text } => (text == "init container first (1 of 2)").then_some(()),
+    let is_first = |event: &EventKind| match event {
+        EventKind::Progress { text } => (text == "init container first (1 of 2)").then_some(()),
         _ => None,
     };
     node.until(key(&spec), "the first one runs", is_first).await;
@@ -130,7 +130,7 @@ async fn the_first_failing_process_decides_and_the_others_are_stopped() {
          trap 'echo stopped >> {0}/$MUSTER_LOCAL_RANK; exit 0' TERM; \
          {1}",
         folder.display(),
-        waits(&format!("{}/$MUSTER_LOCAL_RANK", folder.display()))
+        wait_for_signal(&format!("{}/$MUSTER_LOCAL_RANK", folder.display()))
     );
     let mut spec = replica(&lab.job, script("main", &text));
     spec.role.processes = 3;
@@ -138,10 +138,10 @@ async fn the_first_failing_process_decides_and_the_others_are_stopped() {
     let exit = node.exit(&spec).await;
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::Code(9), false));
     for rank in ["0", "2"] {
-        let said = fs::read_to_string(folder.join(rank)).unwrap();
-        assert_eq!(said, "\nstopped\n", "rank {rank} was not asked to end");
+        let recorded = fs::read_to_string(folder.join(rank)).unwrap();
+        assert_eq!(recorded, "\nstopped\n", "rank {rank} was not asked to end");
     }
-    // One that does not want to end has the pod's grace period.
+    // A process that ignores SIGTERM is killed after the pod's grace period.
     let mut spec = at_rank(spec, 2);
     spec.role.pod.termination_grace = Millis(100);
     let armed = lab.path("armed");
@@ -177,11 +177,11 @@ async fn a_replica_succeeds_when_all_its_processes_have() {
 async fn sidecars_are_stopped_when_the_main_container_ends() {
     let lab = Lab::new();
     let mut node = lab.open().await;
-    let (armed, said) = (lab.path("armed"), lab.path("said"));
+    let (armed, recorded) = (lab.path("armed"), lab.path("said"));
     let side = format!(
         "trap 'echo asked > {}; exit 1' TERM; {}",
-        said.display(),
-        waits(&armed.to_string_lossy())
+        recorded.display(),
+        wait_for_signal(&armed.to_string_lossy())
     );
     let main = format!("while [ ! -e {} ]; do sleep 0.01; done; exit 0", armed.display());
     let mut spec = replica(&lab.job, script("main", &main));
@@ -190,12 +190,12 @@ async fn sidecars_are_stopped_when_the_main_container_ends() {
     spec.role.pod.main = 1;
     node.start(&spec).await;
     assert_eq!(node.exit(&spec).await.status, ExitStatus::Code(0));
-    assert_eq!(fs::read_to_string(&said).unwrap(), "asked\n");
+    assert_eq!(fs::read_to_string(&recorded).unwrap(), "asked\n");
     node.finish(&lab).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_that_ends_early_is_told_and_changes_nothing() {
+async fn a_sidecar_that_ends_early_is_reported_and_changes_nothing() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let gate = lab.path("gate");

@@ -6,12 +6,12 @@ use std::net::{TcpListener, TcpStream};
 use muster_model::{EnvTemplate, ExitStatus, Template, Variable};
 
 use crate::lab::Lab;
-use crate::replica::{at_rank, container, opening, replica, script};
+use crate::replica::{at_rank, container, generation_context, replica, script};
 
-/// A c10d client's first words: VALIDATE with its magic number, and PING with a number.
+/// Performs a c10d client's handshake: VALIDATE with its magic number, then PING with a nonce.
 fn greet(port: u16) -> std::io::Result<[u8; 4]> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(crate::traces::PATIENCE))?;
+    stream.set_read_timeout(Some(crate::traces::TEST_TIMEOUT))?;
     stream.write_all(&[0x00, 0xce, 0xf7, 0x85, 0x3c, 0x0d, 1, 2, 3, 4])?;
     let mut answer = [0; 4];
     stream.read_exact(&mut answer)?;
@@ -31,21 +31,21 @@ async fn the_store_answers_from_the_opening_of_the_generation_to_the_end_of_the_
     assert!(TcpListener::bind(("0.0.0.0", store)).is_err());
     assert!(TcpListener::bind(("0.0.0.0", free)).is_err());
     assert!(TcpStream::connect(("127.0.0.1", free)).is_err(), "the free port is not listened on");
-    // Who is early waits and is answered when the generation opens.
+    // A client that connects early gets its reply when the generation opens.
     let early = std::thread::spawn(move || greet(store));
-    let mut context = opening(&spec);
+    let mut context = generation_context(&spec);
     (context.store_port, context.free_port) = (Some(store), Some(free));
     node.runtime.start(spec.id, spec.fence, context);
     node.running(&spec).await;
     assert_eq!(early.join().unwrap().unwrap(), [1, 2, 3, 4]);
     assert_eq!(greet(store).unwrap(), [1, 2, 3, 4]);
     let mut waiting = TcpStream::connect(("127.0.0.1", store)).unwrap();
-    waiting.set_read_timeout(Some(crate::traces::PATIENCE)).unwrap();
+    waiting.set_read_timeout(Some(crate::traces::TEST_TIMEOUT)).unwrap();
     waiting.write_all(&[0x00, 0xce, 0xf7, 0x85, 0x3c]).unwrap();
 
     node.stop(&spec, 5000);
     node.exit(&spec).await;
-    // Closed, and not left hanging.
+    // The connection is closed instead of being left hanging.
     let mut byte = [0];
     assert!(!matches!(waiting.read(&mut byte), Ok(1..)));
     assert!(greet(store).is_err());
@@ -70,7 +70,7 @@ print('bound', s.getsockname()[1] == int(os.environ['MASTER_PORT']))";
     node.runtime.prepare(spec.clone());
     let (store, free) = node.ready(&spec).await;
     assert_eq!(store, None, "this gang has no store");
-    let mut context = opening(&spec);
+    let mut context = generation_context(&spec);
     context.free_port = free;
     node.runtime.start(spec.id, spec.fence, context);
     assert_eq!(node.exit(&spec).await.status, ExitStatus::Code(0));
@@ -79,7 +79,7 @@ print('bound', s.getsockname()[1] == int(os.environ['MASTER_PORT']))";
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_at_the_store_are_told_of() {
+async fn foreign_clients_of_the_store_are_reported() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let mut spec = at_rank(replica(&lab.job, script("main", "sleep 1000")), 0);

@@ -1,14 +1,14 @@
-//! Probes: what they find out about containers, and what follows.
+//! Container probes and their effects.
 
 use std::fs;
 
-use muster_agent::runtime::{Seen, Update};
+use muster_agent::runtime::{EventKind, Update};
 use muster_model::{Check, ExitStatus, Millis, Probe, Probes};
 
 use crate::lab::{Lab, key};
-use crate::replica::{replica, script, waits};
+use crate::replica::{replica, script, wait_for_signal};
 
-/// A probe that is tried often, with this command and so many failures that count.
+/// Returns a frequent exec probe with this command and failure threshold.
 fn probe(command: &str, failure_threshold: u32) -> Option<Probe> {
     Some(Probe {
         check: Check::Exec { command: ["sh", "-c", command].map(str::to_owned).to_vec() },
@@ -38,14 +38,16 @@ async fn a_replica_is_ready_for_others_while_its_probe_says_so() {
             true => fs::write(&gate, "").unwrap(),
             false => fs::remove_file(&gate).unwrap(),
         }
-        let says = |seen: &Seen| (*seen == Seen::Update(Update::Serving(ready))).then_some(());
-        node.until(key(&spec), change, says).await;
+        let is_expected =
+            |event: &EventKind| (*event == EventKind::Update(Update::Serving(ready))).then_some(());
+        node.until(key(&spec), change, is_expected).await;
     }
-    // An agent that starts again hears it, too.
+    // A restarted agent receives the state too.
     node.close().await;
     let mut node = lab.open().await;
-    let says = |seen: &Seen| (*seen == Seen::Update(Update::Serving(false))).then_some(());
-    node.until(key(&spec), "it is told again", says).await;
+    let is_expected =
+        |event: &EventKind| (*event == EventKind::Update(Update::Serving(false))).then_some(());
+    node.until(key(&spec), "it is told again", is_expected).await;
     node.stop(&spec, 0);
     node.exit(&spec).await;
     node.finish(&lab).await;
@@ -53,8 +55,9 @@ async fn a_replica_is_ready_for_others_while_its_probe_says_so() {
 
 async fn is_killed(lab: Lab) {
     let mut node = lab.open().await;
-    // Well until it can be asked to end. A shell that waits in the foreground would also say how its sleep ended.
-    let text = format!("trap 'echo asked; exit 0' TERM; {}", waits("trapped"));
+    // The probe succeeds until the trap is installed. A shell that waits in the foreground would
+    // also print how its sleep ended.
+    let text = format!("trap 'echo asked; exit 0' TERM; {}", wait_for_signal("trapped"));
     let mut main = script("main", &text);
     let hangs = "test -e trapped || exit 0; echo hangs >&2; exit 3";
     main.probes = Probes { liveness: probe(hangs, 2), ..Probes::default() };
@@ -94,7 +97,7 @@ async fn a_probe_that_takes_too_long_has_failed_and_another_container_ends_alone
         notice,
         "container side is killed: its startup probe failed once (no answer in time)"
     );
-    // The main one goes on, and its end is the replica's.
+    // The main container continues, and its exit is the replica's exit.
     fs::write(&gate, "").unwrap();
     assert_eq!(node.exit(&spec).await.status, ExitStatus::Code(0));
     node.finish(&lab).await;

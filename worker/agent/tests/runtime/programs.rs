@@ -1,5 +1,5 @@
-//! What a container's process finds: its command, its environment, its directory, its descriptors; and what is
-//! said when something is missing.
+//! A container process's command, environment, working directory and file descriptors, and the
+//! errors when one of them is missing.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,10 +11,10 @@ use muster_model::{
 };
 
 use crate::lab::Lab;
-use crate::replica::{at_rank, container, env, opening, replica, script};
+use crate::replica::{at_rank, container, env, generation_context, replica, script};
 
-/// Writes an executable file, by a process of its own: a file that somebody has open for writing cannot be
-/// executed, and what other tests are just starting inherits what this process has open.
+/// Writes an executable file from a child process. A file that is open for writing cannot be
+/// executed, and processes that other tests are spawning would inherit this process's descriptor.
 fn write_program(path: &Path, text: &str, mode: u32) -> String {
     let written = Command::new("sh")
         .args(["-c", "printf '%s' \"$2\" > \"$1\"", "sh"])
@@ -61,7 +61,7 @@ async fn variables_reach_the_program_expanded_and_in_the_order_of_their_layers()
         },
     ];
     node.runtime.prepare(spec.clone());
-    let mut context = opening(&spec);
+    let mut context = generation_context(&spec);
     context.leader_address = "fd00::7".into();
     context.store_port = Some(4242);
     node.runtime.start(spec.id, spec.fence, context);
@@ -85,7 +85,7 @@ async fn variables_reach_the_program_expanded_and_in_the_order_of_their_layers()
         assert!(lines.contains(&wanted), "{wanted} is not in\n{output}");
     }
     assert!(lines.iter().any(|line| line.starts_with("MUSTER_REPLICA_TOKEN=")));
-    // Nothing of the environment of the agent that is not on the lists.
+    // Only listed variables of the agent's environment are inherited.
     assert!(!output.contains("CARGO_"), "{output}");
     node.finish(&lab).await;
 }
@@ -166,7 +166,7 @@ async fn what_is_missing_is_said_before_the_replica_is_ready() {
         ),
         (
             case(&|main| main.working_dir = Some(plain.clone())),
-            vec!["workingDir", "is no directory"],
+            vec!["workingDir", "is not a directory"],
         ),
         (
             case(&|main| {
@@ -207,7 +207,7 @@ async fn an_exec_that_fails_only_at_the_start_is_a_failed_start() {
     node.runtime.prepare(spec.clone());
     node.ready(&spec).await;
     fs::remove_file(&program).unwrap();
-    node.runtime.start(spec.id, spec.fence, opening(&spec));
+    node.runtime.start(spec.id, spec.fence, generation_context(&spec));
     let exit = node.exit(&spec).await;
     assert!(matches!(exit.status, ExitStatus::StartFailed { .. }), "{exit:?}");
     node.finish(&lab).await;
@@ -244,7 +244,8 @@ async fn a_container_starts_where_its_manifest_or_its_submitter_was() {
         assert!(node.run(&spec).await.is_success());
         assert_eq!(node.output(&spec).await.trim(), expected);
     }
-    // Neither is known, or the submission directory is on another machine: a directory of its own.
+    // If neither directory is set, or the submit directory is on another machine, the replica gets
+    // its own.
     let mut spec = at_rank(replica(&lab.job, script("main", "echo > here; pwd")), 4);
     assert!(node.run(&spec).await.is_success());
     let own = node.output(&spec).await;

@@ -1,6 +1,6 @@
 //! Programs report their progress as they would to the Kubeflow trainer.
 
-use muster_agent::runtime::{Seen, Update};
+use muster_agent::runtime::{EventKind, Update};
 use muster_model::{EnvTemplate, ExitStatus, Part, Template, Variable};
 
 use crate::lab::{Lab, key};
@@ -23,7 +23,7 @@ print([post(token, progressPercentage=percent) for percent in (1, 50, 100)])
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_has_the_token_is_heard_and_the_last_report_is_not_lost() {
+async fn reports_need_the_token_and_the_last_report_is_not_lost() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let mut spec = replica(&lab.job, container("main", &["python3", "-c", PROGRAM]));
@@ -43,12 +43,12 @@ async fn whoever_has_the_token_is_heard_and_the_last_report_is_not_lost() {
     let status = node.run(&spec).await;
     let output = node.output(&spec).await;
     assert_eq!((status, &*output), (ExitStatus::Code(0), "[403, 422]\n[200, 200, 200]\n"));
-    let progress = |seen: &Seen| match seen {
-        Seen::Update(Update::Progress(progress)) => Some(progress.json.clone()),
+    let progress = |event: &EventKind| match event {
+        EventKind::Update(Update::Progress(progress)) => Some(progress.json.clone()),
         _ => None,
     };
-    let heard: Vec<String> = node.told(key(&spec)).iter().filter_map(progress).collect();
-    let last = heard.last().is_some_and(|last| last.contains(r#""progressPercentage":100"#));
-    assert!(last, "{heard:?}");
+    let reports: Vec<String> = node.received(key(&spec)).iter().filter_map(progress).collect();
+    let last = reports.last().is_some_and(|last| last.contains(r#""progressPercentage":100"#));
+    assert!(last, "{reports:?}");
     node.finish(&lab).await;
 }

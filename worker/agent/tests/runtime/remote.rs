@@ -1,11 +1,13 @@
-//! The words in which a test talks to the small agent of the testbed, and what both open runtimes with.
+//! The protocol between a test and the testbed's agent, and the runtime options that both use.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_agent::agent::{Containers, EnvironmentOptions, MappedImages, OwnImages, RuntimeChoice};
+use muster_agent::agent::{
+    Containers, EnvironmentOptions, ImagePuller, MappedImages, RuntimeChoice,
+};
 use muster_agent::machine::CgroupOptions;
 use muster_agent::runtime::{
     Config, ExecutionEnvironment, ImageError, ImageRequest, Images, ShimCommand, Source,
@@ -16,11 +18,11 @@ use muster_images::Registries;
 use muster_model::{Exit, Fence, GenerationContext, LaunchSpec, Millis, ReplicaId, Resources};
 use serde::{Deserialize, Serialize};
 
-/// How a runtime is to be opened.
+/// Options for opening a runtime.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Options {
     pub(crate) data: PathBuf,
-    /// Where environments lie. `None`: every image is the machine's own.
+    /// The directory of the environments. `None` maps every image to the host.
     pub(crate) environments: Option<PathBuf>,
     /// The socket of the engine that runs all images. `None`: every container is a process.
     pub(crate) engine: Option<PathBuf>,
@@ -31,7 +33,7 @@ pub(crate) struct Options {
     pub(crate) log_limit: u64,
     pub(crate) cgroups: bool,
     /// In milliseconds.
-    pub(crate) stop_patience: u64,
+    pub(crate) stop_timeout: u64,
 }
 
 impl Options {
@@ -56,13 +58,13 @@ impl Options {
             cards: BTreeMap::new(),
             log_limit: self.log_limit,
             cgroups: CgroupOptions { disabled: !self.cgroups, parent: None },
-            stop_patience: Duration::from_millis(self.stop_patience),
+            stop_timeout: Duration::from_millis(self.stop_timeout),
         }
     }
 }
 
 impl Options {
-    /// What images stand for.
+    /// Returns the image resolver for these options.
     pub(crate) fn images(&self) -> Arc<dyn Images> {
         let Some(root) = &self.environments else { return Arc::new(TestImages) };
         let options = EnvironmentOptions { root: root.clone(), map: None };
@@ -74,9 +76,9 @@ impl Options {
         let logins = self.data.with_file_name("logins").to_string_lossy().into_owned();
         let variables = [("DOCKER_CONFIG".to_owned(), logins)];
         let containers = Containers::new(runtime, self.engine.clone(), &variables);
-        let own = self.images.then(|| self.data.with_file_name("images"));
-        Arc::new(images.with(match own {
-            Some(folder) => containers.with_images(OwnImages::new(folder, Registries::default())),
+        let image_store = self.images.then(|| self.data.with_file_name("images"));
+        Arc::new(images.with_containers(match image_store {
+            Some(folder) => containers.with_images(ImagePuller::new(folder, Registries::default())),
             None => containers,
         }))
     }
@@ -91,25 +93,26 @@ pub(crate) enum Call {
     Remove(ReplicaId, Fence),
 }
 
-/// How far a replica is, as the small agent tells it.
+/// A replica's state, as the testbed's agent reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum ReplicaState {
     Preparing,
     Ready,
     Running,
     Exited(Exit),
 }
 
-/// What the small agent tells.
+/// A message from the testbed's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum News {
-    Adopted(ReplicaId, Fence, Told),
-    /// Everything that was found has been told.
+pub(crate) enum AgentMessage {
+    Adopted(ReplicaId, Fence, ReplicaState),
+    /// All adopted replicas have been reported.
     Open,
-    Seen(ReplicaId, Fence, Told),
+    State(ReplicaId, Fence, ReplicaState),
 }
 
-/// Every image is the machine's own environment; those with certain names are not.
+/// Maps every image to the host environment. Images whose names start with `broken:` fail, and
+/// those that start with `unmapped` produce a warning.
 #[derive(Debug, Default)]
 pub(crate) struct TestImages;
 
@@ -121,9 +124,9 @@ impl Images for TestImages {
     ) -> Result<ExecutionEnvironment, ImageError> {
         let ImageRequest { image, annotations, .. } = *request;
         progress(format!("looking for {image}"));
-        if let Some(why) = image.strip_prefix("broken:") {
+        if let Some(reason) = image.strip_prefix("broken:") {
             return Err(ImageError {
-                why: format!("no environment for image {image}: {why}"),
+                reason: format!("no environment for image {image}: {reason}"),
                 permanent: false,
             });
         }

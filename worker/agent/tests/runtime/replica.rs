@@ -9,7 +9,7 @@ use muster_model::{
     RestartPolicy, RoleIndex, RoleName, RoleSpec, Uid,
 };
 
-/// A job's uid that no other test, of this run or another, has.
+/// Returns a job uid that is unique across tests and runs.
 pub(crate) fn fresh_uid() -> Uid {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -28,14 +28,15 @@ pub(crate) fn container(name: &str, command: &[&str]) -> ContainerSpec {
     }
 }
 
-/// The end of a shell's program that waits for a signal, and makes a file as soon as one reaches all of its processes. A child
-/// loses the signal that comes while it begins, and would then have the whole grace period.
-pub(crate) fn waits(file: &str) -> String {
+/// Returns the end of a shell script that waits for a signal. It creates `file` once a signal would
+/// reach all of its processes. A child that is still starting would miss the signal and use up the
+/// whole grace period.
+pub(crate) fn wait_for_signal(file: &str) -> String {
     format!("while :; do sh -c 'echo > {file}; exec sleep 1000' & wait; done")
 }
 
-/// A container that runs this shell script, in which `$$` is the shell's own pid (Kubernetes would make one
-/// `$` of it).
+/// A container that runs this shell script. `$$` is escaped so that it stays the shell's pid;
+/// Kubernetes expansion would turn it into `$`.
 pub(crate) fn script(name: &str, text: &str) -> ContainerSpec {
     container(name, &["sh", "-c", &text.replace("$$", "$$$$")])
 }
@@ -106,8 +107,8 @@ pub(crate) fn in_generation(mut spec: LaunchSpec, generation: u32) -> LaunchSpec
     spec
 }
 
-/// What is known when a replica's generation opens.
-pub(crate) fn opening(spec: &LaunchSpec) -> GenerationContext {
+/// Returns the context with which a replica's generation opens.
+pub(crate) fn generation_context(spec: &LaunchSpec) -> GenerationContext {
     GenerationContext {
         generation: spec.fence.generation,
         leader_address: "127.0.0.1".into(),

@@ -1,45 +1,44 @@
-//! How long things take. The limits are far above what an idle machine needs, so that they only fail when
-//! something is wrong; what was measured is printed.
+//! Latency tests. The limits are far above what an idle machine needs, so they fail only when
+//! something is wrong. The measurements are printed.
 
 use std::time::{Duration, Instant};
 
 use muster_model::Resources;
 
 use crate::lab::Lab;
-use crate::names::named;
-use crate::replica::{at_rank, container, opening, replica};
+use crate::names::with_naming;
+use crate::replica::{at_rank, container, generation_context, replica};
 
-/// Replicas at once.
-const MANY: u32 = 200;
+const REPLICA_COUNT: u32 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_replicas_at_once_are_prepared_run_and_gone() {
     let lab = Lab::new();
     let mut node = lab.open().await;
-    let specs: Vec<_> = (0..MANY)
-        .map(|rank| at_rank(named(replica(&lab.job, container("main", &["true"]))), rank))
+    let specs: Vec<_> = (0..REPLICA_COUNT)
+        .map(|rank| at_rank(with_naming(replica(&lab.job, container("main", &["true"]))), rank))
         .collect();
-    let began = Instant::now();
+    let started = Instant::now();
     for spec in &specs {
         node.runtime.prepare(spec.clone());
     }
     for spec in &specs {
         node.ready(spec).await;
     }
-    let ready = began.elapsed();
+    let ready = started.elapsed();
     for spec in &specs {
-        node.runtime.start(spec.id, spec.fence, opening(spec));
+        node.runtime.start(spec.id, spec.fence, generation_context(spec));
     }
     for spec in &specs {
         assert!(node.exit(spec).await.status.is_success());
     }
-    let all = began.elapsed();
-    eprintln!("{MANY} replicas: ready after {ready:?}, ended after {all:?}");
-    assert!(all < Duration::from_secs(20));
+    let total = started.elapsed();
+    eprintln!("{REPLICA_COUNT} replicas: ready after {ready:?}, ended after {total:?}");
+    assert!(total < Duration::from_secs(20));
     node.finish(&lab).await;
 }
 
-/// On a machine that has nothing else to do, the kernel takes its time with what it would otherwise do along the way.
+/// On an idle machine, the kernel delays work that it would otherwise do alongside other activity.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_after_a_pause_is_not_slower() {
     let lab = Lab::new();
@@ -55,10 +54,10 @@ async fn a_start_after_a_pause_is_not_slower() {
             node.runtime.prepare(spec.clone());
             node.ready(&spec).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
-            let began = Instant::now();
-            node.runtime.start(spec.id, spec.fence, opening(&spec));
+            let started = Instant::now();
+            node.runtime.start(spec.id, spec.fence, generation_context(&spec));
             node.running(&spec).await;
-            times.push(began.elapsed());
+            times.push(started.elapsed());
             node.exit(&spec).await;
         }
         times.sort();
@@ -78,17 +77,17 @@ async fn one_replica_is_ready_and_runs_within_milliseconds() {
     let (mut ready, mut running, mut ended) = (Vec::new(), Vec::new(), Vec::new());
     for rank in 0..30 {
         let spec = at_rank(replica(&lab.job, container("main", &["true"])), rank);
-        let began = Instant::now();
+        let started = Instant::now();
         node.runtime.prepare(spec.clone());
         node.ready(&spec).await;
-        ready.push(began.elapsed());
-        let began = Instant::now();
-        node.runtime.start(spec.id, spec.fence, opening(&spec));
+        ready.push(started.elapsed());
+        let started = Instant::now();
+        node.runtime.start(spec.id, spec.fence, generation_context(&spec));
         node.running(&spec).await;
-        running.push(began.elapsed());
-        let began = Instant::now();
+        running.push(started.elapsed());
+        let started = Instant::now();
         node.exit(&spec).await;
-        ended.push(began.elapsed());
+        ended.push(started.elapsed());
     }
     for (what, times) in [
         ("prepare to ready", &mut ready),

@@ -1,4 +1,4 @@
-//! A small agent as a process of its own, which can be killed.
+//! Runs a minimal agent in a separate process, so that tests can kill it.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -6,13 +6,13 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Instant;
 
-use crate::remote::{Call, News, Options};
-use crate::traces::PATIENCE;
+use crate::remote::{AgentMessage, Call, Options};
+use crate::traces::TEST_TIMEOUT;
 
 pub(crate) struct Testbed {
     child: Child,
     calls: Option<ChildStdin>,
-    news: Receiver<News>,
+    messages: Receiver<AgentMessage>,
 }
 
 impl Testbed {
@@ -28,51 +28,53 @@ impl Testbed {
             command.uid(user).gid(user).current_dir("/");
         }
         let mut child = command.spawn().expect("the testbed is built");
-        let (tell, news) = sync_channel(4096);
+        let (sender, messages) = sync_channel(4096);
         let out = child.stdout.take().expect("it was asked to be a pipe");
-        // Ends with the agent.
+        // The thread ends when the agent exits.
         std::thread::spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
-                // A line that the agent was killed in is worth nothing.
-                if let Ok(one) = serde_json::from_str(&line)
-                    && tell.send(one).is_err()
+                // Ignore a partial line from a killed agent.
+                if let Ok(message) = serde_json::from_str(&line)
+                    && sender.send(message).is_err()
                 {
                     return;
                 }
             }
         });
         let calls = child.stdin.take();
-        Self { child, calls, news }
+        Self { child, calls, messages }
     }
 
     pub(crate) fn call(&mut self, call: &Call) {
         let mut line = serde_json::to_string(call).expect("calls are plain data");
         line.push('\n');
         let calls = self.calls.as_mut().expect("it is open until the end");
-        // It may have been killed.
+        // The agent may have been killed.
         let _ = calls.write_all(line.as_bytes());
     }
 
-    /// The next news; `None` when the agent has ended.
-    pub(crate) fn next(&self) -> Option<News> {
-        match self.news.recv_timeout(PATIENCE) {
-            Ok(news) => Some(news),
+    /// Returns the next message, or `None` once the agent has exited.
+    pub(crate) fn next(&self) -> Option<AgentMessage> {
+        match self.messages.recv_timeout(TEST_TIMEOUT) {
+            Ok(message) => Some(message),
             Err(RecvTimeoutError::Disconnected) => None,
-            Err(RecvTimeoutError::Timeout) => panic!("waited in vain for news of the agent"),
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("timed out waiting for a message from the agent")
+            }
         }
     }
 
-    /// News that come until a moment.
-    pub(crate) fn until(&self, moment: Instant) -> Vec<News> {
-        let mut all = Vec::new();
-        while let Some(left) = moment.checked_duration_since(Instant::now()) {
-            match self.news.recv_timeout(left) {
-                Ok(news) => all.push(news),
+    /// Returns the messages that arrive before `deadline`.
+    pub(crate) fn until(&self, deadline: Instant) -> Vec<AgentMessage> {
+        let mut received = Vec::new();
+        while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
+            match self.messages.recv_timeout(remaining) {
+                Ok(message) => received.push(message),
                 Err(RecvTimeoutError::Timeout) => break,
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        all
+        received
     }
 
     pub(crate) fn kill(&mut self) {

@@ -1,4 +1,4 @@
-//! What a job has left on the machine.
+//! Finds the processes, control groups and mounts that a job has left on the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use muster_model::Uid;
 
-/// How long anything that should happen may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout for any expected event. It is long enough for a busy machine.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits until a condition holds, and fails with `what` when it does not come to.
+/// Waits until a condition holds. Panics with `what` on timeout.
 pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::park_timeout(Duration::from_millis(5));
     }
 }
@@ -26,7 +26,7 @@ pub(crate) fn processes(job: &Uid) -> Vec<i32> {
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|pid: &i32| {
             fs::read(format!("/proc/{pid}/environ")).is_ok_and(|environment| {
-                environment.split(|byte| *byte == 0).any(|one| one == wanted.as_bytes())
+                environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
             })
         })
         .collect()
@@ -57,11 +57,11 @@ pub(crate) fn commands(path: &str) -> Vec<String> {
     commands.filter(|line| line.contains(path)).collect()
 }
 
-/// The control groups whose names tell of a job.
+/// The control groups whose names contain a job's uid.
 pub(crate) fn groups(job: &Uid) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut open: Vec<PathBuf> = vec!["/sys/fs/cgroup".into()];
-    while let Some(folder) = open.pop() {
+    let mut pending: Vec<PathBuf> = vec!["/sys/fs/cgroup".into()];
+    while let Some(folder) = pending.pop() {
         let depth = folder.components().count();
         for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -69,22 +69,21 @@ pub(crate) fn groups(job: &Uid) -> Vec<PathBuf> {
             if name.to_string_lossy().contains(&job.0) {
                 found.push(path);
             } else if depth < 9 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                open.push(path);
+                pending.push(path);
             }
         }
     }
     found
 }
 
-/// The mounts of this process's namespace that have to do with a path.
+/// The mounts in this process's namespace that mention a path.
 pub(crate) fn mounts(path: &Path) -> Vec<String> {
-    let all = fs::read_to_string("/proc/self/mountinfo").expect("it is always there");
+    let mountinfo = fs::read_to_string("/proc/self/mountinfo").expect("it is always there");
     let path = path.to_str().expect("test paths are text");
-    let lines = all.lines().filter(|line| line.contains(path));
+    let lines = mountinfo.lines().filter(|line| line.contains(path));
     lines.map(str::to_owned).collect()
 }
 
-/// Whether this process may do what needs root.
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }

@@ -1,4 +1,5 @@
-//! An agent of an ordinary user: without control groups, and with mounts only where the kernel lets it.
+//! An agent run by an unprivileged user: without control groups, and with mounts only where the
+//! kernel allows them.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -9,15 +10,16 @@ use muster_tests::{image_archive, skip};
 use serde_json::json;
 
 use crate::lab::Lab;
-use crate::names::named;
-use crate::remote::{Call, News, Told};
-use crate::replica::{env, in_generation, opening, replica, script};
+use crate::names::with_naming;
+use crate::remote::{AgentMessage, Call, ReplicaState};
+use crate::replica::{env, generation_context, in_generation, replica, script};
 use crate::testbed::Testbed;
 use crate::traces;
 
-const NOBODY: u32 = 65_534;
+const NOBODY_UID: u32 = 65_534;
 
-/// A lab that an ordinary user can use; `None` with a word on stderr when this process cannot become one.
+/// Returns a lab that an unprivileged user can use. Reports a skip and returns `None` if this
+/// process cannot switch users.
 fn lab() -> Option<Lab> {
     if !traces::is_root() {
         skip!(Machine, "an agent of another user (needs root to become one)");
@@ -27,11 +29,11 @@ fn lab() -> Option<Lab> {
     let root = lab.path(".");
     fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).unwrap();
     fs::create_dir_all(&lab.options.data).unwrap();
-    chown(&lab.options.data, Some(NOBODY), Some(NOBODY)).unwrap();
-    // The one that was built may lie where nobody else can go.
+    chown(&lab.options.data, Some(NOBODY_UID), Some(NOBODY_UID)).unwrap();
+    // The built binary may be in a directory that other users cannot enter.
     let program = lab.path("testbed");
-    // By a process of its own: a file that this one has open for writing cannot be executed, and what other
-    // tests are just starting inherits what is open.
+    // Copy from a child process. A file that is open for writing cannot be executed, and processes
+    // that other tests are spawning would inherit this process's descriptor.
     let copied = Command::new("cp").arg(&lab.options.shim).arg(&program).status().unwrap();
     assert!(copied.success());
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -41,10 +43,12 @@ fn lab() -> Option<Lab> {
 
 fn run(agent: &mut Testbed, spec: &LaunchSpec) -> ExitStatus {
     agent.call(&Call::Prepare(Box::new(spec.clone())));
-    agent.call(&Call::Start(spec.id, spec.fence, opening(spec)));
+    agent.call(&Call::Start(spec.id, spec.fence, generation_context(spec)));
     loop {
         match agent.next().expect("the agent goes on") {
-            News::Seen(id, _, Told::Exited(exit)) if id == spec.id => return exit.status,
+            AgentMessage::State(id, _, ReplicaState::Exited(exit)) if id == spec.id => {
+                return exit.status;
+            }
             _ => {}
         }
     }
@@ -69,7 +73,7 @@ fn mount(volume: &str, path: &str) -> VolumeMount {
 #[test]
 fn an_ordinary_user_can_run_replicas_and_clean_up_after_them() {
     let Some(lab) = lab() else { return };
-    let mut agent = Testbed::start(&lab.options, Some(NOBODY));
+    let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
     let text = "id -u; (setsid sleep 1000 &); sleep 1000 & exit 3";
     let spec = replica(&lab.job, script("main", text));
     assert_eq!(run(&mut agent, &spec), ExitStatus::Code(3));
@@ -83,7 +87,7 @@ fn an_ordinary_user_can_run_replicas_and_clean_up_after_them() {
 #[test]
 fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
     let Some(lab) = lab() else { return };
-    let mut agent = Testbed::start(&lab.options, Some(NOBODY));
+    let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
     let folder = lab.path("host");
     fs::create_dir_all(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
@@ -126,10 +130,10 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
 #[test]
 fn an_ordinary_user_enters_a_user_namespace_only_for_names_in_the_manifest() {
     let Some(lab) = lab() else { return };
-    let mut agent = Testbed::start(&lab.options, Some(NOBODY));
+    let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
     let own = fs::read_link("/proc/self/ns/user").unwrap();
     let text = "readlink /proc/self/ns/user; getent hosts $PEER | awk '{print $1}'";
-    let plain = named(replica(&lab.job, script("main", text)));
+    let plain = with_naming(replica(&lab.job, script("main", text)));
     assert_eq!(run(&mut agent, &plain), ExitStatus::Code(0));
     assert!(output(&lab, &plain).contains(own.to_str().unwrap()));
     let mut spec = in_generation(plain, 2);
@@ -153,11 +157,11 @@ fn an_ordinary_user_runs_images() {
     };
     for name in ["images", "environments"] {
         fs::create_dir(lab.path(name)).unwrap();
-        chown(lab.path(name), Some(NOBODY), Some(NOBODY)).unwrap();
+        chown(lab.path(name), Some(NOBODY_UID), Some(NOBODY_UID)).unwrap();
     }
     lab.options.environments = Some(lab.path("environments"));
     lab.options.images = true;
-    let mut agent = Testbed::start(&lab.options, Some(NOBODY));
+    let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
     for (generation, size) in [(1, 1), (2, 2)] {
         let text = "id -u; ls / | grep -c usr; (sleep 1000 &); echo x > /own && exit 3";
         let mut spec = in_generation(replica(&lab.job, script("main", text)), generation);

@@ -1,29 +1,29 @@
-//! The small agent: a runtime that is called and heard over standard input and output.
+//! A minimal agent: a runtime that takes calls on standard input and reports on standard output.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use muster_agent::runtime::{Observation, ProcessRuntime, Runtime, Seen};
+use muster_agent::runtime::{EventKind, Observation, ProcessRuntime, Runtime};
 use muster_service::Supervisor;
 
-use crate::remote::{Call, News, Options, Told};
+use crate::remote::{AgentMessage, Call, Options, ReplicaState};
 
-fn told(seen: &Observation) -> Told {
-    match seen {
-        Observation::Ready { .. } => Told::Ready,
-        Observation::Running => Told::Running,
-        Observation::Exited(exit) => Told::Exited(exit.clone()),
+fn to_state(state: &Observation) -> ReplicaState {
+    match state {
+        Observation::Ready { .. } => ReplicaState::Ready,
+        Observation::Running => ReplicaState::Running,
+        Observation::Exited(exit) => ReplicaState::Exited(exit.clone()),
     }
 }
 
-fn tell(news: &News) {
-    let line = serde_json::to_string(news).expect("news are plain data");
+fn emit(message: &AgentMessage) {
+    let line = serde_json::to_string(message).expect("messages are plain data");
     let mut out = std::io::stdout().lock();
-    // The test has gone: so will this process be.
+    // If the test has exited, this process will exit too.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// The small agent's main.
+/// The entry point of the minimal agent.
 pub(crate) fn serve(options: &str) -> ExitCode {
     let options: Options = serde_json::from_str(options).expect("the test writes the options");
     let tokio = tokio::runtime::Runtime::new().expect("a tokio runtime can be made");
@@ -37,19 +37,19 @@ async fn agent(options: &Options) {
     let opened = ProcessRuntime::open(options.config(), options.images(), tasks)
         .await
         .expect("the data directory is usable");
-    for one in &opened.adopted {
-        let seen = one.seen.as_ref().map_or(Told::Preparing, told);
-        tell(&News::Adopted(one.spec.id, one.spec.fence, seen));
+    for adopted in &opened.adopted {
+        let state = adopted.state.as_ref().map_or(ReplicaState::Preparing, to_state);
+        emit(&AgentMessage::Adopted(adopted.spec.id, adopted.spec.fence, state));
     }
-    tell(&News::Open);
+    emit(&AgentMessage::Open);
     let (runtime, mut events) = (opened.runtime, opened.events);
     let mut calls = calls();
     loop {
         tokio::select! {
             event = events.next() => {
                 let event = event.expect("the runtime is alive");
-                if let Seen::State(seen) = event.seen {
-                    tell(&News::Seen(event.id, event.fence, told(&seen)));
+                if let EventKind::State(state) = event.kind {
+                    emit(&AgentMessage::State(event.id, event.fence, to_state(&state)));
                 }
             }
             call = calls.recv() => match call {

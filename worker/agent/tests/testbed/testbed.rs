@@ -1,8 +1,9 @@
-//! What the agent's tests start as processes of their own:
+//! The helper binary that the agent's tests start:
 //!
-//! * `muster-agent-testbed shim DIR`: a shim, as `muster shim DIR`;
-//! * `muster-agent-testbed agent OPTIONS`: an agent that hosts a runtime, takes calls as JSON lines on standard
-//!   input and tells what it finds and sees as JSON lines on standard output, until it is killed.
+//! * `muster-agent-testbed shim DIR`: a shim, like `muster shim DIR`;
+//! * `muster-agent-testbed agent OPTIONS`: an agent that hosts a runtime until it is killed. It
+//!   reads calls from standard input and writes replica states to standard output, both as JSON
+//!   lines.
 
 #[path = "agent.rs"]
 mod agent;

@@ -1,4 +1,4 @@
-//! The files of one log: the one that is written, and the full one before it.
+//! The files of one log: the current file and the rotated file before it.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,15 +8,14 @@ use std::sync::Arc;
 use muster_model::Generation;
 use muster_shim::log_file::{newest_full, numbered, until_file};
 
-/// An open file of a log. Its number counts the files of the log from 1; it keeps its number when it is full
-/// and renamed.
+/// An open file of a log. Files are numbered from 1, and keep their number when they are rotated.
 #[derive(Debug, Clone)]
-pub(super) struct Numbered {
+pub(super) struct LogFile {
     pub(super) file: Arc<File>,
     pub(super) number: u64,
 }
 
-/// The generations of a replica that have a log, in order.
+/// Returns the generations of a replica that have a log, in ascending order.
 pub(super) fn generations(folder: &Path, short_name: &str) -> Vec<Generation> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let generation = |entry: fs::DirEntry| {
@@ -25,27 +24,28 @@ pub(super) fn generations(folder: &Path, short_name: &str) -> Vec<Generation> {
         let number = rest.strip_prefix(".g")?.strip_suffix(".log")?;
         number.parse().ok().map(Generation)
     };
-    let mut all: Vec<Generation> = entries.filter_map(generation).collect();
-    all.sort();
-    all
+    let mut generations: Vec<Generation> = entries.filter_map(generation).collect();
+    generations.sort();
+    generations
 }
 
-/// The last generation that a survivor's log covers.
-pub(super) fn until(log: &Path) -> Option<Generation> {
+/// Returns the last generation covered by the log of a replica that survived restarts of its gang.
+pub(super) fn last_generation(log: &Path) -> Option<Generation> {
     fs::read_to_string(until_file(log)).ok()?.parse().ok().map(Generation)
 }
 
-/// So many generations of a replica keep their logs: the first, which often tells the cause, and the newest.
-const KEPT: usize = 10;
+/// How many generations of a replica keep their logs: the first, which often shows the cause of a
+/// failure, and the newest.
+const MAX_KEPT_GENERATIONS: usize = 10;
 
-/// Removes the logs of generations that are neither the first nor among the newest, so that a job that is restarted
-/// for ever does not fill the disk. What somebody reads just now stays readable to its end.
-pub(crate) fn forget_old(folder: &Path, short_name: &str) {
+/// Removes the logs of all generations except the first and the newest ones, so that a job that
+/// keeps restarting does not fill the disk. Open files stay readable to their end.
+pub(crate) fn remove_old_generations(folder: &Path, short_name: &str) {
     let generations = generations(folder, short_name);
-    let surplus = generations.len().saturating_sub(KEPT);
+    let surplus = generations.len().saturating_sub(MAX_KEPT_GENERATIONS);
     for generation in generations.iter().skip(1).take(surplus) {
         let log = path(folder, short_name, *generation);
-        // The full files have numbers behind the name.
+        // Rotated files have their number as a suffix.
         let full = newest_full(&log);
         for file in (1..=full).rev().map_while(|number| {
             let file = numbered(&log, number);
@@ -58,16 +58,17 @@ pub(crate) fn forget_old(folder: &Path, short_name: &str) {
     }
 }
 
-/// Whether the file with this number is full, so that nothing is added to it any more.
+/// Whether the file with this number has been rotated, so that it no longer grows.
 pub(super) fn is_full(log: &Path, number: u64) -> bool {
     newest_full(log) >= number
 }
 
-/// The file with this number, or the oldest after it that is still there; `None` when that is yet to be made.
-pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<Numbered>> {
+/// Opens the file with this number, or the oldest later one that still exists. Returns `None` if
+/// that file has not been created yet.
+pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> {
     loop {
         let newest = newest_full(log);
-        // The full file before the one that is written is the oldest that is kept.
+        // The most recently rotated file is the oldest one that is kept.
         let wanted = number.max(newest).max(1);
         let (path, is_current) = match wanted > newest {
             true => (log.to_owned(), true),
@@ -75,19 +76,19 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<Numbered>>
         };
         match File::open(&path) {
             Ok(file) => {
-                // Until the file was open, it may have become full and another have taken its name.
+                // The file may have been rotated just before it was opened.
                 if is_current && newest_full(log) != newest {
                     continue;
                 }
                 let number = if is_current { newest + 1 } else { wanted };
-                return Ok(Some(Numbered { file: Arc::new(file), number }));
+                return Ok(Some(LogFile { file: Arc::new(file), number }));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if newest_full(log) == newest && is_current {
                     return Ok(None);
                 }
                 if newest_full(log) == newest {
-                    // Deleted with nothing in its place: the log is being forgotten.
+                    // The file was deleted without a rotation, so the whole log is being removed.
                     return Err(error);
                 }
             }
@@ -96,14 +97,14 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<Numbered>>
     }
 }
 
-/// All files of a log that are there, the oldest first.
-pub(super) fn all(log: &Path) -> io::Result<Vec<Numbered>> {
+/// Opens all existing files of a log, oldest first.
+pub(super) fn open_all(log: &Path) -> io::Result<Vec<LogFile>> {
     let mut files = Vec::new();
     let mut number = 0;
-    while let Some(one) = open_from(log, number)? {
-        number = one.number + 1;
-        let last = !is_full(log, one.number);
-        files.push(one);
+    while let Some(file) = open_from(log, number)? {
+        number = file.number + 1;
+        let last = !is_full(log, file.number);
+        files.push(file);
         if last {
             break;
         }
@@ -129,10 +130,10 @@ mod tests {
                 fs::write(numbered(&log, 1), "x").unwrap();
             }
         }
-        forget_old(folder.path(), "worker-1");
-        let left: Vec<u32> =
-            generations(folder.path(), "worker-1").iter().map(|one| one.0).collect();
-        assert_eq!(left, [1, 17, 18, 19, 20, 21, 22, 23, 24, 25]);
+        remove_old_generations(folder.path(), "worker-1");
+        let remaining: Vec<u32> =
+            generations(folder.path(), "worker-1").iter().map(|generation| generation.0).collect();
+        assert_eq!(remaining, [1, 17, 18, 19, 20, 21, 22, 23, 24, 25]);
         assert_eq!(generations(folder.path(), "worker-10").len(), 25, "another replica's stay");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2 * (10 + 25));
     }

@@ -1,31 +1,30 @@
-//! Which log, and which part of it.
+//! Log queries and their errors.
 
 use muster_model::{Generation, Timestamp, Uid};
 use thiserror::Error;
 
-/// Which log, and which part of it.
+/// Selects a log and a part of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogQuery {
-    /// The job.
     pub job: Uid,
     /// The replica's short name, such as `worker-0`.
     pub short_name: String,
     /// The generation; `None` for the newest.
     pub generation: Option<Generation>,
-    /// The generation before that one (`kubectl logs --previous`).
+    /// Whether to select the generation before `generation` (`kubectl logs --previous`).
     pub previous: bool,
-    /// Whether to go on with what is written later, until the replica ends.
+    /// Whether to keep streaming new lines until the replica exits.
     pub follow: bool,
-    /// Begin that many lines before the end.
+    /// Start this many lines before the end.
     pub tail: Option<u64>,
-    /// Leave out what is older.
+    /// Omit lines older than this time.
     pub since: Option<Timestamp>,
-    /// Only the lines of this container; empty: of the main one.
+    /// Only the lines of this container. An empty name selects the main container.
     pub container: Option<String>,
 }
 
 impl LogQuery {
-    /// The whole log of the newest generation, as it is now.
+    /// Selects the whole log of the newest generation, without following it.
     #[must_use]
     pub fn whole(job: Uid, short_name: impl Into<String>) -> Self {
         Self {
@@ -44,23 +43,25 @@ impl LogQuery {
 /// Why a log cannot be read.
 #[derive(Debug, Error)]
 pub enum LogError {
-    /// There is none.
+    /// The replica has no log on this node.
     #[error("this node has no log of {name}; it has not started here, or its log was deleted")]
     NotFound {
         /// The replica's short name.
         name: String,
     },
-    /// There is none of that generation.
-    #[error("this node has no log of {name} in generation {generation}; it has those of: {have}")]
+    /// The replica has no log for the requested generation.
+    #[error(
+        "this node has no log of {name} in generation {generation}; available generations: {available}"
+    )]
     NoGeneration {
         /// The replica's short name.
         name: String,
-        /// The generation that was asked for.
+        /// The requested generation.
         generation: Generation,
-        /// The generations that there are.
-        have: String,
+        /// The generations that have a log.
+        available: String,
     },
-    /// There is only one generation.
+    /// There is no earlier generation.
     #[error("{name} has no earlier generation on this node")]
     NoPrevious {
         /// The replica's short name.
@@ -68,10 +69,5 @@ pub enum LogError {
     },
     /// A file cannot be read.
     #[error("the log {path} cannot be read: {source}")]
-    Read {
-        /// The file.
-        path: std::path::PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
+    Read { path: std::path::PathBuf, source: std::io::Error },
 }

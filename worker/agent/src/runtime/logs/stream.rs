@@ -1,4 +1,4 @@
-//! A log while it is being read.
+//! A streaming reader of a log.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -9,19 +9,18 @@ use muster_model::Generation;
 use muster_shim::log_line::{self, Entry};
 use tokio::sync::watch;
 
-use super::files::{self, Numbered};
+use super::files::{self, LogFile};
 use super::query::{LogError, LogQuery};
 use super::tail;
-use super::watcher::{Watched, Watcher};
+use super::watcher::{Subscription, Watcher};
 
-/// How much is read at once, in bytes.
-const CHUNK: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
-/// The next piece of a log.
+/// A chunk of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogChunk {
-    /// Whether the reader was so slow that a whole file was deleted before it came to it: something is
-    /// missing before this piece.
+    /// Whether lines are missing before this chunk, because a whole file was deleted before the
+    /// reader reached it.
     pub gap: bool,
     /// The entries, in order; not empty.
     pub entries: Vec<Entry>,
@@ -31,36 +30,37 @@ pub struct LogChunk {
 #[derive(Debug)]
 pub struct LogStream {
     log: PathBuf,
-    current: Option<Current>,
+    current: Option<Cursor>,
     /// The number of the file that comes next.
     next: u64,
     gap: bool,
-    /// Entries that are older are left out; nanoseconds.
+    /// Entries older than this time, in nanoseconds, are omitted.
     since: u64,
     /// See [`LogQuery`].
     container: Option<String>,
     follow: Option<Follow>,
 }
 
-/// What a live reader waits for.
+/// The notifications that a live reader waits for.
 #[derive(Debug)]
 struct Follow {
-    changes: Watched,
-    /// Whether the replica has ended; `None` when it had when the reading began.
+    changes: Subscription,
+    /// Whether the replica has exited. `None` if it had already exited when the log was opened.
     ended: Option<watch::Receiver<bool>>,
 }
 
 #[derive(Debug)]
-struct Current {
-    file: Numbered,
+struct Cursor {
+    file: LogFile,
     offset: u64,
-    /// The file is complete: what it has now is all it will ever have.
+    /// Whether the file has been rotated and no longer grows.
     full: bool,
 }
 
 impl LogStream {
-    /// Opens a log. `newest_known` is the newest generation that runs or ran here and may not have
-    /// written anything yet; `live` answers whether, and when, the replica that writes a log has ended.
+    /// Opens a log. `newest_known` is the newest generation on this node, which may not have
+    /// written anything yet. `live` returns a receiver that signals the exit of the replica that
+    /// writes a given log.
     pub(crate) fn open(
         query: &LogQuery,
         folder: &Path,
@@ -69,11 +69,11 @@ impl LogStream {
         watcher: &Watcher,
     ) -> Result<Self, LogError> {
         let name = &query.short_name;
-        let generation = choose(query, folder, newest_known)?;
+        let generation = select_generation(query, folder, newest_known)?;
         let log = files::path(folder, name, generation);
         let read = |source| LogError::Read { path: log.clone(), source };
         let follow = if query.follow {
-            // Watched before the first look, so that nothing slips in between.
+            // Watch before the first read, so that no change is missed.
             std::fs::create_dir_all(folder).map_err(read)?;
             Some(Follow { changes: watcher.watch(folder), ended: live(&log) })
         } else {
@@ -82,15 +82,16 @@ impl LogStream {
         let (current, next) = match query.tail {
             None => (None, 0),
             Some(lines) => {
-                let all = files::all(&log).map_err(read)?;
-                match all.is_empty() {
+                let log_files = files::open_all(&log).map_err(read)?;
+                match log_files.is_empty() {
                     true => (None, 0),
                     false => {
                         let (index, offset) =
-                            tail::start(&all, lines, query.container.as_deref()).map_err(read)?;
-                        let file = all[index].clone();
+                            tail::find_start(&log_files, lines, query.container.as_deref())
+                                .map_err(read)?;
+                        let file = log_files[index].clone();
                         let next = file.number + 1;
-                        let current = Current { file, offset, full: false };
+                        let current = Cursor { file, offset, full: false };
                         (Some(current), next)
                     }
                 }
@@ -101,16 +102,16 @@ impl LogStream {
         Ok(Self { log, current, next, gap: false, since, container, follow })
     }
 
-    /// The next piece; `None` at the end: of what there is, or, for a live reader, of what the replica wrote in
-    /// its whole life. May be cancelled: nothing is lost.
+    /// Returns the next chunk, or `None` at the end of the log. For a live reader the log ends when
+    /// the replica has exited. This method is cancel safe.
     ///
     /// # Errors
     /// When a file cannot be read.
     pub async fn next(&mut self) -> Result<Option<LogChunk>, LogError> {
         loop {
-            // Asked before the look at the files: what is written until a replica's end is there when it
-            // has ended.
-            let over = match &self.follow {
+            // Check for the exit before reading, so that the read sees everything that the replica
+            // wrote.
+            let is_finished = match &self.follow {
                 None => true,
                 Some(follow) => follow.ended.as_ref().is_none_or(|ended| *ended.borrow()),
             };
@@ -121,13 +122,13 @@ impl LogStream {
                 }
             }
             match &mut self.follow {
-                Some(follow) if !over => follow.wait().await,
+                Some(follow) if !is_finished => follow.wait().await,
                 _ => return Ok(None),
             }
         }
     }
 
-    /// Reads on; `None` when there is nothing more at the moment.
+    /// Reads the next entries. Returns `None` if no more data is available now.
     async fn advance(&mut self) -> Result<Option<Vec<Entry>>, LogError> {
         let read = |log: &Path, source| LogError::Read { path: log.to_owned(), source };
         let Some(current) = &mut self.current else {
@@ -136,15 +137,15 @@ impl LogStream {
             let Some(file) = opened else { return Ok(None) };
             self.gap |= self.next > 0 && file.number > self.next;
             self.next = file.number + 1;
-            self.current = Some(Current { file, offset: 0, full: false });
+            self.current = Some(Cursor { file, offset: 0, full: false });
             return Ok(Some(Vec::new()));
         };
         let bytes =
             read_at(&current.file, current.offset).await.map_err(|error| read(&self.log, error))?;
-        let whole = bytes.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
-        let Some(whole) = whole else {
-            // Nothing, or a line that is just being written. The last look at a full file comes after it
-            // was seen to be full.
+        let complete_len = bytes.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
+        let Some(complete_len) = complete_len else {
+            // There is no data, or only a partial line. Once a file is seen to be rotated, it is
+            // read one more time.
             if current.full {
                 self.current = None;
             } else if files::is_full(&self.log, current.file.number) {
@@ -154,9 +155,9 @@ impl LogStream {
             }
             return Ok(Some(Vec::new()));
         };
-        current.offset += whole as u64;
+        current.offset += complete_len as u64;
         let (since, container) = (self.since, self.container.as_deref());
-        let entries = bytes[..whole - 1]
+        let entries = bytes[..complete_len - 1]
             .split(|byte| *byte == b'\n')
             .filter_map(log_line::parse)
             .filter(|entry| entry.stamp.0 >= since && entry.is_of(container))
@@ -178,10 +179,10 @@ impl Follow {
     }
 }
 
-async fn read_at(file: &Numbered, offset: u64) -> io::Result<Vec<u8>> {
+async fn read_at(file: &LogFile, offset: u64) -> io::Result<Vec<u8>> {
     let file = Arc::clone(&file.file);
     let read = tokio::task::spawn_blocking(move || {
-        let mut bytes = vec![0; CHUNK];
+        let mut bytes = vec![0; READ_CHUNK_BYTES];
         let length = file.read_at(&mut bytes, offset)?;
         bytes.truncate(length);
         Ok(bytes)
@@ -189,34 +190,39 @@ async fn read_at(file: &Numbered, offset: u64) -> io::Result<Vec<u8>> {
     read.await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
 }
 
-/// The generation whose log is meant.
-fn choose(
+/// Returns the generation whose log file the query refers to.
+fn select_generation(
     query: &LogQuery,
     folder: &Path,
     newest_known: Option<Generation>,
 ) -> Result<Generation, LogError> {
     let name = || query.short_name.clone();
-    let mut have = files::generations(folder, &query.short_name);
+    let mut available = files::generations(folder, &query.short_name);
     if let Some(known) = newest_known
-        && !have.contains(&known)
+        && !available.contains(&known)
     {
-        have.push(known);
-        have.sort();
+        available.push(known);
+        available.sort();
     }
-    let Some(newest) = have.last().copied() else {
+    let Some(newest) = available.last().copied() else {
         return Err(LogError::NotFound { name: name() });
     };
     let wanted = query.generation.unwrap_or(newest);
     if query.previous {
-        let before = have.into_iter().rfind(|one| *one < wanted);
+        let before = available.into_iter().rfind(|generation| *generation < wanted);
         return before.ok_or_else(|| LogError::NoPrevious { name: name() });
     }
-    if let Some(first) = have.iter().copied().rfind(|one| *one <= wanted)
+    if let Some(first) = available.iter().copied().rfind(|generation| *generation <= wanted)
         && (first == wanted
-            || files::until(&files::path(folder, &query.short_name, first)) >= Some(wanted))
+            || files::last_generation(&files::path(folder, &query.short_name, first))
+                >= Some(wanted))
     {
         return Ok(first);
     }
-    let have: Vec<String> = have.iter().map(Generation::to_string).collect();
-    Err(LogError::NoGeneration { name: name(), generation: wanted, have: have.join(", ") })
+    let available: Vec<String> = available.iter().map(Generation::to_string).collect();
+    Err(LogError::NoGeneration {
+        name: name(),
+        generation: wanted,
+        available: available.join(", "),
+    })
 }

@@ -1,32 +1,32 @@
-//! Where the last lines of a log begin.
+//! Finds where the last lines of a log begin.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use muster_shim::log_line;
 
-use super::files::Numbered;
+use super::files::LogFile;
 
-const BLOCK: usize = 64 << 10;
+const BLOCK_BYTES: usize = 64 << 10;
 
-/// The file and the offset in it at which the last `lines` whole lines begin. Files come the oldest first;
-/// there is at least one.
+/// Returns the file index and the offset at which the last `lines` complete lines begin. `files` is
+/// ordered oldest first and is not empty.
 ///
-/// A line that was written in pieces counts once. Pieces at the end whose line has not ended yet come in
-/// addition. `container`: see [`LogQuery`](super::LogQuery).
-pub(super) fn start(
-    files: &[Numbered],
+/// A line that was written in fragments counts once. Trailing fragments of an unfinished line are
+/// included but not counted. For `container`, see [`LogQuery`](super::LogQuery).
+pub(super) fn find_start(
+    files: &[LogFile],
     lines: u64,
     container: Option<&str>,
 ) -> io::Result<(usize, u64)> {
-    let counts = |line: &[u8]| {
+    let is_counted = |line: &[u8]| {
         log_line::is_whole(line)
             && (container.is_none()
                 || log_line::parse(line).is_some_and(|entry| entry.is_of(container)))
     };
-    let mut left = lines;
-    for (index, one) in files.iter().enumerate().rev() {
-        match search(one, &mut left, &counts)? {
+    let mut remaining = lines;
+    for (index, log_file) in files.iter().enumerate().rev() {
+        match search(log_file, &mut remaining, &is_counted)? {
             Some(offset) => return Ok((index, offset)),
             None => continue,
         }
@@ -34,39 +34,39 @@ pub(super) fn start(
     Ok((0, 0))
 }
 
-/// The offset behind the whole line before the last `left` ones; `None` when the file has no more than
-/// those, which are then taken off.
+/// Returns the offset at which the last `remaining` lines of a file begin. If the file has no more
+/// lines than that, this subtracts them from `remaining` and returns `None`.
 fn search(
-    one: &Numbered,
-    left: &mut u64,
-    counts: &dyn Fn(&[u8]) -> bool,
+    log_file: &LogFile,
+    remaining: &mut u64,
+    is_counted: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<Option<u64>> {
-    let mut end = one.file.metadata()?.len();
-    // The rest of a line whose beginning lies in the block before.
+    let mut end = log_file.file.metadata()?.len();
+    // The end of a line that begins in the preceding block.
     let mut carried: Vec<u8> = Vec::new();
     while end > 0 {
-        let length = end.min(BLOCK as u64);
+        let length = end.min(BLOCK_BYTES as u64);
         let start = end - length;
         let mut block = vec![0; usize::try_from(length).expect("a block is small")];
-        one.file.read_exact_at(&mut block, start)?;
+        log_file.file.read_exact_at(&mut block, start)?;
         block.append(&mut carried);
-        // Lines from behind; what is before the first newline belongs to the block before.
-        let mut behind = block.len();
-        while let Some(newline) = block[..behind].iter().rposition(|byte| *byte == b'\n') {
-            let begins =
+        // Scan lines backwards. Bytes before the first newline belong to the preceding block.
+        let mut scan_end = block.len();
+        while let Some(newline) = block[..scan_end].iter().rposition(|byte| *byte == b'\n') {
+            let line_start =
                 block[..newline].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-            if begins == 0 && start > 0 {
+            if line_start == 0 && start > 0 {
                 break;
             }
-            if counts(&block[begins..newline]) {
-                if *left == 0 {
+            if is_counted(&block[line_start..newline]) {
+                if *remaining == 0 {
                     return Ok(Some(start + newline as u64 + 1));
                 }
-                *left -= 1;
+                *remaining -= 1;
             }
-            behind = begins;
+            scan_end = line_start;
         }
-        carried = block[..behind].to_vec();
+        carried = block[..scan_end].to_vec();
         end = start;
     }
     Ok(None)
@@ -80,18 +80,18 @@ mod tests {
 
     use super::*;
 
-    fn file(text: &[u8]) -> Numbered {
+    fn file(text: &[u8]) -> LogFile {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(text).unwrap();
-        Numbered { file: Arc::new(file), number: 1 }
+        LogFile { file: Arc::new(file), number: 1 }
     }
 
-    fn rest(files: &[Numbered], lines: u64) -> String {
-        let (index, offset) = start(files, lines, None).unwrap();
+    fn tail(files: &[LogFile], lines: u64) -> String {
+        let (index, offset) = find_start(files, lines, None).unwrap();
         let mut text = Vec::new();
-        for (place, one) in files.iter().enumerate().skip(index) {
-            let from = if place == index { offset } else { 0 };
-            text.extend(read(&one.file, from));
+        for (position, log_file) in files.iter().enumerate().skip(index) {
+            let from = if position == index { offset } else { 0 };
+            text.extend(read(&log_file.file, from));
         }
         String::from_utf8(text).unwrap()
     }
@@ -111,21 +111,21 @@ mod tests {
             format!("t s F 4\nt s P {long}5\nt s F end of 5\nt s F 6\nt s P 7"),
         );
         let files = [file(a.as_bytes()), file(format!("{b}\n").as_bytes())];
-        let all = format!("{a}{b}\n");
-        let from = |text: &str| all[all.find(text).unwrap()..].to_owned();
-        assert_eq!(rest(&files, 0), from("t s P 7"));
-        assert_eq!(rest(&files, 1), from("t s F 6"));
-        assert_eq!(rest(&files, 2), from("t s P x"));
-        assert_eq!(rest(&files, 3), from("t s F 4"));
-        assert_eq!(rest(&files, 4), from("t s F 3"));
-        assert_eq!(rest(&files, 5), from("t s F x"));
-        assert_eq!(rest(&files, 6), all);
-        assert_eq!(rest(&files, 60), all);
+        let whole_log = format!("{a}{b}\n");
+        let from = |text: &str| whole_log[whole_log.find(text).unwrap()..].to_owned();
+        assert_eq!(tail(&files, 0), from("t s P 7"));
+        assert_eq!(tail(&files, 1), from("t s F 6"));
+        assert_eq!(tail(&files, 2), from("t s P x"));
+        assert_eq!(tail(&files, 3), from("t s F 4"));
+        assert_eq!(tail(&files, 4), from("t s F 3"));
+        assert_eq!(tail(&files, 5), from("t s F x"));
+        assert_eq!(tail(&files, 6), whole_log);
+        assert_eq!(tail(&files, 60), whole_log);
     }
 
     #[test]
     fn an_empty_log_has_an_empty_tail() {
-        assert_eq!(start(&[file(b"")], 5, None).unwrap(), (0, 0));
+        assert_eq!(find_start(&[file(b"")], 5, None).unwrap(), (0, 0));
     }
 
     #[test]
@@ -137,8 +137,8 @@ mod tests {
             .collect();
         let files = [file(lines.concat().as_bytes())];
         let before = |count: usize| (0, lines[..count].concat().len() as u64);
-        assert_eq!(start(&files, 2, Some("")).unwrap(), (0, 0));
-        assert_eq!(start(&files, 1, Some("")).unwrap(), before(1));
-        assert_eq!(start(&files, 2, Some("side")).unwrap(), before(2));
+        assert_eq!(find_start(&files, 2, Some("")).unwrap(), (0, 0));
+        assert_eq!(find_start(&files, 1, Some("")).unwrap(), before(1));
+        assert_eq!(find_start(&files, 2, Some("side")).unwrap(), before(2));
     }
 }

@@ -1,7 +1,7 @@
-//! Tells readers when something changes in a folder of logs.
+//! Notifies readers of changes in a log directory.
 //!
-//! All readers share one inotify instance, of which a user has few (128 by default), with one watch for each
-//! folder that is read. Where the kernel gives none, readers look again every so often.
+//! All readers share one inotify instance, because a user may have only a few (128 by default).
+//! Each directory that is being read has one watch. Without inotify, readers poll.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,8 +21,8 @@ use tracing::warn;
 const WATCHER: TaskKind =
     TaskKind { name: "log-watcher", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// How often a reader looks when the kernel tells nothing.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// How often a reader polls when inotify is unavailable.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Watcher {
@@ -48,9 +48,9 @@ struct Folder {
     changes: watch::Sender<()>,
 }
 
-/// A reader's place at the watcher.
+/// A reader's subscription to the changes in one directory.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct Subscription {
     path: PathBuf,
     inner: Option<Arc<Inner>>,
     changes: Option<watch::Receiver<()>>,
@@ -62,13 +62,13 @@ impl Watcher {
             deprecated,
             reason = "its complaint is about types whose descriptor may change; an OwnedFd's cannot"
         )]
-        let made = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)
+        let instance = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)
             .map_err(io::Error::from)
             .and_then(AsyncFd::new);
-        let inner = match made {
+        let inner = match instance {
             Ok(inotify) => Arc::new(Inner { inotify, folders: Mutex::default() }),
             Err(error) => {
-                warn!(%error, "no inotify instance is to be had; logs are followed by looking again and again");
+                warn!(%error, "cannot create an inotify instance; logs are followed by polling");
                 return Self { inner: None };
             }
         };
@@ -78,9 +78,9 @@ impl Watcher {
     }
 
     /// Watches a folder from now on.
-    pub(super) fn watch(&self, path: &Path) -> Watched {
-        let changes = self.inner.as_ref().and_then(|inner| inner.enter(path));
-        Watched {
+    pub(super) fn watch(&self, path: &Path) -> Subscription {
+        let changes = self.inner.as_ref().and_then(|inner| inner.subscribe(path));
+        Subscription {
             path: path.to_owned(),
             inner: self.inner.clone().filter(|_| changes.is_some()),
             changes,
@@ -88,22 +88,22 @@ impl Watcher {
     }
 }
 
-impl Watched {
-    /// Waits until something has changed since the last call, or may have.
+impl Subscription {
+    /// Waits for a change since the last call. May return spuriously.
     pub(super) async fn changed(&mut self) {
         if let Some(changes) = &mut self.changes
             && changes.changed().await.is_ok()
         {
             return;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-impl Drop for Watched {
+impl Drop for Subscription {
     fn drop(&mut self) {
         if let Some(inner) = &self.inner {
-            inner.leave(&self.path);
+            inner.unsubscribe(&self.path);
         }
     }
 }
@@ -113,7 +113,7 @@ impl Inner {
         self.folders.lock()
     }
 
-    fn enter(&self, path: &Path) -> Option<watch::Receiver<()>> {
+    fn subscribe(&self, path: &Path) -> Option<watch::Receiver<()>> {
         let mut folders = self.folders();
         if let Some(folder) = folders.by_path.get_mut(path) {
             folder.readers += 1;
@@ -138,7 +138,7 @@ impl Inner {
         Some(receiver)
     }
 
-    fn leave(&self, path: &Path) {
+    fn unsubscribe(&self, path: &Path) {
         let mut folders = self.folders();
         let Some(folder) = folders.by_path.get_mut(path) else {
             return;
@@ -150,7 +150,7 @@ impl Inner {
         let watch = folder.watch;
         folders.by_path.remove(path);
         folders.by_watch.remove(&watch);
-        // Fails when the folder was deleted, and its watch with it.
+        // This fails if the directory was deleted, which also removes its watch.
         let _ = inotify::remove_watch(self.inotify.get_ref(), watch);
     }
 
@@ -159,7 +159,7 @@ impl Inner {
             let mut guard = self.inotify.readable().await?;
             let drained = guard.try_io(|inotify| {
                 self.drain(inotify.get_ref())?;
-                // Empty now: wait for more.
+                // The queue is drained, so clear the readiness.
                 Err::<(), _>(io::ErrorKind::WouldBlock.into())
             });
             if let Ok(Err(error)) = drained {
@@ -183,11 +183,11 @@ impl Inner {
         changed.sort_unstable();
         changed.dedup();
         let folders = self.folders();
-        // -1 stands for events that were dropped because they were too many: anything may have changed.
-        let lost = changed.contains(&-1);
+        // The watch descriptor -1 signals a queue overflow, so any directory may have changed.
+        let overflowed = changed.contains(&-1);
         for (path, folder) in &folders.by_path {
-            let told = changed.binary_search(&folder.watch).is_ok();
-            if told || lost {
+            let has_changed = changed.binary_search(&folder.watch).is_ok();
+            if has_changed || overflowed {
                 debug_assert_eq!(folders.by_watch.get(&folder.watch), Some(path));
                 folder.changes.send_replace(());
             }

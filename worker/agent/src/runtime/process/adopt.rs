@@ -1,12 +1,12 @@
-//! What an agent finds in its data directory when it starts.
+//! Adopts the replicas that an agent finds in its data directory when it starts.
 //!
-//! | what lies there | what it means | what is done |
+//! | Directory state | Meaning | Action |
 //! |---|---|---|
-//! | no launch file | the preparation was broken off before any process was started | it is removed |
-//! | an end | the replica has ended | it is told |
-//! | somebody listens on the socket | its shim lives | it is asked, and followed from then on |
-//! | nobody does, and no shim was ever there | as without a launch file | it is removed |
-//! | nobody does, but a shim was there | the shim was killed, or the machine restarted | what is left is ended, and the replica told as lost |
+//! | no launch file | preparation was interrupted before any process started | remove the directory |
+//! | an exit record | the replica has exited | report the exit |
+//! | the socket accepts connections | the shim is alive | query the shim and follow it |
+//! | no listener and no shim record | preparation was interrupted | remove the directory |
+//! | no listener, but a shim record | the shim was killed, or the machine restarted | kill the remaining processes and report the replica as lost |
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,13 +27,13 @@ use super::replica::{self, Origin};
 use super::shared::Shared;
 use super::shim_link::ShimLink;
 use super::sweep;
-use crate::runtime::contract::Adopted;
+use crate::runtime::contract::AdoptedReplica;
 
-/// How long the shims may take to answer, all of them together. One that does not is taken for dead.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time that all shims together have to reply. A shim that does not reply is considered dead.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long each of them has, however late its turn comes.
-const LEAST: Duration = Duration::from_secs(1);
+/// The minimum time that each shim has to reply, even after the overall timeout.
+const MIN_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a runtime cannot be opened.
 #[derive(Debug, Error)]
@@ -43,75 +43,74 @@ pub enum Error {
     Directory {
         /// The directory, or a path in it.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// What a replica left cannot be understood.
+    /// A replica's directory cannot be read or parsed.
     #[error(
         "the replica in {path} cannot be understood: {source}; it may still run, so this agent does not start beside it: \
          start the version of Muster that began it, or end its processes and remove that directory"
     )]
     Replica {
-        /// Its directory.
+        /// The replica's directory.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// Another agent runs.
+    /// Another agent is using the data directory.
     #[error(
         "{path} is in use by another agent; stop it, or give this one a data directory of its own"
     )]
     InUse {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
 }
 
-/// A replica's directory, as far as it can be told without asking.
-enum Found {
+/// The state of a replica's directory, before its shim is queried.
+enum DirectoryState {
     Incomplete,
     Ended(Box<Launch>, ExitRecord),
     Listening(Box<Launch>, std::os::unix::net::UnixStream),
     Lost(Box<Launch>),
 }
 
-/// Finds every replica, begins the tasks of those that are to be kept, and cleans up after the others.
-pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<Adopted>, Error> {
-    let deadline = Instant::now() + PATIENCE;
+/// Finds all replicas, starts a task for each one that is kept, and cleans up the others.
+pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, Error> {
+    let deadline = Instant::now() + ADOPTION_TIMEOUT;
     let mut adopted = Vec::new();
     let mut known = BTreeSet::new();
-    let mut lost_ones = Vec::new();
-    // All are looked at before any is asked, and what is lost is swept after that: sweeping takes its time.
-    for (path, found) in look(shared)? {
+    let mut lost_replicas = Vec::new();
+    // Scan all directories first, then query the shims, and sweep lost replicas last because that
+    // is slow.
+    for (path, found) in scan(shared)? {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         match found {
-            Found::Incomplete => {
+            DirectoryState::Incomplete => {
                 info!(directory = %path.display(), "an unfinished preparation is removed");
-                remove(&path);
+                remove_incomplete(&path);
                 continue;
             }
-            Found::Ended(launch, record) => {
-                let seen = Observation::Exited(record.exit);
+            DirectoryState::Ended(launch, record) => {
+                let state = Observation::Exited(record.exit);
                 let outputs = record.outputs.map(Update::Outputs);
                 let updates =
                     [Update::Metrics(record.metrics)].into_iter().chain(outputs).collect();
-                adopted.push(Adopted { updates, ..ended(shared, launch, seen) });
+                adopted.push(AdoptedReplica { updates, ..adopt_exited(shared, launch, state) });
             }
-            Found::Listening(launch, stream) => {
+            DirectoryState::Listening(launch, stream) => {
                 let link = ShimLink::new(stream).ok();
-                // A slow one must not cost the next one its life.
-                let own = deadline.max(Instant::now() + LEAST);
-                match ask(shared, launch, link, own).await {
-                    Ok(one) => adopted.push(one),
-                    Err(launch) => lost_ones.push((path, launch)),
+                // A slow shim must not cause the next one to be declared dead.
+                let reply_deadline = deadline.max(Instant::now() + MIN_REPLY_TIMEOUT);
+                match query_shim(shared, launch, link, reply_deadline).await {
+                    Ok(replica) => adopted.push(replica),
+                    Err(launch) => lost_replicas.push((path, launch)),
                 }
             }
-            Found::Lost(launch) => lost_ones.push((path, launch)),
+            DirectoryState::Lost(launch) => lost_replicas.push((path, launch)),
         }
         known.extend(name);
     }
-    for (path, launch) in lost_ones {
-        adopted.push(lost(shared, &path, launch).await);
+    for (path, launch) in lost_replicas {
+        adopted.push(adopt_lost(shared, &path, launch).await);
     }
     for name in shared.cgroups.replicas() {
         if !known.contains(&name) {
@@ -123,107 +122,114 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<Adopted>, Error> {
     Ok(adopted)
 }
 
-fn look(shared: &Shared) -> Result<Vec<(PathBuf, Found)>, Error> {
+fn scan(shared: &Shared) -> Result<Vec<(PathBuf, DirectoryState)>, Error> {
     let folder = shared.data.replicas();
     let unusable = |path: &Path| {
         let path = path.to_owned();
         move |source| Error::Directory { path, source }
     };
-    let mut all = Vec::new();
+    let mut directories = Vec::new();
     for entry in fs::read_dir(&folder).map_err(unusable(&folder))? {
         let path = entry.map_err(unusable(&folder))?.path();
-        // One that cannot be understood may hold a replica that runs, of another version perhaps. Without knowing which,
-        // this agent must not tell the coordinator that it has none of them: they would be started again beside it.
+        // An unreadable directory may belong to a running replica, perhaps of another version. If
+        // the agent did not report that replica, the coordinator would start a duplicate.
         let found =
             examine(&path).map_err(|source| Error::Replica { path: path.clone(), source })?;
-        all.push((path, found));
+        directories.push((path, found));
     }
-    all.sort_by(|(one, _), (other, _)| one.cmp(other));
-    Ok(all)
+    directories.sort_by(|(left, _), (right, _)| left.cmp(right));
+    Ok(directories)
 }
 
-fn examine(path: &Path) -> io::Result<Found> {
+fn examine(path: &Path) -> io::Result<DirectoryState> {
     let Some(launch) = record::read::<Launch>(path, LAUNCH)? else {
-        return Ok(Found::Incomplete);
+        return Ok(DirectoryState::Incomplete);
     };
     let launch = Box::new(launch);
-    let ended = || record::read::<ExitRecord>(path, EXIT);
-    if let Some(record) = ended()? {
-        return Ok(Found::Ended(launch, record));
+    let read_exit = || record::read::<ExitRecord>(path, EXIT);
+    if let Some(record) = read_exit()? {
+        return Ok(DirectoryState::Ended(launch, record));
     }
     match directory::connect(path) {
-        Ok(stream) => return Ok(Found::Listening(launch, stream)),
-        Err(error) if is_nobody(&error) => {}
-        // Such as too many open files: it says nothing about the shim.
+        Ok(stream) => return Ok(DirectoryState::Listening(launch, stream)),
+        Err(error) if is_not_listening(&error) => {}
+        // Errors such as EMFILE say nothing about the shim.
         Err(error) => return Err(error),
     }
-    // It may have ended between the two looks.
-    if let Some(record) = ended()? {
-        return Ok(Found::Ended(launch, record));
+    // The replica may have exited since the first check.
+    if let Some(record) = read_exit()? {
+        return Ok(DirectoryState::Ended(launch, record));
     }
     match record::read::<ShimProcess>(path, SHIM)? {
-        Some(_) => Ok(Found::Lost(launch)),
-        None => Ok(Found::Incomplete),
+        Some(_) => Ok(DirectoryState::Lost(launch)),
+        None => Ok(DirectoryState::Incomplete),
     }
 }
 
-/// Whether an error of connecting means that nobody listens.
-fn is_nobody(error: &io::Error) -> bool {
+/// Whether a connection error means that no process is listening.
+fn is_not_listening(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)
 }
 
-fn ended(shared: &Arc<Shared>, launch: Box<Launch>, seen: Observation) -> Adopted {
+fn adopt_exited(shared: &Arc<Shared>, launch: Box<Launch>, state: Observation) -> AdoptedReplica {
     let spec = launch.spec.clone();
-    replica::begin(shared, Origin::Ended(launch));
-    Adopted { spec, seen: Some(seen), updates: Vec::new() }
+    replica::spawn(shared, Origin::Ended(launch));
+    AdoptedReplica { spec, state: Some(state), updates: Vec::new() }
 }
 
-async fn lost(shared: &Arc<Shared>, path: &Path, launch: Box<Launch>) -> Adopted {
-    // Whether it had been ordered to stop is not known any more.
+async fn adopt_lost(shared: &Arc<Shared>, path: &Path, launch: Box<Launch>) -> AdoptedReplica {
+    // Whether the replica had been ordered to stop is no longer known.
     let swept = sweep::sweep(path, &launch, false).await;
     warn!(replica = %launch.spec.name, fence = %launch.spec.fence, "a replica has lost its shim");
-    ended(shared, launch, Observation::Exited(swept.exit))
+    adopt_exited(shared, launch, Observation::Exited(swept.exit))
 }
 
-/// Asks a shim how far its replica is. One that does not answer gives its launch back.
-async fn ask(
+/// Adopts a replica in the state that its shim reports. Returns the launch record as the error if
+/// the shim does not reply.
+async fn query_shim(
     shared: &Arc<Shared>,
     launch: Box<Launch>,
     link: Option<ShimLink>,
     deadline: Instant,
-) -> Result<Adopted, Box<Launch>> {
+) -> Result<AdoptedReplica, Box<Launch>> {
     let mut link = link;
     while let Some(mut open) = link.take() {
         match timeout_at(deadline, open.next()).await {
             Ok(Some(Report::Stage(Stage::Exited(exit)))) => {
-                return Ok(ended(shared, launch, Observation::Exited(exit)));
+                return Ok(adopt_exited(shared, launch, Observation::Exited(exit)));
             }
-            Ok(Some(Report::Stage(stage))) => return Ok(follow(shared, launch, open, stage)),
-            // The stage comes first, and these from a later connection again.
+            Ok(Some(Report::Stage(stage))) => return Ok(adopt_live(shared, launch, open, stage)),
+            // The stage is sent first. Other reports are repeated on a later connection.
             Ok(Some(_)) => link = Some(open),
-            // It hung up, or is too slow. If it ended meanwhile, the sweep finds its last word.
+            // The shim disconnected or timed out. If it has exited, the sweep finds its exit
+            // record.
             Ok(None) | Err(_) => {}
         }
     }
     Err(launch)
 }
 
-fn follow(shared: &Arc<Shared>, launch: Box<Launch>, link: ShimLink, stage: Stage) -> Adopted {
+fn adopt_live(
+    shared: &Arc<Shared>,
+    launch: Box<Launch>,
+    link: ShimLink,
+    stage: Stage,
+) -> AdoptedReplica {
     let spec = launch.spec.clone();
-    let seen = match stage {
+    let state = match stage {
         Stage::Ready { store_port, free_port } => {
             Some(Observation::Ready { store_port, free_port })
         }
         Stage::Running => Some(Observation::Running),
         Stage::Preparing { .. } | Stage::Exited(_) => None,
     };
-    shared.devices().note((spec.id, spec.fence), launch.gpus());
-    let told = seen.clone();
-    replica::begin(shared, Origin::Live { launch, link, told });
-    Adopted { spec, seen, updates: Vec::new() }
+    shared.devices().restore((spec.id, spec.fence), launch.gpus());
+    let last_state = state.clone();
+    replica::spawn(shared, Origin::Live { launch, link, last_state });
+    AdoptedReplica { spec, state, updates: Vec::new() }
 }
 
-fn remove(path: &Path) {
+fn remove_incomplete(path: &Path) {
     if let Err(error) = sweep::remove_directory(path) {
         warn!(directory = %path.display(), %error, "cannot remove an unfinished preparation");
     }

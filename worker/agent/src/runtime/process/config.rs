@@ -1,4 +1,4 @@
-//! What a process runtime needs to know.
+//! Configuration of the process runtime.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,52 +10,54 @@ use muster_shim::record::Card;
 
 use crate::machine::{CgroupOptions, Machine, cards};
 
-/// The size at which a log file is full, in bytes.
-const LOG_LIMIT: u64 = 64 << 20;
+const MAX_LOG_FILE_BYTES: u64 = 64 << 20;
 
-/// Where claims lie in the data directory, unless the agent is told otherwise.
+/// The default directory for claims, relative to the data directory.
 pub(super) const CLAIMS: &str = "claims";
 
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a process runtime needs to know.
+/// Configuration of the process runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Where replicas, their volumes and their logs lie. Absolute; one agent's only.
+    /// The absolute path of the directory for replicas, their volumes and their logs. Only one
+    /// agent may use it.
     pub data: PathBuf,
-    /// The directory with those of PersistentVolumeClaims. One that all nodes share makes claims the same on all of them.
+    /// The parent directory of PersistentVolumeClaims. If all nodes share it, they also share the
+    /// claims.
     pub claims: PathBuf,
     /// How a shim is started.
     pub shim: ShimCommand,
     /// What the node adds to every container's environment.
     pub node: NodeFacts,
-    /// The indices of the GPUs that may be given away.
+    /// The indices of the GPUs that may be allocated.
     pub gpus: Vec<u32>,
-    /// How they are connected.
+    /// How the GPUs and network cards are connected.
     pub topology: Topology,
-    /// Their cards, if those of other jobs are to be out of a replica's reach.
+    /// The card of each GPU. Empty unless replicas are isolated from the GPUs of other jobs.
     pub cards: BTreeMap<u32, Card>,
-    /// The size at which a log file is full, in bytes. Two files are kept for each replica and generation.
+    /// The size at which a log file is rotated, in bytes. Two files are kept for each replica and
+    /// generation.
     pub log_limit: u64,
-    /// Where control groups are made.
+    /// Where control groups are created.
     pub cgroups: CgroupOptions,
-    /// How long after the end of a grace period a shim may take to end its replica. One that takes longer hangs, and
-    /// is killed with all that it holds.
-    pub stop_patience: Duration,
+    /// How long a shim may take to stop its replica after the grace period. A slower shim is
+    /// considered hung, and is killed with all its processes.
+    pub stop_timeout: Duration,
 }
 
-/// A command line to which a replica's directory is added.
+/// The command that starts a shim. The replica's directory is appended as the last argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShimCommand {
     /// The program, as an absolute path.
     pub program: PathBuf,
-    /// Its first arguments.
+    /// The arguments before the replica's directory.
     pub arguments: Vec<String>,
 }
 
 impl ShimCommand {
-    /// `muster shim`, for the program that this is: the very file that runs, even when another has
-    /// meanwhile been installed in its place.
+    /// Runs `muster shim` from the currently running executable, even if the file has since been
+    /// replaced.
     #[must_use]
     pub fn own() -> Self {
         Self { program: "/proc/self/exe".into(), arguments: vec!["shim".into()] }
@@ -63,10 +65,10 @@ impl ShimCommand {
 }
 
 impl Config {
-    /// The usual configuration of a node.
+    /// Returns the default configuration for a node.
     ///
-    /// `environment` is the agent's own; of it, replicas see what is listed in [`portable_variables`] and
-    /// [`host_variables`].
+    /// `environment` is the agent's environment. Replicas inherit the variables listed by
+    /// [`portable_variables`] and [`host_variables`].
     #[must_use]
     pub fn new(
         data: PathBuf,
@@ -99,9 +101,9 @@ impl Config {
                 Some("1" | "true") => cards(&machine.gpus),
                 _ => BTreeMap::new(),
             },
-            log_limit: LOG_LIMIT,
+            log_limit: MAX_LOG_FILE_BYTES,
             cgroups: CgroupOptions::default(),
-            stop_patience: STOP_PATIENCE,
+            stop_timeout: STOP_TIMEOUT,
         }
     }
 }

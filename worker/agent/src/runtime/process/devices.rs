@@ -1,5 +1,5 @@
-//! Which replica holds which GPUs. The record of it lies in the replicas' launch files; this is the view of
-//! all of them together.
+//! GPU allocation. The durable record is in the replicas' launch files; this is the combined
+//! in-memory view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,27 +10,27 @@ use super::shared::Key;
 
 #[derive(Debug, Default)]
 pub(super) struct Devices {
-    all: Vec<u32>,
+    usable: Vec<u32>,
     topology: Topology,
     held: BTreeMap<Key, Vec<u32>>,
 }
 
 impl Devices {
-    pub(super) fn new(all: Vec<u32>, topology: Topology) -> Self {
-        Self { all, topology, held: BTreeMap::new() }
+    pub(super) fn new(usable: Vec<u32>, topology: Topology) -> Self {
+        Self { usable, topology, held: BTreeMap::new() }
     }
 
-    /// Gives a replica that many devices, close to each other and to those of its gang.
-    pub(super) fn take(&mut self, key: Key, count: usize) -> Result<Vec<u32>, Failure> {
+    /// Allocates `count` devices to a replica, close to each other and to those of its gang.
+    pub(super) fn allocate(&mut self, key: Key, count: usize) -> Result<Vec<u32>, Failure> {
         if let Some(held) = self.held.get(&key) {
             return Ok(held.clone());
         }
         let free = |index: &&u32| !self.held.values().any(|held| held.contains(index));
-        let free: Vec<u32> = self.all.iter().filter(free).copied().collect();
+        let free: Vec<u32> = self.usable.iter().filter(free).copied().collect();
         let gang = self.held.iter().filter(|((id, _), _)| id.job == key.0.job);
         let near: Vec<u32> = gang.flat_map(|(_, held)| held).copied().collect();
-        let given = self.topology.closest(&free, count, &near);
-        if given.len() < count {
+        let allocated = self.topology.closest(&free, count, &near);
+        if allocated.len() < count {
             let held: Vec<String> = self
                 .held
                 .iter()
@@ -41,33 +41,33 @@ impl Devices {
                 .collect();
             return Err(Failure::passing(format!(
                 "it needs {count} GPUs, and {} of the node's {} are free ({})",
-                given.len(),
-                self.all.len(),
+                allocated.len(),
+                self.usable.len(),
                 if held.is_empty() { "none is held".into() } else { held.join(", ") }
             )));
         }
         if count > 0 {
-            self.held.insert(key, given.clone());
+            self.held.insert(key, allocated.clone());
         }
-        Ok(given)
+        Ok(allocated)
     }
 
-    /// Gives these to nobody any more. Answers how many are left.
+    /// Stops allocating the `lost` devices. Returns the number of remaining devices.
     pub(super) fn withdraw(&mut self, lost: &BTreeSet<u32>) -> usize {
-        self.all.retain(|index| !lost.contains(index));
-        self.all.len()
+        self.usable.retain(|index| !lost.contains(index));
+        self.usable.len()
     }
 
-    /// Notes what a replica holds that was there before this agent was.
-    pub(super) fn note(&mut self, key: Key, devices: Vec<u32>) {
+    /// Records the devices that an adopted replica holds.
+    pub(super) fn restore(&mut self, key: Key, devices: Vec<u32>) {
         if !devices.is_empty() {
             self.held.insert(key, devices);
         }
     }
 
-    /// The replicas that hold one of these.
+    /// Returns the replicas that hold any of these devices.
     pub(super) fn holders(&self, devices: &BTreeSet<u32>) -> Vec<Key> {
-        let holds = |held: &[u32]| held.iter().any(|one| devices.contains(one));
+        let holds = |held: &[u32]| held.iter().any(|index| devices.contains(index));
         self.held.iter().filter(|(_, held)| holds(held)).map(|(key, _)| *key).collect()
     }
 
@@ -95,25 +95,25 @@ mod tests {
     #[test]
     fn no_device_is_given_twice() {
         let mut devices = Devices::new(vec![0, 1, 2, 3], Topology::default());
-        assert_eq!(devices.take(key(0), 2), Ok(vec![0, 1]));
-        assert_eq!(devices.take(key(0), 2), Ok(vec![0, 1]));
-        assert_eq!(devices.take(key(1), 1), Ok(vec![2]));
-        let refused = devices.take(key(2), 2).unwrap_err();
+        assert_eq!(devices.allocate(key(0), 2), Ok(vec![0, 1]));
+        assert_eq!(devices.allocate(key(0), 2), Ok(vec![0, 1]));
+        assert_eq!(devices.allocate(key(1), 1), Ok(vec![2]));
+        let refused = devices.allocate(key(2), 2).unwrap_err();
         assert!(refused.why.contains("1 of the node's 4"), "{}", refused.why);
         assert!(refused.why.contains("1/0 a1g1 holds 2"), "{}", refused.why);
         devices.free(key(0));
-        assert_eq!(devices.take(key(2), 3), Ok(vec![0, 1, 3]));
+        assert_eq!(devices.allocate(key(2), 3), Ok(vec![0, 1, 3]));
         devices.free(key(2));
         assert_eq!(devices.withdraw(&[1].into()), 3);
-        assert_eq!(devices.take(key(3), 2), Ok(vec![0, 3]));
+        assert_eq!(devices.allocate(key(3), 2), Ok(vec![0, 3]));
     }
 
     #[test]
-    fn what_is_noted_is_held() {
+    fn restored_devices_are_not_allocated_again() {
         let mut devices = Devices::new(vec![0, 1], Topology::default());
-        devices.note(key(0), vec![1]);
-        assert_eq!(devices.take(key(1), 1), Ok(vec![0]));
-        assert!(devices.take(key(2), 1).is_err());
-        assert_eq!(devices.take(key(2), 0), Ok(vec![]));
+        devices.restore(key(0), vec![1]);
+        assert_eq!(devices.allocate(key(1), 1), Ok(vec![0]));
+        assert!(devices.allocate(key(2), 1).is_err());
+        assert_eq!(devices.allocate(key(2), 0), Ok(vec![]));
     }
 }

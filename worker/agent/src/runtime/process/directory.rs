@@ -1,12 +1,12 @@
-//! The data directory: where what lies.
+//! The layout of the data directory.
 //!
 //! ```text
 //! <data>/lock                                            held by the agent that uses the directory
 //! <data>/replicas/<job uid>-<rank>-a<attempt>g<generation>/   one replica in one generation
-//! <data>/claims/<namespace>/<claim>/                     what PersistentVolumeClaims hold, unless that is elsewhere
+//! <data>/claims/<namespace>/<claim>/                     PersistentVolumeClaims (default location)
 //! <data>/logs/<job uid>/<role>-<index>.g<generation>.log      its output; stays when the replica is removed
 //! <data>/folders/<job uid>/copy/<name>/                  the folder that was sent for a job; stays as long as its logs
-//! <data>/parts/                                          what has come of such folders, for the next job
+//! <data>/parts/                                          cached parts of sent folders
 //! <data>/warm/                                           the program and the sockets of fork servers
 //! ```
 
@@ -28,10 +28,10 @@ use super::config::CLAIMS;
 pub(super) struct DataDirectory(PathBuf);
 
 impl DataDirectory {
-    /// Makes the directory, if it is missing.
+    /// Opens the directory, and creates it if it is missing.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        for sub in ["replicas", "logs", CLAIMS] {
-            make(&path.join(sub))?;
+        for subdirectory in ["replicas", "logs", CLAIMS] {
+            create_private(&path.join(subdirectory))?;
         }
         fs::canonicalize(path).map(Self)
     }
@@ -40,7 +40,8 @@ impl DataDirectory {
         &self.0
     }
 
-    /// Takes the directory for this process, until the answer is dropped; `None` when another has it.
+    /// Locks the directory until the result is dropped. Returns `None` if another process holds the
+    /// lock.
     pub(super) fn lock(&self) -> io::Result<Option<OwnedFd>> {
         let flags = OFlags::CREATE | OFlags::RDWR | OFlags::CLOEXEC;
         let path = self.0.join("lock");
@@ -77,8 +78,8 @@ impl DataDirectory {
     }
 }
 
-/// Makes a directory that only its owner may enter.
-pub(super) fn make(path: &Path) -> io::Result<()> {
+/// Creates a directory that only its owner may enter.
+pub(super) fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
@@ -87,13 +88,13 @@ pub(super) fn name(spec: &LaunchSpec) -> String {
     format!("{}-{}-{}", spec.job_uid, spec.id.rank, spec.fence)
 }
 
-/// Whether a text may be a part of a path.
-pub(super) fn is_plain(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    !text.is_empty() && text.len() <= 200 && !text.starts_with('.') && text.chars().all(plain)
+/// Whether `text` is safe to use as a path component.
+pub(super) fn is_safe_component(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    !text.is_empty() && text.len() <= 200 && !text.starts_with('.') && text.chars().all(is_allowed)
 }
 
-/// Makes a replica's socket.
+/// Creates a replica's socket.
 pub(super) fn listen(directory: &Path) -> io::Result<UnixListener> {
     socket::listen(directory, SOCKET)
 }
@@ -103,8 +104,8 @@ pub(super) fn connect(directory: &Path) -> io::Result<UnixStream> {
     socket::connect(directory, SOCKET)
 }
 
-/// Connects to where a replica's shim starts programs for others.
-pub(super) fn connect_programs(directory: &Path) -> io::Result<UnixStream> {
+/// Connects to the exec socket of a replica's shim.
+pub(super) fn connect_exec(directory: &Path) -> io::Result<UnixStream> {
     socket::connect(directory, EXEC_SOCKET)
 }
 
@@ -118,12 +119,12 @@ mod tests {
     fn a_socket_may_lie_deep() {
         let folder = tempfile::tempdir().unwrap();
         let deep = folder.path().join("x".repeat(100)).join("y".repeat(100));
-        make(&deep).unwrap();
+        create_private(&deep).unwrap();
         let listener = listen(&deep).unwrap();
         assert!(connect(&deep).is_ok());
         drop(listener);
         let refused = || connect(&deep).err().map(|error| error.kind());
-        // A process that another test is just starting may still have a copy of the socket.
+        // A process that another test is spawning may briefly hold a copy of the socket.
         until("nobody listens", || {
             refused().filter(|kind| *kind == io::ErrorKind::ConnectionRefused)
         });
@@ -142,9 +143,9 @@ mod tests {
 
     #[test]
     fn parts_of_paths_are_plain() {
-        assert!(is_plain("0b7e6f3a-1234"));
+        assert!(is_safe_component("0b7e6f3a-1234"));
         for bad in ["", "..", ".hidden", "a/b", "a b", &"x".repeat(201)] {
-            assert!(!is_plain(bad), "{bad}");
+            assert!(!is_safe_component(bad), "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! From a launch specification to a shim that runs.
+//! Prepares a replica from its launch specification and starts its shim.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,20 +25,20 @@ use tokio::sync::oneshot;
 use super::directory;
 use super::shared::{Key, Shared};
 use super::sweep;
-use crate::runtime::contract::Seen;
-use crate::runtime::images::{ExecutionEnvironment, Gang, ImageRequest, Logins, Turn};
-use crate::runtime::logs::forget_old;
+use crate::runtime::contract::EventKind;
+use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins};
+use crate::runtime::logs::remove_old_generations;
 
-/// Work on an image. It ends soon after the replicas that wait for it, and the daemon with it, so that no uv is left.
+/// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The
+/// daemon waits for that, so that no uv process is left behind.
 const IMAGE: TaskKind = TaskKind { name: "image", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 
-/// A shim that was started.
 #[derive(Debug)]
-pub(super) struct Begun {
+pub(super) struct StartedShim {
     pub(super) launch: Launch,
     pub(super) stream: UnixStream,
     pub(super) child: Child,
-    /// Keeps the environments, until the shim has noted that it uses them.
+    /// Prevents eviction of the environments until the shim has registered as their user.
     pub(super) environments: Environments,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn environments(
         let environment = environment(shared, key, image, spec).await?;
         if let Some(warning) = &environment.warning {
             let text = warning.clone();
-            shared.tell(key, Seen::Notice { text }).await;
+            shared.emit(key, EventKind::Notice { text }).await;
         }
         found.insert(image.clone(), environment);
     }
@@ -80,22 +80,22 @@ async fn environment(
     spec: &LaunchSpec,
 ) -> Result<ExecutionEnvironment, Failure> {
     let pod = &spec.role.pod;
-    let Turn { lock, waiting } = shared.turns.of(image, &pod.annotations);
-    let turn = match Arc::clone(&lock).try_lock_owned() {
-        Ok(turn) => turn,
+    let ImageLock { lock, cancel_guard } = shared.image_locks.get(image, &pod.annotations);
+    let guard = match Arc::clone(&lock).try_lock_owned() {
+        Ok(guard) => guard,
         Err(_) => {
-            shared.mention(key, format!("waiting for the environment of image {image}"));
+            shared.report_progress(key, format!("waiting for the environment of image {image}"));
             lock.lock_owned().await
         }
     };
-    let cancel = waiting.0.clone();
-    let (busy, over) = oneshot::channel::<Infallible>();
+    let cancel = cancel_guard.0.clone();
+    let (busy, finished) = oneshot::channel::<Infallible>();
     shared.tasks.spawn(IMAGE, async move {
-        // Nothing is ever sent: it ends when the sender is gone.
-        let _ = over.await;
+        // Nothing is ever sent; this returns when the sender is dropped.
+        let _ = finished.await;
         Ok::<(), Infallible>(())
     });
-    let asker = Arc::clone(shared);
+    let task_shared = Arc::clone(shared);
     let (image, annotations) = (image.to_owned(), pod.annotations.clone());
     let directory = spec.submit_dir.clone();
     let users: Vec<_> = containers(pod).filter(|container| container.image == image).collect();
@@ -109,10 +109,10 @@ async fn environment(
     let gang = format!("{} {}", spec.job_uid, spec.fence);
     let fetch_from = spec.fetch_from.clone();
     let is_alone = spec.witnesses.is_empty();
-    let asked = tokio::task::spawn_blocking(move || {
-        // Held here, because the work goes on for a moment when the replica is stopped.
-        let _held = (turn, busy);
-        let mut progress = |text: String| asker.mention(key, text);
+    let resolving = tokio::task::spawn_blocking(move || {
+        // These are held here because the work continues briefly if the replica is stopped.
+        let _held = (guard, busy);
+        let mut progress = |text: String| task_shared.report_progress(key, text);
         let logins = Logins(&logins);
         let gang = (!is_alone).then(|| Gang { id: &gang, fetch_from: fetch_from.as_deref() });
         let (image, annotations, directory) = (&image, &annotations, directory.as_deref());
@@ -127,15 +127,17 @@ async fn environment(
             gang,
             cancel: Some(&cancel),
         };
-        asker.images.environment_for(&request, &mut progress)
+        task_shared.images.environment_for(&request, &mut progress)
     });
-    match asked.await {
+    match resolving.await {
         Ok(Ok(environment)) => Ok(environment),
         Ok(Err(error)) => {
-            // Whoever has just named it wants to hear of it. A job that has run already waits for its image.
-            let is_named = pod.options().requires_image() == Ok(true);
-            let permanent = error.permanent || is_named && spec.fence.generation == Generation(1);
-            Err(Failure { why: error.why, permanent, cause: None })
+            // A new job that requires the image fails at once, so that its submitter sees the
+            // error. A job that has already run keeps retrying.
+            let is_required = pod.options().requires_image() == Ok(true);
+            let permanent =
+                error.permanent || is_required && spec.fence.generation == Generation(1);
+            Err(Failure { why: error.reason, permanent, cause: None })
         }
         Err(panic) => Err(Failure::passing(format!(
             "finding the environment of an image has failed: {panic}"
@@ -143,14 +145,15 @@ async fn environment(
     }
 }
 
-/// Whether a command names a script that is neither on this machine nor in a volume, so that only the image can have it. One that
-/// is missing where the job was submitted is a mistake.
+/// Whether a command refers to a script that is neither on this machine nor in a volume, so that
+/// only the image can contain it. A script missing from the submit directory is a user error and
+/// does not count.
 fn needs_its_script(container: &ContainerSpec, submit_dir: Option<&str>) -> bool {
     let mut words = container.command.iter().chain(&container.args);
     let is_script = |word: &&String| {
         !word.contains(char::is_whitespace) && (word.ends_with(".py") || word.ends_with(".sh"))
     };
-    // What follows is for the script.
+    // Only the first script counts; later words are its arguments.
     words.find(is_script).is_some_and(|script| {
         let path = match &container.working_dir {
             Some(start) => Path::new(start).join(script),
@@ -162,11 +165,12 @@ fn needs_its_script(container: &ContainerSpec, submit_dir: Option<&str>) -> bool
     })
 }
 
-/// How many GPUs a pod needs: the sum over its containers, or the most that an init container needs.
+/// Returns the number of GPUs that a pod needs: the sum over its containers, or the maximum over
+/// its init containers if that is larger.
 pub(super) fn gpus_needed(pod: &PodSpec) -> usize {
     let sum: usize = pod.containers.iter().map(gpus_of).sum();
-    let most = pod.init_containers.iter().map(gpus_of).max();
-    sum.max(most.unwrap_or(0))
+    let max_init = pod.init_containers.iter().map(gpus_of).max();
+    sum.max(max_init.unwrap_or(0))
 }
 
 fn gpus_of(container: &ContainerSpec) -> usize {
@@ -175,7 +179,7 @@ fn gpus_of(container: &ContainerSpec) -> usize {
     usize::try_from(amount).unwrap_or(usize::MAX)
 }
 
-/// Decides what each container gets, and makes the layers, in `layers`.
+/// Builds the plan of each container, and creates their layers in `layers`.
 fn plans(
     spec: &LaunchSpec,
     environments: &Environments,
@@ -183,49 +187,50 @@ fn plans(
     layers: &Path,
 ) -> Result<Vec<ContainerPlan>, Failure> {
     let (pod, submit_dir) = (&spec.role.pod, spec.submit_dir.as_deref());
-    let mut given = 0;
-    let first = pod.init_containers.len();
+    let mut assigned = 0;
+    let init_count = pod.init_containers.len();
     let plan = |(index, container): (usize, &ContainerSpec)| {
         let count = gpus_of(container);
         // Init containers run before the others and may use the same devices.
-        let from = if index < first { 0 } else { given };
-        if index >= first {
-            given += count;
+        let offset = if index < init_count { 0 } else { assigned };
+        if index >= init_count {
+            assigned += count;
         }
         let environment = &environments[&container.image];
         let toolbox = environment.source.toolbox(&layers.join(index.to_string()));
         Ok(ContainerPlan {
             toolbox: toolbox.map_err(|error| Failure::passing(error.to_string()))?,
             described: environment.description.clone(),
-            gpus: gpus.iter().skip(from).take(count).copied().collect(),
+            gpus: gpus.iter().skip(offset).take(count).copied().collect(),
             engine: environment.source.engine(),
-            image: environment
-                .source
-                .image()
-                .map(|image| ImagePlan { submit_dir: submitted(container, submit_dir), ..image }),
+            image: environment.source.image().map(|image| ImagePlan {
+                submit_dir: submit_dir_to_mount(container, submit_dir),
+                ..image
+            }),
         })
     };
     containers(pod).enumerate().map(plan).collect()
 }
 
-/// The directory that a job was submitted from, if the command names a file in it. A container from an image sees nothing else
-/// of the machine that its manifest does not mention.
-fn submitted(container: &ContainerSpec, submit_dir: Option<&str>) -> Option<PathBuf> {
+/// Returns the submit directory if the command refers to a file in it. Apart from that directory, a
+/// container that runs from an image sees only the host paths in its manifest.
+fn submit_dir_to_mount(container: &ContainerSpec, submit_dir: Option<&str>) -> Option<PathBuf> {
     let folder = Path::new(submit_dir?);
     let words = container.command.iter().chain(&container.args);
     names_file_in(folder, words).then(|| folder.to_owned())
 }
 
-/// Makes the replica's directory and control groups and starts its shim. Blocks.
-pub(super) fn begin(
+/// Creates the replica's directory and control groups and starts its shim. Cleans up on failure.
+/// Blocks.
+pub(super) fn create_replica(
     shared: &Shared,
     spec: LaunchSpec,
     environments: Environments,
     gpus: &[u32],
-) -> Result<Begun, Failure> {
+) -> Result<StartedShim, Failure> {
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
-    let result = build(shared, spec, environments, gpus);
+    let result = try_create_replica(shared, spec, environments, gpus);
     if result.is_err() {
         shared.cgroups.named(&name).remove();
         let _ = sweep::remove_directory(&path);
@@ -233,24 +238,24 @@ pub(super) fn begin(
     result
 }
 
-fn build(
+fn try_create_replica(
     shared: &Shared,
     spec: LaunchSpec,
     environments: Environments,
     gpus: &[u32],
-) -> Result<Begun, Failure> {
+) -> Result<StartedShim, Failure> {
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
     let failed = |what: &str, error: &io::Error| {
         Failure::passing(format!("cannot make {what} on node {}: {error}", shared.config.node.name))
     };
-    // What an agent that was killed had begun is worth nothing.
+    // Discard any partial directory left by a killed agent.
     sweep::remove_directory(&path)
-        .and_then(|()| directory::make(&path))
+        .and_then(|()| directory::create_private(&path))
         .map_err(|error| failed("the replica's directory", &error))?;
-    directory::make(&shared.data.logs_of(&spec.job_uid))
+    directory::create_private(&shared.data.logs_of(&spec.job_uid))
         .map_err(|error| failed("the job's log directory", &error))?;
-    forget_old(&shared.data.logs_of(&spec.job_uid), &spec.short_name);
+    remove_old_generations(&shared.data.logs_of(&spec.job_uid), &spec.short_name);
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();
     let groups = shared
         .cgroups
@@ -262,7 +267,10 @@ fn build(
         marker: random::hexadecimal().map_err(|error| failed("a random marker", &error))?,
         node: shared.config.node.clone(),
         containers: plans(&spec, &environments, gpus, &path.join(LAYERS))?,
-        environments: environments.values().filter_map(|one| one.source.users()).collect(),
+        environments: environments
+            .values()
+            .filter_map(|environment| environment.source.users())
+            .collect(),
         groups,
         cards: shared.config.cards.clone(),
         log: LogPlan { file: log, limit: shared.config.log_limit },
@@ -275,19 +283,20 @@ fn build(
     record::write(&path, LAUNCH, &launch)
         .map_err(|error| failed("the replica's launch file", &error))?;
     let (child, stream) =
-        start(shared, &path).map_err(|error| failed("the replica's shim", &error))?;
-    Ok(Begun { launch, stream, child, environments })
+        spawn_shim(shared, &path).map_err(|error| failed("the replica's shim", &error))?;
+    Ok(StartedShim { launch, stream, child, environments })
 }
 
 /// Starts the shim and connects to it.
 ///
-/// The shim inherits its listening socket as standard input. So there is no moment at which it runs and cannot
-/// be reached: whether a replica has a shim is told by whether its socket is listened on, even right after
-/// this agent was killed. The connection is made before the shim is, so that one that ends at once is heard out.
-fn start(shared: &Shared, path: &Path) -> io::Result<(Child, UnixStream)> {
+/// The shim inherits its listening socket as standard input, so a running shim is always reachable.
+/// A listening socket therefore proves that a replica has a shim, even right after this agent was
+/// killed. The connection is made first, so that the reports of a shim that exits immediately are
+/// not lost.
+fn spawn_shim(shared: &Shared, path: &Path) -> io::Result<(Child, UnixStream)> {
     let listener = directory::listen(path)?;
     let stream = directory::connect(path)?;
-    let complaints = File::create(path.join(SHIM_LOG))?;
+    let error_log = File::create(path.join(SHIM_LOG))?;
     let shim = &shared.config.shim;
     let child = Command::new(&shim.program)
         .arg0("muster")
@@ -296,7 +305,7 @@ fn start(shared: &Shared, path: &Path) -> io::Result<(Child, UnixStream)> {
         .env_clear()
         .stdin(Stdio::from(OwnedFd::from(listener)))
         .stdout(Stdio::null())
-        .stderr(Stdio::from(complaints))
+        .stderr(Stdio::from(error_log))
         .spawn()
         .map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", shim.program.display()))
@@ -304,8 +313,8 @@ fn start(shared: &Shared, path: &Path) -> io::Result<(Child, UnixStream)> {
     Ok((child, stream))
 }
 
-/// What a shim that failed has to say for itself.
-pub(super) fn complaint(path: &Path) -> Option<String> {
+/// Returns the last line that a shim wrote to its error log.
+pub(super) fn last_error(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path.join(SHIM_LOG)).ok()?;
     let last = text.lines().rev().find(|line| !line.trim().is_empty())?;
     Some(last.to_owned())

@@ -1,4 +1,4 @@
-//! The task of one replica: from its preparation, or its adoption, to its removal.
+//! The task that manages one replica, from its preparation or adoption to its removal.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -19,28 +19,28 @@ use tracing::warn;
 
 use super::directory::{self, connect};
 use super::folder;
-use super::prepare::{self, Begun, Environments};
+use super::prepare::{self, Environments, StartedShim};
 use super::shared::{Handle, Key, Orders, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
-use crate::runtime::contract::Seen;
+use crate::runtime::contract::EventKind;
 
 const REPLICA: TaskKind = TaskKind { name: "replica", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const START: TaskKind = TaskKind { name: "start", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// Where a replica comes from.
+/// How a replica's task starts.
 #[derive(Debug)]
 pub(super) enum Origin {
-    /// It is to be prepared.
+    /// The replica must be prepared.
     New(Box<LaunchSpec>),
-    /// It was found with a shim that answers.
+    /// The replica was adopted with a live shim.
     Live {
         launch: Box<Launch>,
         link: ShimLink,
-        /// What has been told of it.
-        told: Option<Observation>,
+        /// The state that was last reported.
+        last_state: Option<Observation>,
     },
-    /// It was found ended, and that has been told.
+    /// The replica had exited when it was adopted, and its exit has been reported.
     Ended(Box<Launch>),
 }
 
@@ -53,8 +53,8 @@ impl Origin {
     }
 }
 
-/// Begins the task of a replica, unless it has one.
-pub(super) fn begin(shared: &Arc<Shared>, origin: Origin) {
+/// Spawns the task of a replica, unless it already has one.
+pub(super) fn spawn(shared: &Arc<Shared>, origin: Origin) {
     let spec = origin.spec();
     let key = (spec.id, spec.fence);
     let log = shared.data.log(&spec.job_uid, &spec.short_name, spec.fence.generation);
@@ -70,7 +70,7 @@ pub(super) fn begin(shared: &Arc<Shared>, origin: Origin) {
     }
     let replica = Replica { shared: Arc::clone(shared), key, path, orders, ended: ended_tx };
     shared.tasks.spawn(REPLICA, async move {
-        replica.live(origin).await;
+        replica.run(origin).await;
         Ok::<(), Infallible>(())
     });
 }
@@ -84,36 +84,37 @@ struct Replica {
 }
 
 /// A replica that has, or had, a shim.
-struct Held {
+struct SupervisedShim {
     launch: Launch,
     /// The shim's process, when this agent started it.
     child: Option<Child>,
-    told: Option<Observation>,
-    /// Dropped when the shim has said something: then the next one may start, and the shim itself has noted
-    /// which environments it uses.
-    starting: Option<(Starting, Environments)>,
+    last_state: Option<Observation>,
+    /// Dropped on the shim's first report. The next shim may then start, and this one has
+    /// registered as a user of its environments.
+    start_permit: Option<(StartPermit, Environments)>,
 }
 
-/// A replica's turn to start. Starting costs processor time only, so that more at once than there are cores would
-/// help none of them, and keep everything else on the machine waiting.
-type Starting = oneshot::Sender<Infallible>;
+/// A permit to start a shim. Starting is CPU-bound, so more concurrent starts than cores would only
+/// slow down the rest of the machine.
+type StartPermit = oneshot::Sender<Infallible>;
 
-/// A shim that says nothing for so long is no longer waited for by the next.
-const TURN: Duration = Duration::from_secs(1);
+/// A start permit is released after this time even if the shim has not reported.
+const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
-    async fn live(mut self, origin: Origin) {
+    async fn run(mut self, origin: Origin) {
         let exit = match origin {
             Origin::New(spec) => Some(self.prepare(*spec).await),
-            Origin::Live { launch, link, told } => {
-                let held = Held { launch: *launch, child: None, told, starting: None };
-                Some(self.follow(held, link).await)
+            Origin::Live { launch, link, last_state } => {
+                let shim =
+                    SupervisedShim { launch: *launch, child: None, last_state, start_permit: None };
+                Some(self.follow(shim, link).await)
             }
             Origin::Ended(_) => None,
         };
         if let Some(exit) = exit {
             self.shared.devices().free(self.key);
-            self.shared.tell_end(self.key, &self.ended, exit).await;
+            self.shared.emit_exit(self.key, &self.ended, exit).await;
         }
         let removed = self.orders.wait_for(|orders| orders.remove).await.is_ok();
         if removed {
@@ -122,143 +123,153 @@ impl Replica {
     }
 
     async fn prepare(&mut self, spec: LaunchSpec) -> Exit {
-        let begun = self.begin(spec).await.and_then(|begun| {
-            let Some((begun, starting)) = begun else { return Ok(None) };
-            let link = ShimLink::new(begun.stream).map_err(|error| {
+        let started = self.start_shim(spec).await.and_then(|started| {
+            let Some((started, start_permit)) = started else { return Ok(None) };
+            let link = ShimLink::new(started.stream).map_err(|error| {
                 Failure::passing(format!("cannot talk to the replica's shim: {error}"))
             })?;
-            let held = Held {
-                launch: begun.launch,
-                child: Some(begun.child),
-                told: None,
-                starting: Some((starting, begun.environments)),
+            let shim = SupervisedShim {
+                launch: started.launch,
+                child: Some(started.child),
+                last_state: None,
+                start_permit: Some((start_permit, started.environments)),
             };
-            Ok(Some((held, link)))
+            Ok(Some((shim, link)))
         });
-        match begun {
-            Ok(Some((held, link))) => self.follow(held, link).await,
+        match started {
+            Ok(Some((shim, link))) => self.follow(shim, link).await,
             Ok(None) => Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None },
             Err(failure) => Exit { status: failure.into(), after_stop: false, message: None },
         }
     }
 
-    /// Starts the shim; `None` when the replica was stopped before there was anything of it.
-    async fn begin(&self, spec: LaunchSpec) -> Result<Option<(Begun, Starting)>, Failure> {
-        if !directory::is_plain(&directory::name(&spec)) || !directory::is_plain(&spec.short_name) {
+    /// Starts the shim. Returns `None` if the replica was stopped before that.
+    async fn start_shim(
+        &self,
+        spec: LaunchSpec,
+    ) -> Result<Option<(StartedShim, StartPermit)>, Failure> {
+        if !directory::is_safe_component(&directory::name(&spec))
+            || !directory::is_safe_component(&spec.short_name)
+        {
             return Err(Failure::permanent(format!(
                 "the job's uid {:?} or the replica's name {:?} cannot be a file name",
                 spec.job_uid.0, spec.short_name
             )));
         }
         let gpus = prepare::gpus_needed(&spec.role.pod);
-        self.tell_shortcoming(&spec).await;
+        self.warn_about_unenforced_limits(&spec).await;
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
-        let made = async {
-            let spec = folder::bring(&self.shared, self.key, spec).await?;
+        let prepared = async {
+            let spec = folder::materialize(&self.shared, self.key, spec).await?;
             let environments = prepare::environments(&self.shared, self.key, &spec).await?;
-            Ok::<_, Failure>((spec, environments, self.turn().await))
+            Ok::<_, Failure>((spec, environments, self.acquire_start_permit().await))
         };
-        let (spec, environments, starting) = tokio::select! {
-            made = made => made?,
-            // What is being made for it ends, unless others wait for the same.
+        let (spec, environments, start_permit) = tokio::select! {
+            prepared = prepared => prepared?,
+            // This cancels the work on its images, unless other replicas are waiting for them.
             _ = stopped => return Ok(None),
         };
-        let gpus = self.shared.devices().take(self.key, gpus)?;
-        // From here on there may be a shim: a stop is a matter between it and this task.
+        let gpus = self.shared.devices().allocate(self.key, gpus)?;
+        // From here on a shim may exist, so a stop order must go through it.
         let shared = Arc::clone(&self.shared);
-        let begun =
-            tokio::task::spawn_blocking(move || prepare::begin(&shared, spec, environments, &gpus));
-        begun
+        let started = tokio::task::spawn_blocking(move || {
+            prepare::create_replica(&shared, spec, environments, &gpus)
+        });
+        started
             .await
             .unwrap_or_else(|panic| {
                 Err(Failure::passing(format!("the preparation has failed: {panic}")))
             })
-            .map(|begun| Some((begun, starting)))
+            .map(|started| Some((started, start_permit)))
     }
 
-    /// Waits for the replica's turn to start, which lasts until what is returned is dropped, but no longer than
-    /// [`TURN`].
-    async fn turn(&self) -> Starting {
+    /// Acquires a start permit. It is released on drop, or after [`START_PERMIT_TIMEOUT`].
+    async fn acquire_start_permit(&self) -> StartPermit {
         let permit = Arc::clone(&self.shared.starts).acquire_owned().await;
-        let (starting, over) = oneshot::channel();
+        let (start_permit, released) = oneshot::channel();
         self.shared.tasks.spawn(START, async move {
-            // Nothing is ever sent: it ends when the sender is gone, or too late.
-            let _ = tokio::time::timeout(TURN, over).await;
+            // Nothing is ever sent; this returns when the sender is dropped or on timeout.
+            let _ = tokio::time::timeout(START_PERMIT_TIMEOUT, released).await;
             drop(permit);
             Ok::<(), Infallible>(())
         });
-        starting
+        start_permit
     }
 
-    async fn tell_shortcoming(&self, spec: &LaunchSpec) {
+    async fn warn_about_unenforced_limits(&self, spec: &LaunchSpec) {
         let pod = &spec.role.pod;
-        let limited = pod.init_containers.iter().chain(&pod.containers);
-        if !limited.map(Limits::of).any(|one| one.limits_anything()) {
+        let containers = pod.init_containers.iter().chain(&pod.containers);
+        if !containers.map(Limits::of).any(|limits| limits.limits_anything()) {
             return;
         }
         if let Some(text) = self.shared.cgroups.missing_limits()
-            && self.shared.is_first_to_tell(&spec.job_uid)
+            && self.shared.mark_warned(&spec.job_uid)
         {
-            self.shared.tell(self.key, Seen::Notice { text }).await;
+            self.shared.emit(self.key, EventKind::Notice { text }).await;
         }
     }
 
-    /// Talks with the shim until the replica has ended.
-    async fn follow(&mut self, mut held: Held, mut link: ShimLink) -> Exit {
+    /// Communicates with the shim until the replica has exited.
+    async fn follow(&mut self, mut shim: SupervisedShim, mut link: ShimLink) -> Exit {
         loop {
-            let told = self.converse(&mut held, &mut link).await;
-            if let Some(exit) = told.or_else(|| self.written()) {
-                reap(held.child).await;
+            let reported_exit = self.run_connection(&mut shim, &mut link).await;
+            if let Some(exit) = reported_exit.or_else(|| self.recorded_exit()) {
+                reap(shim.child).await;
                 return exit;
             }
             if self.is_overdue() {
                 warn!(replica = %self.key.0, fence = %self.key.1, "a shim does not stop its replica");
                 break;
             }
-            // It hung up without a last word: it was killed, or it dropped this connection only.
+            // The shim disconnected without reporting an exit: it was killed, or it closed only
+            // this connection.
             match connect(&self.path).and_then(ShimLink::new) {
-                Ok(again) => link = again,
+                Ok(reconnected) => link = reconnected,
                 Err(_) => break,
             }
         }
         let was_ordered = self.orders.borrow().stop.is_some();
-        let swept = sweep::sweep(&self.path, &held.launch, was_ordered).await;
-        reap(held.child).await;
-        if let Some(text) = prepare::complaint(&self.path) {
-            warn!(replica = %self.key.0, fence = %self.key.1, complaint = %text, "a shim was lost");
+        let swept = sweep::sweep(&self.path, &shim.launch, was_ordered).await;
+        reap(shim.child).await;
+        if let Some(text) = prepare::last_error(&self.path) {
+            warn!(replica = %self.key.0, fence = %self.key.1, last_error = %text, "a shim was lost");
         }
         if swept.leftovers {
             let text = format!(
                 "processes of {} do not die although they were killed; they hang in the kernel",
-                held.launch.spec.name
+                shim.launch.spec.name
             );
-            self.shared.tell(self.key, Seen::Notice { text }).await;
+            self.shared.emit(self.key, EventKind::Notice { text }).await;
         }
         swept.exit
     }
 
-    /// Whether the replica should have ended long ago.
+    /// Whether the stop deadline and the stop timeout have both passed.
     fn is_overdue(&self) -> bool {
-        let patience = self.shared.config.stop_patience;
-        self.orders.borrow().stop.is_some_and(|until| Instant::now() >= until + patience)
+        let timeout = self.shared.config.stop_timeout;
+        self.orders.borrow().stop.is_some_and(|until| Instant::now() >= until + timeout)
     }
 
-    fn written(&self) -> Option<Exit> {
+    fn recorded_exit(&self) -> Option<Exit> {
         let record = record::read::<ExitRecord>(&self.path, EXIT).ok().flatten();
         record.map(|record| record.exit)
     }
 
-    /// One connection's conversation. `None` when the shim has hung up before it told the end, or does not
-    /// end the replica although its time is over.
-    async fn converse(&mut self, held: &mut Held, link: &mut ShimLink) -> Option<Exit> {
+    /// Sends orders and handles reports on one connection. Returns `None` if the shim disconnects
+    /// before it reports an exit, or fails to stop the replica in time.
+    async fn run_connection(
+        &mut self,
+        shim: &mut SupervisedShim,
+        link: &mut ShimLink,
+    ) -> Option<Exit> {
         let mut started = false;
         let mut stopped: Option<Instant> = None;
         let mut leased = None;
         let mut training = None;
         loop {
             let orders = self.orders.borrow_and_update().clone();
-            // Before anything is started.
+            // The lease must be sent before the start order.
             if let Some(until) = orders.lease
                 && leased != Some(until)
             {
@@ -281,71 +292,72 @@ impl Replica {
                 && stopped.is_none_or(|earlier| until < earlier)
             {
                 stopped = Some(until);
-                let left = until.saturating_duration_since(Instant::now());
-                let grace = Millis::from(left);
+                let remaining = until.saturating_duration_since(Instant::now());
+                let grace = Millis::from(remaining);
                 link.send(&Order::Stop { grace }).await;
             }
             tokio::select! {
-                report = link.next() => match self.report(report?, held).await {
+                report = link.next() => match self.handle_report(report?, shim).await {
                     Some(exit) => return Some(exit),
                     None => continue,
                 },
                 changed = self.orders.changed() => changed.ok()?,
-                () = reached(stopped.map(|until| until + self.shared.config.stop_patience)) => {
+                () = sleep_until_deadline(stopped.map(|until| until + self.shared.config.stop_timeout)) => {
                     return None;
                 }
             }
         }
     }
 
-    async fn report(&self, report: Report, held: &mut Held) -> Option<Exit> {
-        held.starting = None;
+    async fn handle_report(&self, report: Report, shim: &mut SupervisedShim) -> Option<Exit> {
+        shim.start_permit = None;
         let stage = match report {
             Report::Notice { text } => {
-                self.shared.tell(self.key, Seen::Notice { text }).await;
+                self.shared.emit(self.key, EventKind::Notice { text }).await;
                 return None;
             }
             Report::Serving(serving) => {
-                self.shared.tell(self.key, Seen::Update(Update::Serving(serving))).await;
+                self.shared.emit(self.key, EventKind::Update(Update::Serving(serving))).await;
                 return None;
             }
             Report::Progress(progress) => {
-                self.shared.tell(self.key, Seen::Update(Update::Progress(progress))).await;
+                self.shared.emit(self.key, EventKind::Update(Update::Progress(progress))).await;
                 return None;
             }
             Report::Metrics(metrics) => {
-                self.shared.tell(self.key, Seen::Update(Update::Metrics(metrics))).await;
+                self.shared.emit(self.key, EventKind::Update(Update::Metrics(metrics))).await;
                 return None;
             }
             Report::Outputs(outputs) => {
-                self.shared.tell(self.key, Seen::Update(Update::Outputs(outputs))).await;
+                self.shared.emit(self.key, EventKind::Update(Update::Outputs(outputs))).await;
                 return None;
             }
             Report::Training(report) => {
-                self.shared.tell(self.key, Seen::Update(Update::Training(report))).await;
+                self.shared.emit(self.key, EventKind::Update(Update::Training(report))).await;
                 return None;
             }
             Report::Stage(stage) => stage,
         };
         let observation = match stage {
             Stage::Preparing { step } => {
-                self.shared.mention(self.key, step);
+                self.shared.report_progress(self.key, step);
                 return None;
             }
             Stage::Exited(exit) => return Some(exit),
             Stage::Ready { store_port, free_port } => Observation::Ready { store_port, free_port },
             Stage::Running => Observation::Running,
         };
-        // A new connection begins with what was told on the last.
-        if held.told.as_ref() != Some(&observation) {
-            held.told = Some(observation.clone());
+        // A new connection repeats the last state, which must not be reported twice.
+        if shim.last_state.as_ref() != Some(&observation) {
+            shim.last_state = Some(observation.clone());
             self.shared.observe(self.key, observation).await;
         }
         None
     }
 
     async fn remove(self) {
-        // The file knows where the groups were made, perhaps by an agent that was configured otherwise.
+        // Use the groups from the launch file, because an agent with another configuration may have
+        // created them.
         let launch = record::read::<Launch>(&self.path, LAUNCH).ok().flatten();
         if let Some(launch) = launch {
             sweep::remove_containers(&self.path, &launch).await;
@@ -360,30 +372,31 @@ impl Replica {
     }
 }
 
-/// Waits for a moment, or for ever.
-async fn reached(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment.into()).await,
+/// Sleeps until `deadline`, or forever if there is none.
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }
 
-/// How long a shim that has said its last word, or was killed, may take to be gone.
-const GONE: Duration = Duration::from_secs(20);
+/// How long a shim may take to terminate after its final report or after it was killed.
+const REAP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Collects the shim's process; it has ended, or is about to. One that hangs in the kernel, such as on the file
-/// system of its log, is left to itself: the replica's end is told all the same.
+/// Reaps the shim's process, which has exited or is about to. A shim that hangs in the kernel, for
+/// example on the file system of its log, is abandoned, so that the replica's exit is still
+/// reported.
 async fn reap(child: Option<Child>) {
     if let Some(child) = child
-        && !has_ended(child, GONE).await
+        && !wait_for_exit(child, REAP_TIMEOUT).await
     {
-        warn!("a shim does not go away although it was killed; it hangs in the kernel");
+        warn!("a shim has not exited although it was killed; it hangs in the kernel");
     }
 }
 
-/// Waits for the end of a child, without holding a thread up.
-async fn has_ended(mut child: Child, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
+/// Waits for a child to exit without blocking a thread. Returns `false` on timeout.
+async fn wait_for_exit(mut child: Child, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     let mut backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(50));
     loop {
         match child.try_wait() {
@@ -402,13 +415,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_child_that_does_not_end_holds_nobody_up() {
-        let begin = |program: &str| Command::new(program).arg("1000").spawn().expect("it is there");
-        let slow = begin("sleep");
+        let spawn = |program: &str| Command::new(program).arg("1000").spawn().expect("it is there");
+        let slow = spawn("sleep");
         let pid = rustix::process::Pid::from_child(&slow);
-        assert!(!has_ended(slow, Duration::from_millis(20)).await);
+        assert!(!wait_for_exit(slow, Duration::from_millis(20)).await);
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("it is ours");
         let waited = rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::empty());
         assert!(waited.is_ok_and(|ended| ended.is_some()));
-        assert!(has_ended(begin("true"), Duration::from_secs(60)).await);
+        assert!(wait_for_exit(spawn("true"), Duration::from_secs(60)).await);
     }
 }

@@ -1,4 +1,4 @@
-//! What the tasks of the replicas share.
+//! The state shared by the tasks of all replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,17 +24,17 @@ use super::devices::Devices;
 use super::directory::{self, DataDirectory};
 use super::sweep;
 use super::warm::ForkServers;
-use crate::runtime::contract::{Events, RuntimeEvent, Seen, Until};
-use crate::runtime::images::{Images, Turns};
+use crate::runtime::contract::{EventKind, Events, RuntimeEvent, Until};
+use crate::runtime::images::{ImageLocks, Images};
 use crate::runtime::logs::{LogError, LogQuery, LogStream, Watcher};
 
 /// One replica in one generation.
 pub(super) type Key = (ReplicaId, Fence);
 
-/// How long a lock may still be held by the children of an agent that was killed.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+/// How long to wait for the data directory's lock, which children of a killed agent may still hold.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-const LOCK_AGAIN: Duration = Duration::from_millis(20);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 const LOG_CLEANER: TaskKind =
     TaskKind { name: "log-cleaner", on_stop: OnStop::Wait, on_end: OnEnd::Log };
@@ -42,13 +42,13 @@ const LOG_CLEANER: TaskKind =
 const GROUPS: TaskKind =
     TaskKind { name: "control-groups", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 
-/// What is wanted of a replica; the latest is all that counts.
+/// The desired state of a replica. Only the latest value matters.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Orders {
     pub(super) start: Option<GenerationContext>,
-    /// When it must have ended.
+    /// The deadline by which the replica must have exited.
     pub(super) stop: Option<Instant>,
-    /// Until when it may run, once that was said.
+    /// The lease, once one has been set. The inner `None` means no deadline.
     pub(super) lease: Option<Option<Until>>,
     pub(super) training: Option<Box<TrainingOrder>>,
     pub(super) remove: bool,
@@ -56,7 +56,7 @@ pub(super) struct Orders {
 
 impl Orders {
     pub(super) fn stop_within(&mut self, grace: Millis) {
-        // A hundred years are as good as any longer time, and can be added to now.
+        // Cap the grace period at 100 years, so that the addition cannot overflow.
         let grace = Duration::from_millis(grace.0.min(100 * 365 * 86_400_000));
         let until = Instant::now() + grace;
         self.stop = Some(self.stop.map_or(until, |earlier| earlier.min(until)));
@@ -66,7 +66,7 @@ impl Orders {
 #[derive(Debug)]
 pub(super) struct Handle {
     orders: watch::Sender<Orders>,
-    /// Its directory.
+    /// The replica's directory.
     path: PathBuf,
     pub(super) log: PathBuf,
     pub(super) ended: watch::Receiver<bool>,
@@ -88,14 +88,14 @@ pub(super) struct Shared {
     pub(super) data: DataDirectory,
     pub(super) cgroups: Cgroups,
     pub(super) images: Arc<dyn Images>,
-    pub(super) turns: Turns,
+    pub(super) image_locks: ImageLocks,
     pub(super) fork_servers: ForkServers,
     pub(super) tasks: Tasks,
     pub(super) starts: Arc<Semaphore>,
     devices: Mutex<Devices>,
     replicas: Mutex<BTreeMap<Key, Handle>>,
-    /// Jobs that were told that limits are not enforced.
-    told: Mutex<BTreeSet<Uid>>,
+    /// The jobs that have been warned that limits are not enforced.
+    warned_jobs: Mutex<BTreeSet<Uid>>,
     events: mpsc::Sender<RuntimeEvent>,
     watcher: Watcher,
     _lock: OwnedFd,
@@ -107,8 +107,8 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-/// How many shims may be on their way at once.
-fn starts() -> usize {
+/// Returns how many shims may be starting at the same time.
+fn max_concurrent_starts() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from).max(2)
 }
 
@@ -120,11 +120,11 @@ impl Shared {
     ) -> Result<(Arc<Self>, Events), Error> {
         let data = DataDirectory::open(&config.data)
             .map_err(|source| Error::Directory { path: config.data.clone(), source })?;
-        let lock = lock(&data).await?;
+        let lock = acquire_lock(&data).await?;
         let agent = fingerprint(data.path().as_os_str().as_encoded_bytes());
         let cgroups = Cgroups::open(&config.cgroups, &agent);
-        if let Some(why) = cgroups.missing_limits() {
-            warn!("{why}");
+        if let Some(warning) = cgroups.missing_limits() {
+            warn!("{warning}");
         }
         let watcher = Watcher::start(&tasks);
         let (events_tx, events) = Events::channel();
@@ -134,12 +134,12 @@ impl Shared {
             data,
             cgroups,
             images,
-            turns: Turns::default(),
+            image_locks: ImageLocks::default(),
             fork_servers: ForkServers::default(),
             tasks,
-            starts: Arc::new(Semaphore::new(starts())),
+            starts: Arc::new(Semaphore::new(max_concurrent_starts())),
             replicas: Mutex::default(),
-            told: Mutex::default(),
+            warned_jobs: Mutex::default(),
             events: events_tx,
             watcher,
             _lock: lock,
@@ -147,9 +147,9 @@ impl Shared {
         Ok((Arc::new(shared), events))
     }
 
-    /// Removes the agent's control groups when it stops, with its lock held, so that the next agent does not lose what it has
-    /// just made.
-    pub(super) fn leave_no_groups(self: &Arc<Self>) {
+    /// Arranges for the agent's unused control groups to be removed on shutdown. The lock is still
+    /// held then, so groups that the next agent creates are safe.
+    pub(super) fn remove_groups_on_shutdown(self: &Arc<Self>) {
         let shared = Arc::clone(self);
         self.tasks.spawn(GROUPS, async move {
             shared.tasks.token().cancelled().await;
@@ -158,7 +158,7 @@ impl Shared {
         });
     }
 
-    /// Changes what is wanted of a replica, if it is known.
+    /// Changes the desired state of a replica, if it exists.
     pub(super) fn order(&self, key: Key, change: impl FnOnce(&mut Orders)) {
         if let Some(handle) = self.replicas().get(&key) {
             handle.orders.send_modify(change);
@@ -176,62 +176,62 @@ impl Shared {
         live.map(|(key, handle)| (*key, handle.path.clone())).collect()
     }
 
-    /// Connects to where programs are started in a replica.
-    pub(super) fn programs(&self, key: Key) -> io::Result<UnixStream> {
+    /// Connects to the exec socket of a replica.
+    pub(super) fn connect_exec(&self, key: Key) -> io::Result<UnixStream> {
         let path = self.replicas().get(&key).map(|handle| handle.path.clone());
         let path = path.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-        directory::connect_programs(&path)
+        directory::connect_exec(&path)
     }
 
     pub(super) fn devices(&self) -> MutexGuard<'_, Devices> {
         self.devices.lock()
     }
 
-    pub(super) async fn tell(&self, (id, fence): Key, seen: Seen) {
-        // Nobody listens any more: the agent is on its way down, and the next one will ask.
-        let _ = self.events.send(RuntimeEvent { id, fence, seen }).await;
+    pub(super) async fn emit(&self, (id, fence): Key, kind: EventKind) {
+        // The send fails only while the agent is shutting down. The next agent queries the shims.
+        let _ = self.events.send(RuntimeEvent { id, fence, kind }).await;
     }
 
     pub(super) async fn observe(&self, key: Key, observation: Observation) {
-        self.tell(key, Seen::State(observation)).await;
+        self.emit(key, EventKind::State(observation)).await;
     }
 
-    /// Tells what goes on, unless there is too much to tell already or the replica has ended meanwhile.
-    pub(super) fn mention(&self, (id, fence): Key, text: String) {
+    /// Emits a progress event, unless the channel is full or the replica has exited.
+    pub(super) fn report_progress(&self, (id, fence): Key, text: String) {
         let replicas = self.replicas();
         if replicas.get(&(id, fence)).is_some_and(|handle| !*handle.ended.borrow()) {
-            let seen = Seen::Progress { text };
-            let _ = self.events.try_send(RuntimeEvent { id, fence, seen });
+            let kind = EventKind::Progress { text };
+            let _ = self.events.try_send(RuntimeEvent { id, fence, kind });
         }
     }
 
-    /// Tells the end. Nothing is told of the replica after it.
-    pub(super) async fn tell_end(&self, key: Key, ended: &watch::Sender<bool>, exit: Exit) {
+    /// Emits the exit of a replica, which is its last event.
+    pub(super) async fn emit_exit(&self, key: Key, ended: &watch::Sender<bool>, exit: Exit) {
         {
-            let _nobody_mentions = self.replicas();
+            let _blocks_progress_events = self.replicas();
             ended.send_replace(true);
         }
-        self.tell(key, Seen::State(Observation::Exited(exit))).await;
+        self.emit(key, EventKind::State(Observation::Exited(exit))).await;
     }
 
-    /// Whether the job is yet to be told that limits are not enforced.
-    pub(super) fn is_first_to_tell(&self, job: &Uid) -> bool {
-        let mut told = self.told.lock();
-        told.insert(job.clone())
+    /// Records that a job is being warned about unenforced limits. Returns `true` the first time.
+    pub(super) fn mark_warned(&self, job: &Uid) -> bool {
+        let mut warned_jobs = self.warned_jobs.lock();
+        warned_jobs.insert(job.clone())
     }
 
-    /// The jobs whose logs are kept. A folder that cannot be read has none.
+    /// Returns the jobs that have logs. An unreadable directory yields none.
     pub(super) fn jobs_with_logs(&self) -> Vec<Uid> {
         let entries = fs::read_dir(self.data.logs()).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).map(Uid).collect()
     }
 
     pub(super) fn forget_logs(&self, job: &Uid) {
-        self.told.lock().remove(job);
-        if !directory::is_plain(&job.0) {
+        self.warned_jobs.lock().remove(job);
+        if !directory::is_safe_component(&job.0) {
             return;
         }
-        // The logs last: what is left is forgotten again by the next agent.
+        // Remove the logs last, so that the next agent repeats an interrupted removal.
         let folders = [self.data.folder_of(job), self.data.logs_of(job)];
         self.tasks.spawn(LOG_CLEANER, async move {
             let removed = tokio::task::spawn_blocking(move || {
@@ -245,8 +245,8 @@ impl Shared {
     }
 
     pub(super) fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {
-        let plain = directory::is_plain;
-        if !plain(&query.job.0) || !plain(&query.short_name) {
+        let is_safe = directory::is_safe_component;
+        if !is_safe(&query.job.0) || !is_safe(&query.short_name) {
             return Err(LogError::NotFound { name: query.short_name.clone() });
         }
         let folder = self.data.logs_of(&query.job);
@@ -257,20 +257,20 @@ impl Shared {
         };
         let newest_known = {
             let replicas = self.replicas();
-            let of_this = replicas
+            let generations = replicas
                 .iter()
                 .filter(|((_, fence), handle)| {
                     handle.log == self.data.log(&query.job, &query.short_name, fence.generation)
                 })
                 .map(|((_, fence), _)| fence.generation);
-            of_this.max()
+            generations.max()
         };
         LogStream::open(query, &folder, newest_known, live, &self.watcher)
     }
 }
 
-async fn lock(data: &DataDirectory) -> Result<OwnedFd, Error> {
-    let deadline = Instant::now() + LOCK_PATIENCE;
+async fn acquire_lock(data: &DataDirectory) -> Result<OwnedFd, Error> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         let held = data
             .lock()
@@ -280,12 +280,12 @@ async fn lock(data: &DataDirectory) -> Result<OwnedFd, Error> {
             None if Instant::now() >= deadline => {
                 return Err(Error::InUse { path: data.path().to_owned() });
             }
-            None => tokio::time::sleep(LOCK_AGAIN).await,
+            None => tokio::time::sleep(LOCK_RETRY_INTERVAL).await,
         }
     }
 }
 
-/// A short name for a path (FNV-1a), the same at every start.
+/// Hashes a path to a short name that is stable across restarts (FNV-1a).
 fn fingerprint(bytes: &[u8]) -> String {
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

@@ -1,4 +1,4 @@
-//! The agent's side of the conversation with one shim.
+//! The agent's end of the connection to a shim.
 
 use std::io;
 
@@ -21,24 +21,25 @@ impl ShimLink {
         Ok(Self { reader: BufReader::new(reader), writer, line: Vec::new() })
     }
 
-    /// The next report; `None` when the shim has hung up. May be cancelled: what was read so far is kept.
+    /// Returns the next report, or `None` once the shim has disconnected. This method is cancel
+    /// safe.
     pub(super) async fn next(&mut self) -> Option<Report> {
         loop {
             let read = self.reader.read_until(b'\n', &mut self.line).await;
-            let whole = self.line.last() == Some(&b'\n');
-            if !matches!(read, Ok(1..)) || !whole || self.line.len() > LONGEST {
+            let is_complete = self.line.last() == Some(&b'\n');
+            if !matches!(read, Ok(1..)) || !is_complete || self.line.len() > LONGEST {
                 return None;
             }
             let report = protocol::read(&self.line);
             self.line.clear();
-            // A newer shim may say what this agent does not understand.
+            // Skip reports from a newer shim that this agent cannot parse.
             if report.is_some() {
                 return report;
             }
         }
     }
 
-    /// Gives an order. A shim that has hung up does not get it; the end of the reports tells.
+    /// Sends an order. Errors are ignored because [`Self::next`] detects a disconnected shim.
     pub(super) async fn send(&mut self, order: &Order) {
         let _ = self.writer.write_all(&protocol::line(order)).await;
     }

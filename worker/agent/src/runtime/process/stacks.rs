@@ -1,4 +1,4 @@
-//! Asks shims where their training processes are.
+//! Collects the stack traces of training processes from their shims.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read as _, Write as _};
@@ -13,22 +13,23 @@ use muster_shim::record::{TRAINING, TRAINING_SOCKET};
 
 use super::shared::Shared;
 
-/// Longer than a shim waits for a process.
-const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+/// This is longer than the time that a shim waits for a process.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) fn of(shared: &Shared, job: JobId) -> BTreeMap<Rank, Vec<Stack>> {
-    let of_job = shared.directories().into_iter().filter(|((id, _), _)| id.job == job);
-    // All are asked before any is waited for.
-    let asked: Vec<_> = of_job.map(|((id, _), path)| (id.rank, ask(&path))).collect();
+pub(super) fn collect(shared: &Shared, job: JobId) -> BTreeMap<Rank, Vec<Stack>> {
+    let replicas = shared.directories().into_iter().filter(|((id, _), _)| id.job == job);
+    // Send all requests before waiting for any reply.
+    let requests: Vec<_> =
+        replicas.map(|((id, _), path)| (id.rank, request_stacks(&path))).collect();
     let read = |stream: UnixStream| {
         serde_json::from_reader(BufReader::new(stream.take(LONGEST as u64))).ok()
     };
-    asked.into_iter().filter_map(|(rank, stream)| Some((rank, read(stream.ok()?)?))).collect()
+    requests.into_iter().filter_map(|(rank, stream)| Some((rank, read(stream.ok()?)?))).collect()
 }
 
-fn ask(directory: &Path) -> io::Result<UnixStream> {
+fn request_stacks(directory: &Path) -> io::Result<UnixStream> {
     let mut stream = socket::connect(&directory.join(TRAINING), TRAINING_SOCKET)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     stream.write_all(b"{\"stacks\":{}}\n")?;
     Ok(stream)
 }

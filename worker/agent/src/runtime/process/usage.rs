@@ -1,4 +1,4 @@
-//! What replicas use.
+//! Resource usage of replicas.
 
 use muster_shim::machine::processes;
 use muster_shim::record::{self, SHIM, ShimProcess};
@@ -6,8 +6,9 @@ use muster_shim::record::{self, SHIM, ShimProcess};
 use super::shared::Shared;
 use crate::runtime::contract::ReplicaUsage;
 
-/// What each replica uses that has a shim. Containers of Podman and Docker are no children of it, and do not count.
-pub(super) fn of(shared: &Shared) -> Vec<ReplicaUsage> {
+/// Measures the usage of each replica that has a shim. Podman and Docker containers are not
+/// children of the shim, so they are not counted.
+pub(super) fn measure(shared: &Shared) -> Vec<ReplicaUsage> {
     let replicas = shared.directories();
     let shims = replicas.into_iter().filter_map(|(key, path)| {
         let shim = record::read::<ShimProcess>(&path, SHIM).ok()??;

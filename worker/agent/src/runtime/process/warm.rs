@@ -1,4 +1,5 @@
-//! Fork servers: Pythons that have imported modules already, for pods with the annotation `muster.dev/warm`.
+//! Fork servers: Python processes with preloaded modules, for pods with the annotation
+//! `muster.dev/warm`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -23,21 +24,23 @@ use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
 use crate::runtime::images::Source;
 
-/// The folder with the server's program. By this argument the coordinator knows that a process is a replica's.
-const PROGRAM: &str = "muster-warm";
-const FILES: [(&str, &str); 3] = [
+/// The directory of the server's program. The coordinator recognizes a replica's process by this
+/// argument.
+const PROGRAM_DIRECTORY: &str = "muster-warm";
+const PROGRAM_FILES: [(&str, &str); 3] = [
     ("__main__.py", include_str!("warm/__main__.py")),
     ("_warm_messages.py", include_str!("warm/_warm_messages.py")),
     ("_warm_process.py", include_str!("warm/_warm_process.py")),
 ];
-/// What `true` stands for, as far as it is installed. DistributedDataParallel imports `_dynamo` when it is first used.
-const USUAL: &str = "numpy, torch, torch._dynamo";
-/// With so many servers, further environments start cold.
-const MOST: usize = 8;
-/// So much of the first line of a script Linux reads.
-const LONGEST_LINE: usize = 255;
+/// The modules that the value `true` preloads, if they are installed. DistributedDataParallel
+/// imports `_dynamo` on first use.
+const DEFAULT_MODULES: &str = "numpy, torch, torch._dynamo";
+/// Once this many servers are running, further environments start cold.
+const MAX_SERVERS: usize = 8;
+/// Linux reads at most this many bytes of a script's `#!` line.
+const MAX_SHEBANG_BYTES: usize = 255;
 
-/// What the replicas have in common that share a server.
+/// Replicas with the same key share a server.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     namespace: Namespace,
@@ -47,7 +50,7 @@ struct Key {
 
 #[derive(Debug)]
 struct Server {
-    /// It ends when its standard output is closed, and when it was idle for some minutes.
+    /// The server exits when its standard output is closed, or after a few idle minutes.
     child: Child,
     socket: String,
     _user: User,
@@ -57,7 +60,8 @@ struct Server {
 pub(super) struct ForkServers(Mutex<BTreeMap<Key, Server>>);
 
 impl ForkServers {
-    /// Puts a `python` that starts warm first in the PATH of the main container, if that is wanted and it runs in an environment.
+    /// Prepends a warm-starting `python` to the main container's `PATH`, if the pod requests a warm
+    /// start and runs in a shared environment.
     pub(super) fn offer(
         &self,
         launch: &mut Launch,
@@ -67,7 +71,7 @@ impl ForkServers {
         let pod = &launch.spec.role.pod;
         let modules = match pod.options().warm_start() {
             None => return Ok(()),
-            Some(WarmStart::DefaultModules) => USUAL,
+            Some(WarmStart::DefaultModules) => DEFAULT_MODULES,
             Some(WarmStart::Modules(modules)) => modules,
         };
         let source = &environments[&pod.main_container().image].source;
@@ -76,8 +80,8 @@ impl ForkServers {
         else {
             return Ok(());
         };
-        let first_line = format!("#!{binary} warm\n");
-        if first_line.len() > LONGEST_LINE
+        let shebang = format!("#!{binary} warm\n");
+        if shebang.len() > MAX_SHEBANG_BYTES
             || binary.contains(char::is_whitespace)
             || !Path::new(binary).exists()
         {
@@ -99,14 +103,15 @@ impl ForkServers {
         let bin = layer.join("warm");
         let plan = Plan { folder, socket, layer, replica, groups: groups.collect() };
         fs::create_dir(&bin)?;
-        fs::write(bin.join("python"), first_line + &serde_json::to_string(&plan)?)?;
+        fs::write(bin.join("python"), shebang + &serde_json::to_string(&plan)?)?;
         fs::set_permissions(bin.join("python"), Permissions::from_mode(0o755))?;
         symlink("python", bin.join("python3"))?;
         launch.containers[index].toolbox.path_prefix.insert(0, bin.display().to_string());
         Ok(())
     }
 
-    /// The socket of a server, which is started if it does not run; `None`: there are too many.
+    /// Returns the socket of the server for `key`, and starts the server if necessary. Returns
+    /// `None` if there are too many servers.
     fn socket(
         &self,
         key: Key,
@@ -115,26 +120,26 @@ impl ForkServers {
     ) -> io::Result<Option<String>> {
         let mut servers = self.0.lock();
         servers.retain(|_, server| {
-            let runs = matches!(server.child.try_wait(), Ok(None));
-            if !runs {
+            let is_running = matches!(server.child.try_wait(), Ok(None));
+            if !is_running {
                 let _ = fs::remove_file(folder.join(&server.socket));
             }
-            runs
+            is_running
         });
-        if servers.contains_key(&key) || servers.len() >= MOST {
+        if servers.contains_key(&key) || servers.len() >= MAX_SERVERS {
             return Ok(servers.get(&key).map(|server| server.socket.clone()));
         }
         if servers.is_empty() {
-            // What an earlier agent has left may be of another version.
+            // Files left by an earlier agent may belong to another version.
             let _ = fs::remove_dir_all(folder);
-            directory::make(&folder.join(PROGRAM))?;
-            for (name, text) in FILES {
-                fs::write(folder.join(PROGRAM).join(name), text)?;
+            directory::create_private(&folder.join(PROGRAM_DIRECTORY))?;
+            for (name, text) in PROGRAM_FILES {
+                fs::write(folder.join(PROGRAM_DIRECTORY).join(name), text)?;
             }
         }
         let socket = format!("{}.sock", random::hexadecimal()?);
         let child = Command::new(environment.bin.join("python"))
-            .args([PROGRAM, "serve"])
+            .args([PROGRAM_DIRECTORY, "serve"])
             .args(key.modules.split_whitespace())
             .current_dir(folder)
             .env_clear()

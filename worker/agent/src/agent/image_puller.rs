@@ -1,4 +1,5 @@
-//! Images that containers run from without an engine: the agent pulls them, and shims make them root file systems.
+//! Images for containers that run without an engine. The agent pulls them, and shims mount them as
+//! root file systems.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,65 +15,65 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::blobs::other_agent;
-use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source as Programs};
+use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source as ProgramSource};
 
-/// How often progress is told.
-const TICK: Duration = Duration::from_secs(1);
-/// A registry that could not be reached for an image that can be done without is left alone for so long.
-const LEFT_ALONE: Duration = Duration::from_secs(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an optional image is not pulled again after its registry was unreachable.
+const UNREACHABLE_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Where images lie on a machine with its environments in this folder.
+/// Returns the directory of the image store, which is next to that of the environments.
 #[must_use]
 pub fn images_folder(environments: &Path) -> PathBuf {
     environments.with_file_name("images")
 }
 
-/// Whether this process may mount images: as root with the right to it, or in user namespaces.
+/// Whether this process may mount images, either as root with `CAP_SYS_ADMIN` or in a user
+/// namespace.
 pub(super) fn can_mount() -> bool {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     if !rustix::process::geteuid().is_root() {
-        let is = |path: &str, value: &str| read(path).trim() == value;
-        return !is("/proc/sys/user/max_user_namespaces", "0")
-            && !is("/proc/sys/kernel/unprivileged_userns_clone", "0")
-            && !is("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1");
+        let has_value = |path: &str, value: &str| read(path).trim() == value;
+        return !has_value("/proc/sys/user/max_user_namespaces", "0")
+            && !has_value("/proc/sys/kernel/unprivileged_userns_clone", "0")
+            && !has_value("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1");
     }
     let status = read("/proc/self/status");
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let effective = effective.and_then(|text| u64::from_str_radix(text.trim(), 16).ok());
-    effective.is_some_and(|rights| rights & CAP_SYS_ADMIN != 0)
+    effective.is_some_and(|capabilities| capabilities & CAP_SYS_ADMIN != 0)
 }
 
-/// The right to mount, as a bit of `CapEff` (capabilities(7)).
+/// The capability to mount, as a bit of `CapEff` (capabilities(7)).
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
-/// The images of this machine.
+/// Pulls images into this machine's image store.
 #[derive(Debug, Clone)]
-pub struct OwnImages {
+pub struct ImagePuller {
     root: PathBuf,
     registries: Registries,
-    /// What the agent shows other agents.
-    pass: Option<Credentials>,
+    /// The credentials for fetching blobs from other agents.
+    credentials: Option<Credentials>,
     failed: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
-impl OwnImages {
-    /// Those in a folder, which is made if it is not there.
+impl ImagePuller {
+    /// Uses the store at `root`, which is created on first use.
     #[must_use]
     pub fn new(root: PathBuf, registries: Registries) -> Self {
-        Self { root, registries, pass: None, failed: Arc::default() }
+        Self { root, registries, credentials: None, failed: Arc::default() }
     }
 
     /// Shares images with the other nodes of a gang.
     #[must_use]
-    pub(super) fn sharing(self, pass: &Credentials) -> Self {
-        Self { pass: Some(pass.clone()), ..self }
+    pub(super) fn sharing(self, credentials: &Credentials) -> Self {
+        Self { credentials: Some(credentials.clone()), ..self }
     }
 
-    /// Fetches an image before a job needs it, with the logins that `variables` lead to. The image is held as long as the
-    /// result. Blocks.
+    /// Pulls an image before a job needs it, with the registry credentials that `variables` point
+    /// to. The image cannot be evicted until the result is dropped. Blocks.
     ///
     /// # Errors
-    /// When it cannot be fetched.
+    /// When the image cannot be pulled.
     pub fn pull(
         &self,
         image: &str,
@@ -80,9 +81,11 @@ impl OwnImages {
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
         let annotations = BTreeMap::new();
-        let here = std::env::current_dir().ok().map(|here| here.to_string_lossy().into_owned());
+        let current_dir = std::env::current_dir()
+            .ok()
+            .map(|current_dir| current_dir.to_string_lossy().into_owned());
         let request = ImageRequest {
-            directory: here.as_deref(),
+            directory: current_dir.as_deref(),
             pull: Some(PullPolicy::Always),
             ..ImageRequest::new(image, &annotations)
         };
@@ -90,8 +93,9 @@ impl OwnImages {
         self.fetch(&request, &logins, true, progress)
     }
 
-    /// Finds an image, and pulls it if its policy says so. `logins` are texts of [`login`]. `None`: it is not needed, and its
-    /// registry has never answered here, as in a closed network. Blocks.
+    /// Finds an image, and pulls it if its pull policy requires that. `logins` holds credentials in
+    /// the format of [`login`]. Returns `None` if the image is optional and its registry has never
+    /// been reachable from this node, as in an air-gapped network. Blocks.
     pub(super) fn fetch(
         &self,
         request: &ImageRequest<'_>,
@@ -103,35 +107,36 @@ impl OwnImages {
             Ok(Source::Registry(reference)) => Some(reference.registry().to_owned()),
             _ => None,
         };
-        let note = registry.map(|registry| self.root.join(format!("answered-{registry}")));
-        let is_closed = || !is_needed && note.as_ref().is_some_and(|note| !note.exists());
-        let is_patient = !is_closed();
-        if !is_patient && self.has_failed_lately(request.image) {
+        let marker = registry.map(|registry| self.root.join(format!("answered-{registry}")));
+        let is_air_gapped = || !is_needed && marker.as_ref().is_some_and(|marker| !marker.exists());
+        let retry_fully = !is_air_gapped();
+        if !retry_fully && self.has_failed_recently(request.image) {
             return Ok(None);
         }
-        let found = self.find_or_pull(request, logins, is_patient, progress);
+        let found = self.find_or_pull(request, logins, retry_fully, progress);
         match &found {
-            Err(Error::Unreachable { .. }) if is_closed() => {
-                self.remember(request.image);
+            Err(Error::Unreachable { .. }) if is_air_gapped() => {
+                self.record_failure(request.image);
                 return Ok(None);
             }
             Err(Error::Unreachable { .. } | Error::GivenUp) => {}
-            // Without the note, a registry that is away for a moment would count as one that is not there.
-            _ => drop(note.map(|note| std::fs::write(note, ""))),
+            // Record that the registry has replied, so that a later outage is not mistaken for an
+            // air gap.
+            _ => drop(marker.map(|marker| std::fs::write(marker, ""))),
         }
         let advice = PodOptions::new(request.annotations).origin().choose(
             "set the annotation muster.dev/environment: host on the pod template",
             "leave out --image",
         );
         let found = found.map_err(|error| ImageError {
-            why: format!(
-                "image {} cannot be had: {error}. To run the command with the node's own programs, {advice}",
+            reason: format!(
+                "image {} cannot be pulled: {error}. To run the command with the node's own programs, {advice}",
                 request.image
             ),
             permanent: error.is_permanent(),
         })?;
         found.map(Some).ok_or_else(|| ImageError {
-            why: format!(
+            reason: format!(
                 "image {} is not on this node, and its imagePullPolicy is Never",
                 request.image
             ),
@@ -139,42 +144,45 @@ impl OwnImages {
         })
     }
 
-    /// `None`: it is not here, and must not be pulled.
+    /// Returns `None` if the image is not in the store and the pull policy is `Never`.
     fn find_or_pull(
         &self,
         request: &ImageRequest<'_>,
         logins: &[String],
-        is_patient: bool,
+        retry_fully: bool,
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, Error> {
         let store = Store::open(&self.root)?;
         let source = request.image.parse::<Source>()?.within(request.directory.map(Path::new))?;
-        let here = store.find(&source)?;
-        let asked = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
-        let wanted = asked == PullPolicy::Always;
-        let here = match here {
-            Some(image) if !wanted => return Ok(Some(environment(image, None))),
+        let cached = store.find(&source)?;
+        let policy = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
+        let always_pull = policy == PullPolicy::Always;
+        let cached = match cached {
+            Some(image) if !always_pull => return Ok(Some(environment(image, None))),
             None if request.pull == Some(PullPolicy::Never) => return Ok(None),
-            here => here,
+            cached => cached,
         };
         let login = logins.iter().find_map(|text| login::for_image(text, request.image));
         let login = login.and_then(|login| match (login.username, login.password) {
             (Some(user), Some(password)) => Some(Login::Password { user, password }),
             _ => login.identitytoken.map(Login::IdentityToken),
         });
-        let patience = match is_patient {
+        let patience = match retry_fully {
             true => Patience::default(),
             false => Patience { tries: 2, silence: Duration::from_secs(5), ..Patience::default() },
         };
-        let sharing = request.gang.zip(self.pass.as_ref());
-        let sharing = sharing.map(|(gang, pass)| Sharing {
+        let sharing = request.gang.zip(self.credentials.as_ref());
+        let sharing = sharing.map(|(gang, credentials)| Sharing {
             group: gang.id.to_owned(),
-            neighbour: gang.fetch_from.map(|address| other_agent(address, pass)),
+            neighbour: gang.fetch_from.map(|address| other_agent(address, credentials)),
         });
         let registries = Registries { patience, sharing, ..self.registries.clone() };
-        match (ask(request, &store, &source, &registries, login.as_ref(), progress), here) {
+        match (
+            pull_with_progress(request, &store, &source, &registries, login.as_ref(), progress),
+            cached,
+        ) {
             (Ok(image), _) => Ok(Some(environment(image, None))),
-            // Nobody has asked for the newest in so many words.
+            // The pull policy is only a default, so the cached image is acceptable.
             (Err(error), Some(image)) if request.pull.is_none() => {
                 let warning = format!("{error}; the one on the node is used");
                 Ok(Some(environment(image, Some(warning))))
@@ -183,25 +191,25 @@ impl OwnImages {
         }
     }
 
-    fn has_failed_lately(&self, image: &str) -> bool {
+    fn has_failed_recently(&self, image: &str) -> bool {
         let failed = self.failed.lock();
-        failed.get(image).is_some_and(|at| at.elapsed() < LEFT_ALONE)
+        failed.get(image).is_some_and(|at| at.elapsed() < UNREACHABLE_RETRY_INTERVAL)
     }
 
-    fn remember(&self, image: &str) {
+    fn record_failure(&self, image: &str) {
         let mut failed = self.failed.lock();
-        failed.retain(|_, at| at.elapsed() < LEFT_ALONE);
+        failed.retain(|_, at| at.elapsed() < UNREACHABLE_RETRY_INTERVAL);
         failed.insert(image.to_owned(), Instant::now());
     }
 }
 
-fn ask(
+fn pull_with_progress(
     request: &ImageRequest<'_>,
     store: &Store,
     source: &Source,
     registries: &Registries,
     login: Option<&Login>,
-    tell: &mut dyn FnMut(String),
+    report_progress: &mut dyn FnMut(String),
 ) -> Result<Image, Error> {
     let runtime = muster_service::current_thread_runtime();
     let runtime = runtime.map_err(|source| Error::Io {
@@ -209,18 +217,18 @@ fn ask(
         path: PathBuf::from("images"),
         source,
     })?;
-    let (progress, seen) = watch::channel(Progress::default());
+    let (progress, latest_progress) = watch::channel(Progress::default());
     let pulled = runtime.block_on(async {
         let mut pulled = std::pin::pin!(store.pull(source, registries, login, &progress));
-        let mut given_up = std::pin::pin!(request.given_up());
-        let mut ticks = tokio::time::interval(TICK);
+        let mut cancelled = std::pin::pin!(request.cancelled());
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         loop {
             tokio::select! {
                 pulled = &mut pulled => return pulled,
-                () = &mut given_up => return Err(Error::GivenUp),
+                () = &mut cancelled => return Err(Error::GivenUp),
                 _ = ticks.tick() => {
-                    let Progress { done, total, trouble } = seen.borrow().clone();
-                    tell(match trouble {
+                    let Progress { done, total, trouble } = latest_progress.borrow().clone();
+                    report_progress(match trouble {
                         Some(trouble) => format!("fetching image {source}: {trouble}"),
                         None if total > 0 => {
                             format!("fetching image {source}: {} of {} MB", done >> 20, total >> 20)
@@ -231,7 +239,7 @@ fn ask(
             }
         }
     });
-    // Looking for the address of a registry may take longer than anybody waits for it.
+    // A DNS lookup may still be blocking, so do not wait for it.
     runtime.shutdown_background();
     pulled
 }
@@ -239,7 +247,7 @@ fn ask(
 fn environment(image: Image, warning: Option<String>) -> ExecutionEnvironment {
     ExecutionEnvironment {
         description: format!("image {}", image.digest),
-        source: Programs::Image(Arc::new(image)),
+        source: ProgramSource::Image(Arc::new(image)),
         warning,
     }
 }

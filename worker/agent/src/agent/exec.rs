@@ -1,8 +1,8 @@
-//! Programs that somebody runs in replicas: between the coordinator and the shims that start them, and between the ranks of
-//! this node and the coordinator (`muster rsh`).
+//! Relays exec streams: between the coordinator and the shims that start the programs, and between
+//! this node's ranks and the coordinator (`muster rsh`).
 //!
-//! What is said is `muster/v1/exec.proto`, and this agent only carries it. When a connection breaks, the client comes back
-//! by another one, and the shim knows where it was.
+//! The protocol is defined in `muster/v1/exec.proto`; the agent only forwards its messages. When a
+//! connection breaks, the client reconnects and the shim resumes the stream.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -35,33 +35,34 @@ use super::convert;
 use super::link::{Link, explain};
 use crate::runtime::Runtime;
 
-/// The folder has nothing else in it: containers are shown it.
-const RANKS: &str = "ranks";
+/// The directory of the ranks' socket. It contains nothing else because it is mounted into
+/// containers.
+const RANKS_DIRECTORY: &str = "ranks";
 const RANKS_SOCKET: &str = "agent.sock";
 
-/// What one side may still say when the other has said everything.
-const LAST_WORDS: Duration = Duration::from_secs(5);
-/// How many ranks may talk through this agent at a time.
-const MOST: usize = 1_024;
+/// How long the coordinator may keep sending after the local socket has closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_RANK_CONNECTIONS: usize = 1_024;
 
 const PROGRAM: TaskKind = TaskKind { name: "program", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const LISTENER: TaskKind = TaskKind { name: "ranks", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
-/// Variables by which ranks find their agent.
+/// Returns the environment variables with which ranks find their agent.
 pub(super) fn variables(data: &Path) -> Vec<(String, String)> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
-    let mut variables = vec![(AGENT_SOCKET.to_owned(), text(&data.join(RANKS).join(RANKS_SOCKET)))];
+    let mut variables =
+        vec![(AGENT_SOCKET.to_owned(), text(&data.join(RANKS_DIRECTORY).join(RANKS_SOCKET)))];
     variables.extend(std::env::current_exe().map(|file| (BINARY.to_owned(), text(&file))));
     variables
 }
 
 /// Connects to the shim of a replica that runs on this node.
-pub(super) fn shim_of(
+pub(super) fn connect_to_shim(
     runtime: &dyn Runtime,
     replica: Option<wire::ReplicaRef>,
 ) -> io::Result<UnixStream> {
     let socket = match convert::replica(replica) {
-        Some((id, fence)) => runtime.programs(id, fence).and_then(as_async),
+        Some((id, fence)) => runtime.connect_exec(id, fence).and_then(into_async),
         None => Err(io::ErrorKind::NotFound.into()),
     };
     socket.map_err(|error| {
@@ -79,11 +80,11 @@ pub(super) async fn serve(shim: io::Result<UnixStream>, responder: Responder) {
     match shim {
         Ok(shim) => {
             let inputs = async { inputs.await.map(|inputs| Response::new(exec_inputs(inputs))) };
-            // The shim is not told about errors of the coordinator.
-            let _ = carry(shim, Frames::default(), sender, inputs, |_| None).await;
+            // Errors from the coordinator are not forwarded to the shim.
+            let _ = relay(shim, Frames::default(), sender, inputs, |_| None).await;
         }
         Err(error) => {
-            let _ = sender.try_send(ended(How::Gone(error.to_string())));
+            let _ = sender.try_send(end_message(How::Gone(error.to_string())));
             drop(sender);
             let _ = inputs.await;
         }
@@ -100,10 +101,11 @@ fn exec_inputs(
     }))
 }
 
-/// Opens the socket at which ranks of this node ask for programs in other replicas of their gangs. Containers may run as any
-/// user, and are shown its folder; others of this machine cannot go into the data directory.
+/// Opens the socket on which this node's ranks request programs in other replicas of their gang.
+/// The socket is world-writable because containers may run as any user. Other users of the machine
+/// cannot reach it because they cannot enter the data directory.
 pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
-    let folder = data.join(RANKS);
+    let folder = data.join(RANKS_DIRECTORY);
     let listen = || {
         let allow = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
         allow(data, 0o700)?;
@@ -122,18 +124,18 @@ pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
             return;
         }
     };
-    let (link, inner) = (link.clone(), tasks.clone());
-    let room = Arc::new(tokio::sync::Semaphore::new(MOST));
+    let (link, connection_tasks) = (link.clone(), tasks.clone());
+    let permits = Arc::new(tokio::sync::Semaphore::new(MAX_RANK_CONNECTIONS));
     tasks.spawn(LISTENER, async move {
         loop {
-            let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return Ok(()) };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
             let (stream, _) = listener.accept().await?;
             let mut client = link.client();
-            inner.spawn(PROGRAM, async move {
+            connection_tasks.spawn(PROGRAM, async move {
                 let _permit = permit;
                 let (outbound, inputs) = mpsc::channel(CHANNEL_CAPACITY);
-                let answer = client.exec_in_peer(ReceiverStream::new(inputs));
-                let _ = carry(stream, Frames::default(), outbound, answer, refusal).await;
+                let response = client.exec_in_peer(ReceiverStream::new(inputs));
+                let _ = relay(stream, Frames::default(), outbound, response, refusal_message).await;
                 Ok::<(), Infallible>(())
             });
         }
@@ -142,17 +144,18 @@ pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
     });
 }
 
-fn as_async(stream: std::os::unix::net::UnixStream) -> io::Result<UnixStream> {
+fn into_async(stream: std::os::unix::net::UnixStream) -> io::Result<UnixStream> {
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
 }
 
-fn ended(how: How) -> wire::ExecOutput {
+fn end_message(how: How) -> wire::ExecOutput {
     wire::ExecOutput { body: Some(Body::End(wire::ExecEnd { how: Some(how) })) }
 }
 
-/// What a rank is told when the coordinator refuses; nothing when trying again may help.
-fn refusal(status: &Status) -> Option<wire::ExecOutput> {
+/// Returns the message for a rank whose request the coordinator has refused, or `None` if a retry
+/// may succeed.
+fn refusal_message(status: &Status) -> Option<wire::ExecOutput> {
     let is_final = matches!(
         status.code(),
         Code::InvalidArgument
@@ -161,16 +164,16 @@ fn refusal(status: &Status) -> Option<wire::ExecOutput> {
             | Code::FailedPrecondition
             | Code::Unimplemented
     );
-    is_final.then(|| ended(How::NotStarted(explain(status))))
+    is_final.then(|| end_message(How::NotStarted(explain(status))))
 }
 
-/// Carries messages between a socket and the coordinator until either side is gone.
-pub(super) async fn carry<In, Out, S>(
+/// Relays messages between a socket and the coordinator until either side disconnects.
+pub(super) async fn relay<In, Out, S>(
     socket: UnixStream,
     mut frames: Frames,
     outbound: mpsc::Sender<Out>,
-    answer: impl Future<Output = Result<Response<S>, Status>>,
-    refusal: impl Fn(&Status) -> Option<In>,
+    response: impl Future<Output = Result<Response<S>, Status>>,
+    refusal_message: impl Fn(&Status) -> Option<In>,
 ) -> io::Result<()>
 where
     In: Message,
@@ -193,8 +196,8 @@ where
         }
     };
     let down = async move {
-        let ended = async {
-            let mut inbound = answer.await?.into_inner();
+        let result = async {
+            let mut inbound = response.await?.into_inner();
             while let Some(message) = inbound.try_next().await? {
                 if write.write_all(&encode(&message)).await.is_err() {
                     break;
@@ -202,18 +205,18 @@ where
             }
             Ok::<(), Status>(())
         };
-        let ended = ended.await;
-        if let Some(last) = ended.err().and_then(|status| refusal(&status)) {
+        let result = result.await;
+        if let Some(last) = result.err().and_then(|status| refusal_message(&status)) {
             write.write_all(&encode(&last)).await?;
         }
         Ok(())
     };
     let (mut up, mut down) = (pin!(up), pin!(down));
     tokio::select! {
-        ended = &mut up => {
-            let last = tokio::time::timeout(LAST_WORDS, down).await;
-            ended.and(last.unwrap_or(Ok(())))
+        result = &mut up => {
+            let last = tokio::time::timeout(CLOSE_TIMEOUT, down).await;
+            result.and(last.unwrap_or(Ok(())))
         }
-        ended = &mut down => ended,
+        result = &mut down => result,
     }
 }

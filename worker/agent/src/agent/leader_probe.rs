@@ -1,0 +1,97 @@
+//! Asks members and other agents whether the cluster has a leader, while this agent cannot reach
+//! one.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use muster_agent_core::{Answer, Questions};
+use muster_proto::v1 as wire;
+use muster_proto::v1::witness_client::WitnessClient;
+use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_trust::{Credentials, Dialler, is_refused};
+use tokio::sync::mpsc;
+use tonic::service::interceptor::InterceptedService;
+
+const LEADER_PROBE: TaskKind =
+    TaskKind { name: "ask-for-leader", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+/// Timeout for a probe. A later reply would be useless because the next round has started by then.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The reply to one probe.
+#[derive(Debug)]
+pub(super) struct ProbeReply {
+    /// The probe round that the reply belongs to.
+    pub(super) round: u64,
+    /// The address of the member or agent that was probed.
+    pub(super) address: String,
+    pub(super) answer: Answer,
+}
+
+/// Probes all members and witnesses concurrently, and sends each reply to `replies`.
+pub(super) fn probe_all(
+    questions: Questions,
+    credentials: &Credentials,
+    replies: &mpsc::Sender<ProbeReply>,
+    tasks: &Tasks,
+) {
+    let Questions { round, members, witnesses } = questions;
+    let with_dialler = |addresses: Vec<String>, dialler: Dialler| {
+        addresses.into_iter().map(move |address| (address, dialler.clone()))
+    };
+    let members = with_dialler(members, credentials.dialler().clone());
+    for (address, dialler) in
+        members.chain(with_dialler(witnesses, credentials.dialler().to_agents()))
+    {
+        let (credentials, replies) = (credentials.clone(), replies.clone());
+        tasks.spawn(LEADER_PROBE, async move {
+            if let Some(answer) = probe(&address, &dialler, credentials).await {
+                // The send fails only if the agent is shutting down.
+                let _ = replies.send(ProbeReply { round, address, answer }).await;
+            }
+            Ok::<(), Infallible>(())
+        });
+    }
+}
+
+/// Probes one address. Returns `None` if there is no reply, which proves nothing about a leader.
+async fn probe(address: &str, dialler: &Dialler, credentials: Credentials) -> Option<Answer> {
+    let endpoint = dialler.endpoint(address).ok()?.connect_timeout(PROBE_TIMEOUT);
+    let channel = dialler.channel(&endpoint);
+    let mut client = WitnessClient::new(InterceptedService::new(channel, credentials));
+    let mut request = tonic::Request::new(wire::AskRequest {});
+    request.set_timeout(PROBE_TIMEOUT);
+    let response = tokio::time::timeout(PROBE_TIMEOUT, client.ask(request)).await.ok()?;
+    match response {
+        Ok(reply) if reply.get_ref().leader => Some(Answer::Leader),
+        Ok(_) => Some(Answer::NoLeader),
+        // A process that is not running cannot be the leader.
+        Err(status) => is_refused(&status).then_some(Answer::NoLeader),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_connection_is_an_answer_and_silence_is_none() {
+        let credentials = Credentials::plain("token").unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let response = probe(&address, credentials.dialler(), credentials.clone());
+        // A peer that accepts the connection and closes it has not replied.
+        let hangs_up = async { drop(listener.accept().await) };
+        let (answer, ()) = tokio::join!(response, hangs_up);
+        assert_eq!(answer, None);
+        drop(listener);
+        // A process that another test is spawning may briefly hold a copy of the listener.
+        let no_leader = async {
+            while probe(&address, credentials.dialler(), credentials.clone()).await
+                != Some(Answer::NoLeader)
+            {}
+        };
+        tokio::time::timeout(Duration::from_secs(20), no_leader).await.unwrap();
+    }
+}
