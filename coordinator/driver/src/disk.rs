@@ -52,8 +52,7 @@ pub enum DiskError {
     Snapshot {
         /// The index of the snapshot.
         at: u64,
-        /// What is wrong.
-        problem: String,
+        problem: snapshot::SnapshotError,
     },
     /// The log ends before the last applied entry.
     #[error(

@@ -37,5 +37,5 @@ pub use machine::Subscriber;
 pub use metrics::Metrics;
 pub use outbox::{Outbox, OutgoingMessage};
 pub use recovery::{Origin, create_from_state, is_member};
-pub use snapshot::{from_snapshot, snapshot_chunks};
+pub use snapshot::{SnapshotError, from_snapshot, snapshot_chunks};
 pub use thread::{DriverConfig, Fatal, OpenError, Opened, Parts, open};

@@ -11,11 +11,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use muster_consensus as raft;
-use muster_state::{Changes, Index, State};
+use muster_state::{Changes, CodecError, Index, State};
 use muster_store::{
     Applied, ClusterId, LogStore, Opened as Records, Options, Reach, Rebuild, Record, RecordStore,
     Recovered, SnapshotMeta, Vacancy,
 };
+use thiserror::Error;
 use tracing::info;
 use uuid::Uuid;
 
@@ -64,7 +65,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
     let (records, batches, state) = match RecordStore::open(&dir.join("records"), cluster, reach)? {
         Records::Ready(records, applied) => match load(&records, &applied) {
             Ok((state, batches)) => (records, batches, state),
-            Err(reason) => rebuild(&log, &recovered, records.discard(), &reason)?,
+            Err(reason) => rebuild(&log, &recovered, records.discard(), &reason.to_string())?,
         },
         // Only durable entries are applied, so the log has lost data. Do not rebuild from it: a
         // single member's log is the only copy.
@@ -195,24 +196,36 @@ fn bootstrap(log: &mut LogStore, member: u64) -> Result<Recovered, DiskError> {
     Ok(Recovered { hard_state, base: log.base(), entries: Vec::new(), snapshot: meta, cut: None })
 }
 
-fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatches), String> {
+/// Why the applied records cannot be used, and are rebuilt.
+#[derive(Debug, Error)]
+enum LoadError {
+    #[error(transparent)]
+    Store(#[from] muster_store::RecordError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error("a batch of requests is missing or truncated")]
+    IncompleteBatch,
+    #[error("their digest does not match the stored digest")]
+    Digest,
+}
+
+fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatches), LoadError> {
     let (mut rows, mut reader, mut is_complete) = (Vec::new(), BatchReader::default(), true);
     let visit = |record: Record| match record.table {
         BATCH_TABLE => is_complete &= reader.read(&record),
         _ => rows.push(record),
     };
-    records.load(visit).map_err(|error| error.to_string())?;
+    records.load(visit)?;
     if !is_complete {
-        return Err("a batch of requests is missing or truncated".into());
+        return Err(LoadError::IncompleteBatch);
     }
     let (outcomes, batches) = reader.finish();
     rows.extend(outcomes);
-    let state = State::import(Index(applied.index.0), rows.iter().filter_map(snapshot::row))
-        .map_err(|error| error.to_string())?;
+    let state = State::import(Index(applied.index.0), rows.iter().filter_map(snapshot::row))?;
     if state.digest().to_string().as_bytes() == &applied.digest[..] {
         Ok((state, batches))
     } else {
-        Err("their digest does not match the stored digest".into())
+        Err(LoadError::Digest)
     }
 }
 

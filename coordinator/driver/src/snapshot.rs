@@ -4,11 +4,25 @@
 //! header (format version, digest) followed by length-prefixed rows.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use muster_state::{Index, State, Write};
+use muster_state::{CodecError, Index, State, Write};
 use muster_store::{Record, RecordWrite};
+use thiserror::Error;
 
 /// The version of the snapshot format.
 const FORMAT_VERSION: u32 = 1;
+
+/// Why a snapshot cannot be read. Each message continues a sentence whose subject is the snapshot.
+#[derive(Debug, Error)]
+pub enum SnapshotError {
+    #[error("has format {0}, and this version of Muster reads {FORMAT_VERSION}")]
+    Format(u32),
+    #[error("ends too early")]
+    Truncated,
+    #[error("cannot be read: {0}")]
+    Codec(#[from] CodecError),
+    #[error("has another digest than the state that was written")]
+    Digest,
+}
 
 /// Encodes a row as a record.
 pub(crate) fn record(version: Index, write: &Write) -> Record {
@@ -70,16 +84,11 @@ fn length(bytes: &[u8]) -> u32 {
 }
 
 /// Decodes a snapshot.
-///
-/// # Errors
-/// A description of what is wrong with the snapshot.
-pub fn from_snapshot(applied: Index, bytes: &[u8]) -> Result<State, String> {
+pub fn from_snapshot(applied: Index, bytes: &[u8]) -> Result<State, SnapshotError> {
     let mut reader = Reader(bytes);
     let format = reader.u32()?;
     if format != FORMAT_VERSION {
-        return Err(format!(
-            "has format {format}, and this version of Muster reads {FORMAT_VERSION}"
-        ));
+        return Err(SnapshotError::Format(format));
     }
     let digest_length = usize::from(reader.take(1)?[0]);
     let digest = reader.take(digest_length)?.to_vec();
@@ -91,35 +100,35 @@ pub fn from_snapshot(applied: Index, bytes: &[u8]) -> Result<State, String> {
         let value = Some(reader.block()?);
         rows.push((version, Write { table, key, value }));
     }
-    let state = State::import(applied, rows).map_err(|error| error.to_string())?;
+    let state = State::import(applied, rows)?;
     if state.digest().to_string().as_bytes() == &digest[..] {
         Ok(state)
     } else {
-        Err("has another digest than the state that was written".into())
+        Err(SnapshotError::Digest)
     }
 }
 
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, length: usize) -> Result<&'a [u8], String> {
-        let (taken, rest) = self.0.split_at_checked(length).ok_or("ends too early")?;
+    fn take(&mut self, length: usize) -> Result<&'a [u8], SnapshotError> {
+        let (taken, rest) = self.0.split_at_checked(length).ok_or(SnapshotError::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    fn u32(&mut self) -> Result<u32, String> {
-        let bytes = self.take(4)?.try_into().map_err(|_| "ends too early")?;
+    fn u32(&mut self) -> Result<u32, SnapshotError> {
+        let bytes = self.take(4)?.try_into().map_err(|_| SnapshotError::Truncated)?;
         Ok(u32::from_be_bytes(bytes))
     }
 
-    fn u64(&mut self) -> Result<u64, String> {
-        let bytes = self.take(8)?.try_into().map_err(|_| "ends too early")?;
+    fn u64(&mut self) -> Result<u64, SnapshotError> {
+        let bytes = self.take(8)?.try_into().map_err(|_| SnapshotError::Truncated)?;
         Ok(u64::from_be_bytes(bytes))
     }
 
-    fn block(&mut self) -> Result<Vec<u8>, String> {
-        let length = usize::try_from(self.u32()?).map_err(|error| error.to_string())?;
+    fn block(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let length = usize::try_from(self.u32()?).map_err(|_| SnapshotError::Truncated)?;
         Ok(self.take(length)?.to_vec())
     }
 }
@@ -158,7 +167,7 @@ mod tests {
     fn a_snapshot_brings_the_same_state_back() {
         let state = state();
         let bytes: Vec<u8> = snapshot_chunks(&state).flatten().collect();
-        assert_eq!(from_snapshot(Index(7), &bytes), Ok(state));
+        assert_eq!(from_snapshot(Index(7), &bytes).unwrap(), state);
     }
 
     #[test]

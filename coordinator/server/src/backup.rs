@@ -58,9 +58,8 @@ pub enum Damage {
     Format(u32),
     #[error("is damaged: {0}")]
     Header(#[from] serde_json::Error),
-    /// The state cannot be decoded, for this reason.
     #[error("{0}")]
-    State(String),
+    State(muster_driver::SnapshotError),
 }
 
 /// The header that precedes the state.
