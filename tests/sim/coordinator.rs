@@ -196,12 +196,12 @@ fn apply_input(
                 machine.arrived.insert(meta.at, (meta, state));
             }
             let mut result = core.step(&bytes);
-            if matches!(result, Err(StepError::Unsettled)) {
+            if matches!(result, Err(StepError::WritePending)) {
                 round(id, clock, core, machine)?;
                 result = core.step(&bytes);
             }
             match result {
-                Ok(()) | Err(StepError::Unsettled | StepError::NotAMember(_)) => {}
+                Ok(()) | Err(StepError::WritePending | StepError::NotAMember(_)) => {}
                 // The raft crate (0.7) adds entries to an empty append that has not been sent yet,
                 // even if they do not follow that append's position. The receiver's guard drops the
                 // message, as if it were lost.

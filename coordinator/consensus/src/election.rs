@@ -94,7 +94,7 @@ impl Node {
             return Err(ElectionError::NotVoter(self.config.id));
         }
         if !guard::is_log_durable(&self.raw) {
-            return Err(ElectionError::Unsettled);
+            return Err(ElectionError::WritePending);
         }
         // Raft fails here only for an invalid message type.
         let _ = self.raw.campaign();

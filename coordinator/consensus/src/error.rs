@@ -94,7 +94,7 @@ pub enum ElectionError {
     NotVoter(MemberId),
     /// A pending write must complete first.
     #[error("pending log writes must be durable before this member can campaign")]
-    Unsettled,
+    WritePending,
     /// The node stopped because a write was not completed.
     #[error("this node has stopped")]
     Stopped,

@@ -65,7 +65,7 @@ pub enum Error {
     },
     /// Votes are counted only while no write is pending. This is as harmless as a lost message.
     #[error("a vote arrived while a write was pending")]
-    Unsettled,
+    WritePending,
     /// The node stopped because a write was not completed.
     #[error("this node has stopped")]
     Stopped,
@@ -114,11 +114,11 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
             // Raft asserts that a new leader's log is durable, which holds once its vote requests
             // have been sent. A response that arrives before then cannot be for this election.
             if !is_log_durable(node) {
-                return Err(Error::Unsettled);
+                return Err(Error::WritePending);
             }
         }
         MessageType::MsgTimeoutNow if is_sole_voter(node) && !is_log_durable(node) => {
-            return Err(Error::Unsettled);
+            return Err(Error::WritePending);
         }
         _ => {}
     }

@@ -9,8 +9,8 @@ use muster_consensus as raft;
 use muster_coordinator_core::NoRoom;
 use muster_state::{Changes, CodecError, Index, State};
 use muster_store::{
-    Applied, Batch, ClusterId, Entry, Error as StoreError, LogStore, Opened as Records, Position,
-    Reach, Record, RecordError, RecordStore, RecordWrite, SnapshotMeta,
+    Applied, Batch, ClusterId, Entry, Error as StoreError, LogRange, LogStore, Opened as Records,
+    Position, Record, RecordError, RecordStore, RecordWrite, SnapshotMeta,
 };
 use thiserror::Error;
 use tracing::{error, info, warn};
@@ -152,7 +152,7 @@ impl Disk {
         let vacancy = match self.records.take().and_then(Recorder::finish) {
             Some(records) => records.discard(),
             None => {
-                let reach = Reach { snapshot: at.index, last: at.index };
+                let reach = LogRange { snapshot: at.index, last: at.index };
                 match RecordStore::open(&self.dir.join("records"), self.cluster, reach)? {
                     Records::Ready(records, _) => records.discard(),
                     Records::Vacant(vacancy, _) => vacancy,

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use muster_consensus as raft;
 use muster_state::{Changes, CodecError, Index, State};
 use muster_store::{
-    Applied, ClusterId, LogStore, Opened as Records, Options, Reach, Rebuild, Record, RecordStore,
-    Recovered, SnapshotMeta, Vacancy,
+    Applied, ClusterId, LogRange, LogStore, Opened as Records, Options, Rebuild, RebuildTarget,
+    Record, RecordStore, Recovered, SnapshotMeta,
 };
 use thiserror::Error;
 use tracing::info;
@@ -61,7 +61,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
     if let Some(cut) = &recovered.cut {
         info!(?cut, "a torn write was cut off the end of the log; it was never acknowledged");
     }
-    let reach = Reach { snapshot: recovered.snapshot.at.index, last: log.last().index };
+    let reach = LogRange { snapshot: recovered.snapshot.at.index, last: log.last().index };
     let (records, batches, state) = match RecordStore::open(&dir.join("records"), cluster, reach)? {
         Records::Ready(records, applied) => match load(&records, &applied) {
             Ok((state, batches)) => (records, batches, state),
@@ -234,7 +234,7 @@ fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatch
 fn rebuild(
     log: &LogStore,
     recovered: &Recovered,
-    vacancy: Vacancy,
+    vacancy: RebuildTarget,
     reason: &str,
 ) -> Result<(RecordStore, RequestBatches, State), DiskError> {
     let at = recovered.snapshot.at;

@@ -298,7 +298,7 @@ impl EventLoop {
             PeerInput::Messages(messages) => {
                 for message in messages {
                     let mut result = self.core.step(&message);
-                    if matches!(result, Err(StepError::Unsettled)) {
+                    if matches!(result, Err(StepError::WritePending)) {
                         self.work()?;
                         result = self.core.step(&message);
                     }

@@ -65,7 +65,7 @@ async fn handle_connection(
         request.extensions_mut().insert(peer.clone());
         routes.clone().call(request.map(Body::new))
     });
-    if connection.speaks_http2() {
+    if connection.is_http2() {
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
             .keep_alive_interval(HEADER_TIMEOUT)

@@ -11,8 +11,8 @@ mod wal;
 pub use error::Error;
 pub use files::free_bytes;
 pub use records::{
-    Applied, Error as RecordError, Opened, Reach, Rebuild, Record, RecordStore, RecordWrite,
-    TableId, Vacancy,
+    Applied, Error as RecordError, LogRange, Opened, Rebuild, RebuildTarget, Record, RecordStore,
+    RecordWrite, TableId,
 };
 pub use snapshot::{SnapshotMeta, SnapshotReader, SnapshotWriter, Snapshots};
 pub use store::{LogStore, Options, OptionsError, Recovered};

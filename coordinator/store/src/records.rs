@@ -79,7 +79,7 @@ pub struct Applied {
 
 /// The range that the log covers. Records are usable if they are applied up to an entry in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reach {
+pub struct LogRange {
     /// The snapshot that a rebuild would start from.
     pub snapshot: Index,
     /// The last entry of the log.
@@ -151,12 +151,12 @@ pub enum Opened {
     /// Usable records, and the position up to which they are applied.
     Ready(RecordStore, Applied),
     /// The records must be rebuilt, and why.
-    Vacant(Vacancy, Rebuild),
+    Vacant(RebuildTarget, Rebuild),
 }
 
 /// A folder without usable records.
 #[derive(Debug)]
-pub struct Vacancy {
+pub struct RebuildTarget {
     dir: PathBuf,
     cluster: ClusterId,
 }
@@ -176,9 +176,9 @@ impl RecordStore {
     ///
     /// # Errors
     /// If the folder cannot be used at all, for example because another process has locked it.
-    pub fn open(dir: &Path, cluster: ClusterId, reach: Reach) -> Result<Opened, Error> {
+    pub fn open(dir: &Path, cluster: ClusterId, reach: LogRange) -> Result<Opened, Error> {
         let vacant = |reason| {
-            let vacancy = Vacancy { dir: dir.to_owned(), cluster };
+            let vacancy = RebuildTarget { dir: dir.to_owned(), cluster };
             Ok(Opened::Vacant(vacancy, reason))
         };
         if !dir.exists() {
@@ -203,7 +203,7 @@ impl RecordStore {
         if stamp.cluster != cluster {
             return vacant(Rebuild::Cluster(stamp.cluster));
         }
-        let (applied, Reach { snapshot, last }) = (stamp.applied.index, reach);
+        let (applied, LogRange { snapshot, last }) = (stamp.applied.index, reach);
         if applied > last {
             return vacant(Rebuild::Ahead { applied, last });
         }
@@ -266,8 +266,8 @@ impl RecordStore {
 
     /// Gives up the records, for example because the digest of the loaded state does not match.
     #[must_use]
-    pub fn discard(self) -> Vacancy {
-        Vacancy { dir: self.dir, cluster: self.cluster }
+    pub fn discard(self) -> RebuildTarget {
+        RebuildTarget { dir: self.dir, cluster: self.cluster }
     }
 
     fn open_db(dir: &Path, cluster: ClusterId) -> Result<Self, SledError> {
@@ -297,7 +297,7 @@ impl RecordStore {
 
 // === impl Vacancy ===
 
-impl Vacancy {
+impl RebuildTarget {
     /// Deletes the folder and writes all records again. After a crash in between, the folder is vacant again.
     ///
     /// # Errors

@@ -99,13 +99,18 @@ impl Stopping {
     pub fn first_bound(&self, goal: Goal, others: &[Curve<'_>]) -> Option<Report> {
         let (Rule::Median { start: number, .. } | Rule::Rungs { first: number, .. }) = self.0;
         let worst = Report { number, value: goal.loss(f64::MAX) };
-        Some(Report { number, value: self.stops(goal, &[worst], others)?.bound })
+        Some(Report { number, value: self.should_stop(goal, &[worst], others)?.bound })
     }
 
     /// Returns the reason to stop a running trial with these reports (oldest first), if there is
     /// one.
     #[must_use]
-    pub fn stops(&self, goal: Goal, reports: &[Report], others: &[Curve<'_>]) -> Option<Reason> {
+    pub fn should_stop(
+        &self,
+        goal: Goal,
+        reports: &[Report],
+        others: &[Curve<'_>],
+    ) -> Option<Reason> {
         let last = reports.last()?.number;
         match self.0 {
             Rule::Median { trials, start } => {

@@ -18,20 +18,21 @@ fn the_median_rule_compares_with_running_averages() {
     // Averages after two reports: 0.25, 0.35, 0.9. Their mean would be 0.5.
     let others = [[0.2, 0.3, 0.9], [0.3, 0.4, 0.9], [0.9, 0.9, 0.9]].map(|values| reports(&values));
     let mut others = curves(&others);
-    let stops =
-        |goal, values: &[f64], others: &[Curve<'_>]| rule.stops(goal, &reports(values), others);
-    assert_eq!(stops(Goal::Maximize, &[0.0], &others), None, "too early");
-    assert_eq!(stops(Goal::Maximize, &[0.4, 0.1], &others), None, "its best value counts");
-    let reason = stops(Goal::Maximize, &[0.3, 0.1], &others).expect("below the median");
+    let should_stop = |goal, values: &[f64], others: &[Curve<'_>]| {
+        rule.should_stop(goal, &reports(values), others)
+    };
+    assert_eq!(should_stop(Goal::Maximize, &[0.0], &others), None, "too early");
+    assert_eq!(should_stop(Goal::Maximize, &[0.4, 0.1], &others), None, "its best value counts");
+    let reason = should_stop(Goal::Maximize, &[0.3, 0.1], &others).expect("below the median");
     assert_eq!(
         reason.to_string(),
         "its best value after 2 reports is 0.3; the median of 3 other trials is 0.35"
     );
-    assert!(stops(Goal::Minimize, &[0.4, 0.5], &others).is_some());
+    assert!(should_stop(Goal::Minimize, &[0.4, 0.5], &others).is_some());
     // Later on, the others are better.
-    assert!(stops(Goal::Maximize, &[0.4, 0.4, 0.4], &others).is_some());
+    assert!(should_stop(Goal::Maximize, &[0.4, 0.4, 0.4], &others).is_some());
     others[0].is_complete = false;
-    assert_eq!(stops(Goal::Maximize, &[0.0, 0.0], &others), None, "two are too few");
+    assert_eq!(should_stop(Goal::Maximize, &[0.0, 0.0], &others), None, "two are too few");
 }
 
 #[test]
@@ -40,11 +41,12 @@ fn rungs_let_the_best_of_each_go_on() {
     let rule = rule.unwrap();
     let others = [1.0, 2.0, 3.0].map(|value| reports(&[value; 4]));
     let others = curves(&others);
-    let stops = |value: f64, len| rule.stops(Goal::Minimize, &reports(&vec![value; len]), &others);
-    assert_eq!(stops(9.0, 1), None, "before the first rung");
-    assert_eq!(stops(1.5, 2), None, "the second of four");
-    let reason = stops(2.5, 3).expect("the third of four");
+    let should_stop =
+        |value: f64, len| rule.should_stop(Goal::Minimize, &reports(&vec![value; len]), &others);
+    assert_eq!(should_stop(9.0, 1), None, "before the first rung");
+    assert_eq!(should_stop(1.5, 2), None, "the second of four");
+    let reason = should_stop(2.5, 3).expect("the third of four");
     assert_eq!([reason.reports, reason.trials as u64], [2, 3]);
     assert_eq!([reason.best, reason.bound], [2.5, 2.0]);
-    assert_eq!(stops(2.5, 8), None, "nobody else came as far");
+    assert_eq!(should_stop(2.5, 8), None, "nobody else came as far");
 }

@@ -53,7 +53,7 @@ impl Connection {
 
     /// Whether the client has chosen HTTP/2 in its TLS handshake.
     #[must_use]
-    pub fn speaks_http2(&self) -> bool {
+    pub fn is_http2(&self) -> bool {
         match &self.stream {
             Stream::Plain(_) => false,
             Stream::Tls(stream) => stream.get_ref().1.alpn_protocol() == Some(tls::H2),

@@ -238,17 +238,17 @@ fn explain(error: io::Error) -> io::Error {
 
 /// Whether a call failed because one side refused the other's certificate. Retrying is pointless.
 #[must_use]
-pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
+pub fn is_certificate_rejected(error: &(dyn std::error::Error + 'static)) -> bool {
     has_io_cause(error, io::ErrorKind::PermissionDenied)
 }
 
 /// Whether the transport failed, so that the call may or may not have taken effect, and can be retried. A connection that
 /// breaks before the reply is reported as `Unknown`.
 #[must_use]
-pub fn is_broken(status: &Status) -> bool {
+pub fn is_transport_error(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::Unknown)
         && std::error::Error::source(status).is_some()
-        && !is_distrust(status)
+        && !is_certificate_rejected(status)
 }
 
 /// Whether a call failed because the machine is up but nothing listens on the port.

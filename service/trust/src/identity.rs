@@ -75,7 +75,7 @@ impl KeyAndRequest {
     ///
     /// # Errors
     /// If certificate, key and authority do not match.
-    pub fn certified(
+    pub fn to_identity(
         &self,
         certificate: &[u8],
         ca: &CaCertificate,
@@ -170,12 +170,12 @@ impl Identity {
         let valid_from = at(validity.not_before.timestamp());
         let expires = at(validity.not_after.timestamp());
         let key = any_supported_type(&key).map_err(|_| IdentityError::Part("key"))?;
-        let certified = CertifiedKey::new(vec![leaf.clone(), ca.der().clone()], key);
-        certified
+        let to_identity = CertifiedKey::new(vec![leaf.clone(), ca.der().clone()], key);
+        to_identity
             .keys_match()
             .map_err(|_| IdentityError::Part("key, which does not match the certificate,"))?;
         let text = zeroize::Zeroizing::new(text.to_owned());
-        let current = Current { key: Arc::new(certified), text, valid_from, expires };
+        let current = Current { key: Arc::new(to_identity), text, valid_from, expires };
         Ok(Self(Arc::new(Shared { current: RwLock::new(current), subject, ca, cluster })))
     }
 

@@ -31,7 +31,8 @@ pub use certificate::{CaCertificate, Error as CertificateError, Fingerprint};
 pub use connection::{Connection, Peer};
 pub use credentials::Credentials;
 pub use dial::{
-    AGENT_NAME, AddressError, Dialler, SERVER_NAME, is_broken, is_distrust, is_refused,
+    AGENT_NAME, AddressError, Dialler, SERVER_NAME, is_certificate_rejected, is_refused,
+    is_transport_error,
 };
 pub use files::{Error as FileError, exists, read_private, write_private};
 pub use group::{Group, GroupStream};

@@ -183,7 +183,7 @@ impl Listener {
     /// Accepts connections with and without TLS on one port, for loopback. Services must check
     /// [`Peer::is_tls`].
     #[must_use]
-    pub fn either(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
+    pub fn tls_or_plain(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
         Self { socket, identity: Some(identity.clone()), allows_plain: true, limits }
     }
 

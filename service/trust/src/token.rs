@@ -176,7 +176,7 @@ impl JoinToken {
 
     /// Returns whether `text` has the prefix of a join token.
     #[must_use]
-    pub fn is_one(text: &str) -> bool {
+    pub fn has_prefix(text: &str) -> bool {
         text.trim_start().starts_with("mst1.")
     }
 
@@ -212,13 +212,13 @@ impl JoinToken {
 
     /// Returns the form that clients send to the coordinator: the token without the fingerprint.
     #[must_use]
-    pub fn shown(&self) -> String {
+    pub fn bearer(&self) -> String {
         format!("mst1.{}.{}", self.id, self.secret.expose())
     }
 
     /// Parses the form that clients send, and returns the ID and the token's hash.
     #[must_use]
-    pub fn of_shown(text: &str) -> Option<(String, TokenHash)> {
+    pub fn parse_bearer(text: &str) -> Option<(String, TokenHash)> {
         let (id, secret) = text.strip_prefix("mst1.")?.split_once('.')?;
         let secret = Secret::parse(secret)?;
         Some((id.to_owned(), Self::hash_of(id, &secret)))
@@ -234,7 +234,7 @@ impl UserToken {
 
     /// Returns whether `text` has the prefix of a user token.
     #[must_use]
-    pub fn is_one(text: &str) -> bool {
+    pub fn has_prefix(text: &str) -> bool {
         text.trim_start().starts_with("msu1.")
     }
 
@@ -264,13 +264,13 @@ impl UserToken {
 
     /// Returns the form that clients send to the coordinator: the token without the fingerprint.
     #[must_use]
-    pub fn shown(&self) -> String {
+    pub fn bearer(&self) -> String {
         format!("msu1.{}.{}", self.name, self.secret.expose())
     }
 
     /// Parses the form that clients send, and returns the name and the token's hash.
     #[must_use]
-    pub fn of_shown(text: &str) -> Option<(String, TokenHash)> {
+    pub fn parse_bearer(text: &str) -> Option<(String, TokenHash)> {
         let (name, secret) = text.strip_prefix("msu1.")?.split_once('.')?;
         let secret = Secret::parse(secret)?;
         Some((name.to_owned(), secret.hash(USER_PREFIX, name)))
@@ -287,8 +287,8 @@ mod tests {
         let (join, user) = (JoinToken::new(&seed, ca), UserToken::new("ada", &seed, ca));
         assert_eq!(JoinToken::parse(&format!(" {}\n", join.expose())), Ok(join.clone()));
         assert_eq!(UserToken::parse(&user.expose()), Ok(user.clone()));
-        assert_eq!(JoinToken::of_shown(&join.shown()), Some((join.id.clone(), join.hash())));
-        assert_eq!(UserToken::of_shown(&user.shown()), Some(("ada".into(), user.hash())));
+        assert_eq!(JoinToken::parse_bearer(&join.bearer()), Some((join.id.clone(), join.hash())));
+        assert_eq!(UserToken::parse_bearer(&user.bearer()), Some(("ada".into(), user.hash())));
         for (printed, secret) in
             [(format!("{join:?}"), &join.secret), (format!("{user:?}"), &user.secret)]
         {

@@ -26,7 +26,7 @@ fn identity(authority: &Authority, subject: &Subject) -> Identity {
 fn identity_at(authority: &Authority, subject: &Subject, from: SystemTime) -> Identity {
     let key = KeyAndRequest::new().unwrap();
     let signed = authority.issue(key.request(), subject, from, HOUR).unwrap();
-    key.certified(&signed, authority.certificate(), authority.cluster()).unwrap()
+    key.to_identity(&signed, authority.certificate(), authority.cluster()).unwrap()
 }
 
 fn member() -> Subject {

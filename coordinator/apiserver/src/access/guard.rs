@@ -140,11 +140,11 @@ impl Guard {
     }
 
     fn authenticate_bearer(&self, bearer: &str) -> Result<Caller, Status> {
-        if let Some((id, hash)) = JoinToken::of_shown(bearer) {
+        if let Some((id, hash)) = JoinToken::parse_bearer(bearer) {
             // The state machine on the leader validates join tokens.
             return Ok(Caller::Joiner { token: TokenId(format!("join-{id}")), hash: hash.0 });
         }
-        if let Some((name, hash)) = UserToken::of_shown(bearer) {
+        if let Some((name, hash)) = UserToken::parse_bearer(bearer) {
             return self.authenticate_user_token(name, &hash.0);
         }
         let owner = self.owner_token.as_ref();

@@ -193,7 +193,7 @@ fn a_vote_before_the_vote_request_is_written_does_not_count() {
     node.step(&bytes(&message(MessageType::MsgTimeoutNow))).expect("taken");
     let mut vote = message(MessageType::MsgRequestVoteResponse);
     vote.term = 4;
-    assert_eq!(node.step(&bytes(&vote)), Err(Error::Unsettled));
+    assert_eq!(node.step(&bytes(&vote)), Err(Error::WritePending));
     settle(&mut node);
     assert_eq!(node.step(&bytes(&vote)), Ok(()));
     assert_eq!(node.leadership().role, crate::status::Role::Leader);

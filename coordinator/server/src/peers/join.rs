@@ -10,7 +10,8 @@ use muster_proto::v1 as wire;
 use muster_sessions::PeerDialer;
 use muster_state::{AnnounceMember, Body};
 use muster_trust::{
-    AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_broken, is_distrust,
+    AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_broken,
+    is_certificate_rejected,
 };
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -113,8 +114,8 @@ async fn call_leader<T>(
             Ok(reply) => return Ok(reply),
             Err(status) => status,
         };
-        let is_transient =
-            is_broken(&status) || status.code() == Code::Unavailable && !is_distrust(&status);
+        let is_transient = is_broken(&status)
+            || status.code() == Code::Unavailable && !is_certificate_rejected(&status);
         if !is_transient || Instant::now() > deadline {
             return Err(with_root_cause(status));
         }
@@ -138,7 +139,7 @@ pub(super) fn root_cause(status: &Status) -> Option<String> {
 fn with_root_cause(status: Status) -> Status {
     let code = match status.code() {
         // A certificate error means that the peer was reachable.
-        _ if is_distrust(&status) => Code::PermissionDenied,
+        _ if is_certificate_rejected(&status) => Code::PermissionDenied,
         _ if is_broken(&status) => Code::Unavailable,
         code => code,
     };

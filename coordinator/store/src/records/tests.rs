@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::*;
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
-const REACH: Reach = Reach { snapshot: Index(10), last: Index(100) };
+const REACH: LogRange = LogRange { snapshot: Index(10), last: Index(100) };
 
 type Tables = BTreeMap<(TableId, Bytes), Bytes>;
 

@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 use muster_proto::v1 as wire;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{
-    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, Subject, is_broken, is_distrust,
+    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, Subject, is_broken,
+    is_certificate_rejected,
 };
 use thiserror::Error;
 use tonic::Code;
@@ -161,7 +162,7 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
                     | Code::Cancelled
                     | Code::ResourceExhausted
             );
-        let is_final = !is_transient || is_distrust(&status);
+        let is_final = !is_transient || is_certificate_rejected(&status);
         if is_final || started.elapsed() > JOIN_TIMEOUT {
             return Err(refused(reason, is_final));
         }

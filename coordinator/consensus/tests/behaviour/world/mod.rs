@@ -344,7 +344,7 @@ impl World {
         // A guard that rejects valid messages would eventually stall the cluster, but failing here
         // gives a clearer error.
         match member.step(message) {
-            Ok(()) | Err(muster_consensus::StepError::Unsettled) => {}
+            Ok(()) | Err(muster_consensus::StepError::WritePending) => {}
             Err(muster_consensus::StepError::NotAMember(_)) => {}
             Err(error) if self.plan.mistake == Mistake::None => {
                 return Err(Violation::Liveness(format!(
