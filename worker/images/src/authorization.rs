@@ -1,4 +1,5 @@
-//! What registries want to be shown, after the specification of distribution (`WWW-Authenticate` with Basic or Bearer).
+//! Registry authentication as in the distribution specification: `WWW-Authenticate` with Basic or
+//! Bearer.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,12 +9,12 @@ use serde::Deserialize;
 
 use crate::registry::Login;
 
-/// What a registry asks for.
+/// The credentials that a registry requires.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Challenge {
-    /// The login itself.
+    /// A user name and password.
     Basic,
-    /// A token of another server.
+    /// A token issued by the server at `realm`.
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
@@ -45,12 +46,12 @@ impl TokenResponse {
 }
 
 impl Challenge {
-    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
-        let mut all = headers.get_all(WWW_AUTHENTICATE).iter();
-        all.find_map(|header| Self::read(header.to_str().ok()?))
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        let mut values = headers.get_all(WWW_AUTHENTICATE).iter();
+        values.find_map(|header| Self::parse(header.to_str().ok()?))
     }
 
-    fn read(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let (scheme, mut rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
         if scheme.eq_ignore_ascii_case("basic") {
             return Some(Self::Basic);
@@ -60,32 +61,33 @@ impl Challenge {
         }
         let (mut realm, mut service, mut scope) = (None, None, None);
         while let Some((name, after)) = rest.split_once('=') {
-            // Commas separate what is asked for, and also stand within quotes.
+            // Commas separate the parameters, but may also occur inside quotes.
             let (value, after) = match after.strip_prefix('"') {
                 Some(quoted) => quoted.split_once('"')?,
                 None => after.split_once(',').unwrap_or((after, "")),
             };
-            let place = match name.trim_matches([' ', ',']) {
+            let parameter = match name.trim_matches([' ', ',']) {
                 "realm" => &mut realm,
                 "service" => &mut service,
                 "scope" => &mut scope,
                 _ => &mut None,
             };
-            *place = Some(value.to_owned());
+            *parameter = Some(value.to_owned());
             rest = after;
         }
         Some(Self::Bearer { realm: realm?, service, scope })
     }
 
-    /// The value of the `Authorization` header that answers it. `None` if there is nothing to show.
-    pub(crate) async fn answer(
+    /// Returns the `Authorization` header for this challenge, or `None` if the required login is
+    /// missing.
+    pub(crate) async fn authorize(
         self,
         client: &Client,
         login: Option<&Login>,
         repository: &str,
     ) -> Result<Option<String>, TokenError> {
         let (realm, service, scope) = match self {
-            Self::Basic => return Ok(login.and_then(basic)),
+            Self::Basic => return Ok(login.and_then(basic_header)),
             Self::Bearer { realm, service, scope } => (realm, service, scope),
         };
         let scope = scope.unwrap_or_else(|| format!("repository:{repository}:pull"));
@@ -103,8 +105,8 @@ impl Challenge {
         } else {
             let separator = if realm.contains('?') { '&' } else { '?' };
             let request = client.get(format!("{realm}{separator}{}", fields.finish()));
-            match login.and_then(basic) {
-                Some(shown) => request.header(AUTHORIZATION, shown),
+            match login.and_then(basic_header) {
+                Some(header) => request.header(AUTHORIZATION, header),
                 None => request,
             }
         };
@@ -114,7 +116,7 @@ impl Challenge {
     }
 }
 
-fn basic(login: &Login) -> Option<String> {
+fn basic_header(login: &Login) -> Option<String> {
     let Login::Password { user, password } = login else { return None };
     Some(format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))))
 }
@@ -125,15 +127,15 @@ mod tests {
 
     #[test]
     fn challenges_are_read() {
-        assert_eq!(Challenge::read("Basic realm=\"x\""), Some(Challenge::Basic));
+        assert_eq!(Challenge::parse("Basic realm=\"x\""), Some(Challenge::Basic));
         let text = r#"Bearer realm="https://a.example/token",service=r.example, scope="repository:a/b:pull,push",error="x""#;
         let challenge = Challenge::Bearer {
             realm: "https://a.example/token".into(),
             service: Some("r.example".into()),
             scope: Some("repository:a/b:pull,push".into()),
         };
-        assert_eq!(Challenge::read(text), Some(challenge));
-        assert_eq!(Challenge::read("Bearer service=\"x\""), None);
-        assert_eq!(Challenge::read("Negotiate"), None);
+        assert_eq!(Challenge::parse(text), Some(challenge));
+        assert_eq!(Challenge::parse("Bearer service=\"x\""), None);
+        assert_eq!(Challenge::parse("Negotiate"), None);
     }
 }

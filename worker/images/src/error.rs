@@ -1,4 +1,4 @@
-//! Why an image could not be had. Each is one sentence that ends with what to do next.
+//! Errors of the image store. Each message is one sentence that ends with what to do next.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -6,143 +6,91 @@ use std::path::{Path, PathBuf};
 use muster_blobs::Digest;
 use thiserror::Error;
 
-/// Why an image could not be had.
+/// An error from pulling or opening an image.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// Not a reference.
+    /// The text is not a valid image reference.
     #[error("{text:?} names no image: {problem}; write it as registry/repository:tag")]
-    Reference {
-        /// As it was given.
-        text: String,
-        /// What is wrong.
-        problem: String,
-    },
-    /// A path that begins nowhere.
-    #[error("nobody knows in which directory {} is; write the whole path", path.display())]
-    Relative {
-        /// The path.
-        path: PathBuf,
-    },
-    /// The registry does not know it.
+    Reference { text: String, problem: String },
+    /// An archive has a relative path, and there is no directory to resolve it against.
+    #[error("the relative path {} cannot be resolved; use an absolute path", path.display())]
+    Relative { path: PathBuf },
+    /// The registry has no such image.
     #[error("{registry} has no image {image}; check its name and tag")]
-    Unknown {
-        /// The image.
-        image: String,
-        /// Who was asked.
-        registry: String,
-    },
-    /// The registry does not hand it out.
-    #[error("{registry} refuses {image} {}", if *known { "to the login that was given; check the login and what it may read" } else { "without a login; check the image's name, or log in (docker login, podman login, imagePullSecrets)" })]
-    Login {
-        /// The image.
-        image: String,
-        /// Who was asked.
-        registry: String,
-        /// Whether there was a login.
-        known: bool,
-    },
-    /// Not for this machine.
+    Unknown { image: String, registry: String },
+    /// The registry denies access to the image.
+    #[error("{registry} refuses {image} {}", if *has_login { "to the login that was given; check the login and what it may read" } else { "without a login; check the image's name, or log in (docker login, podman login, imagePullSecrets)" })]
+    Login { image: String, registry: String, has_login: bool },
+    /// The image is not available for this machine's architecture.
     #[error("{image} is not made for {wanted} but for {}; use an image for {wanted}, or nodes of another architecture", found.join(", "))]
     Architecture {
-        /// The image.
         image: String,
-        /// This machine's.
+        /// This machine's architecture.
         wanted: &'static str,
-        /// What there is.
+        /// The platforms that the image supports.
         found: Vec<String>,
     },
-    /// What came is not what was asked for, twice.
-    #[error("{origin} twice sent something else than {digest}; push or save the image again")]
+    /// The data did not match its digest in two attempts.
+    #[error("{origin} twice sent data that does not match {digest}; push or save the image again")]
     Damaged {
-        /// Who sent it.
+        /// The registry or archive that provided the data.
         origin: String,
-        /// What was asked for.
+        /// The expected digest.
         digest: Digest,
     },
-    /// The image cannot be used as it is.
+    /// The image is malformed.
     #[error("{image} cannot be used: {problem}; build and push it again")]
     Invalid {
-        /// The image, or its layer.
+        /// The name of the image or of the affected layer.
         image: String,
-        /// What is wrong.
         problem: String,
     },
-    /// Too large for the disk, as is known before anything is fetched.
+    /// The manifest shows that the image would not fit on the disk.
     #[error("{image} needs about {} MB and {} has {} MB free; free some space, use a smaller image, or choose another folder", needed / 1_000_000, folder.display(), free / 1_000_000)]
     TooLarge {
-        /// The image.
         image: String,
-        /// The store.
+        /// The store's root directory.
         folder: PathBuf,
-        /// Bytes for layers that are not there yet.
+        /// The bytes needed for the missing layers.
         needed: u64,
-        /// Bytes that may be written.
+        /// The bytes available on the disk.
         free: u64,
     },
-    /// The disk has become full.
+    /// The disk filled up during the pull.
     #[error("the disk of {} is full; free some space, or choose another folder", folder.display())]
-    Full {
-        /// The store.
-        folder: PathBuf,
-    },
-    /// The registry wants fewer requests.
+    Full { folder: PathBuf },
+    /// The registry is rate limiting requests.
     #[error("{}; try again later, log in for a higher limit, or use a mirror", self.summary())]
     Busy {
-        /// Who was asked.
         registry: String,
-        /// As long as it asks to wait.
+        /// The `Retry-After` delay in seconds.
         after: Option<u64>,
     },
-    /// The registry does not answer, or not as one.
+    /// The registry does not respond, or its response is invalid.
     #[error(
         "{}; check its name, the network and proxy of this machine, or try again later", self.summary()
     )]
-    Unreachable {
-        /// Who was asked.
-        registry: String,
-        /// What happened.
-        problem: String,
-    },
-    /// Its certificate is not trusted.
+    Unreachable { registry: String, problem: String },
+    /// The registry's certificate is not trusted.
     #[error(
         "the certificate of {registry} is not trusted: {problem}; add its authority to those of this machine"
     )]
-    Certificate {
-        /// Who was asked.
-        registry: String,
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// A file with authorities that has none.
-    #[error("{} holds no certificate in PEM format; correct the file, or leave it away", file.display())]
-    Authority {
-        /// The file.
-        file: PathBuf,
-    },
-    /// A file or folder that is no image.
+    Certificate { registry: String, problem: String },
+    /// A certificate authority file contains no certificate.
+    #[error("{} holds no certificate in PEM format; correct the file, or do not specify it", file.display())]
+    Authority { file: PathBuf },
+    /// A file or directory does not contain a usable image.
     #[error("{} holds no image that can be used: {problem}; write one with docker save or podman save", path.display())]
-    Archive {
-        /// The archive.
-        path: PathBuf,
-        /// What is wrong.
-        problem: String,
-    },
-    /// The caller gave up.
-    #[error("fetching the image was given up")]
-    GivenUp,
+    Archive { path: PathBuf, problem: String },
+    /// The caller cancelled the pull.
+    #[error("the image pull was cancelled")]
+    Cancelled,
     /// The image was removed before the caller could use it.
     #[error("the image was removed while it was pulled; pull it again")]
     Gone,
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
-    Io {
-        /// What was tried.
-        action: &'static str,
-        /// With what.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl Error {
@@ -155,7 +103,7 @@ impl Error {
                 | Self::Full { .. }
                 | Self::Busy { .. }
                 | Self::Unreachable { .. }
-                | Self::GivenUp
+                | Self::Cancelled
                 | Self::Gone
                 | Self::Io { .. }
         )
@@ -166,7 +114,7 @@ impl Error {
         match self {
             Self::Busy { registry, after } => {
                 let wait = after.map(|seconds| format!(" and asks to wait {seconds} seconds"));
-                format!("{registry} answers too many requests already{}", wait.unwrap_or_default())
+                format!("{registry} reports too many requests{}", wait.unwrap_or_default())
             }
             Self::Unreachable { registry, problem } => {
                 format!("{registry} does not answer as a registry should: {problem}")

@@ -1,4 +1,4 @@
-//! An image that is there, for as long as somebody holds it.
+//! A handle to a stored image, and the image's configuration.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,39 +8,39 @@ use muster_blobs::Digest;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// An image that is there. It stays at least as long as this value.
+/// An image in the store. It is not removed while this value exists.
 #[derive(Debug)]
 pub struct Image {
-    /// The digest of its manifest for this machine.
+    /// The digest of the image's manifest for this machine's platform.
     pub digest: Digest,
-    /// The folders of its layers for overlayfs, the lowest first.
+    /// The layer directories for overlayfs, lowest first.
     pub layers: Vec<PathBuf>,
-    /// What it says about its program.
     pub configuration: Configuration,
     pub(crate) lock: PathBuf,
     pub(crate) _lease: File,
 }
 
 impl Image {
-    /// The file that keeps the image: it is not removed while a process holds this file's flock(2), shared. Whoever is to
-    /// use the image longer than this value lives takes it before the value is dropped.
+    /// Returns the image's lock file. The image is not removed while any process holds a shared
+    /// flock(2) on it. A process that outlives this value must take the lock before the value is
+    /// dropped.
     #[must_use]
     pub fn lock(&self) -> &Path {
         &self.lock
     }
 }
 
-/// What an image says about its program.
+/// The settings that an image specifies for its process.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Configuration {
-    /// Before the command.
+    /// The program and arguments that precede the command.
     #[serde(deserialize_with = "or_empty")]
     pub entrypoint: Vec<String>,
     /// The command, or the entry point's arguments.
     #[serde(rename = "Cmd", deserialize_with = "or_empty")]
     pub command: Vec<String>,
-    /// `NAME=value`.
+    /// Environment variables as `NAME=value`.
     #[serde(rename = "Env", deserialize_with = "or_empty")]
     pub environment: Vec<String>,
     /// The working directory; empty for `/`.
@@ -48,24 +48,25 @@ pub struct Configuration {
     pub working_directory: String,
     /// `user`, `uid`, and either with `:group` or `:gid`; empty for root.
     pub user: String,
-    /// Directories that it wants to have.
-    #[serde(deserialize_with = "names")]
+    /// The directories that the image declares as volumes.
+    #[serde(deserialize_with = "volume_names")]
     pub volumes: Vec<String>,
-    /// The signal that ends it, where that is not SIGTERM.
+    /// The signal that stops the process, if it is not SIGTERM.
     pub stop_signal: Option<String>,
 }
 
-/// Volumes are written as an object whose values say nothing, and noted here as a list.
-fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+/// Reads volumes from an image's configuration (the keys of an object) or from the store's record
+/// (a list).
+fn volume_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Names {
-        Noted(Vec<String>),
-        Written(BTreeMap<String, IgnoredAny>),
+        List(Vec<String>),
+        Object(BTreeMap<String, IgnoredAny>),
     }
     Ok(match Option::deserialize(deserializer)? {
-        Some(Names::Noted(names)) => names,
-        Some(Names::Written(names)) => names.into_keys().collect(),
+        Some(Names::List(names)) => names,
+        Some(Names::Object(names)) => names.into_keys().collect(),
         None => Vec::new(),
     })
 }

@@ -1,7 +1,9 @@
-//! Layers on disk. `complete.json` is what makes a folder a layer; it is written last.
+//! Layers on disk. A directory counts as a layer once it has `complete.json`, which is written
+//! last.
 //!
-//! To force gigabytes to disk takes longer than to unpack them. So a new layer counts until the machine is started again, and
-//! for good once a thread has forced it to disk (`synced`).
+//! Flushing gigabytes to disk takes longer than unpacking them. A new layer is therefore valid only
+//! until the next reboot, and becomes permanent once a background thread has flushed it and created
+//! the `synced` file.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,22 +17,22 @@ use rustix::fs::{Mode, OFlags, openat, syncfs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::arriving::{Verdict, Verified};
-use crate::compression::plain;
+use crate::compression::decompress;
+use crate::download::{Verification, VerifyingReader};
 use crate::error::Error;
 use crate::json;
 use crate::manifest::Descriptor;
 use crate::store::Progress;
-use crate::unpack::{Fault, Unpacked, unpack};
+use crate::unpack::{UnpackError, Unpacked, unpack};
 
-const MARKER: &str = "complete.json";
-const SYNCED: &str = "synced";
+const MARKER_FILE: &str = "complete.json";
+const SYNCED_FILE: &str = "synced";
 
-/// A layer that is whole.
+/// A completely unpacked layer.
 #[derive(Debug, Clone)]
 pub(crate) struct Layer {
     pub(crate) folder: PathBuf,
-    /// What overlayfs is given.
+    /// The directory that is passed to overlayfs.
     pub(crate) files: PathBuf,
     pub(crate) size: u64,
     pub(crate) implied: BTreeSet<PathBuf>,
@@ -43,63 +45,63 @@ struct Marker {
     boot: String,
 }
 
-/// Where one layer is made, by whoever holds it.
-pub(crate) struct Place {
+/// The paths and the exclusive lock for creating one layer.
+pub(crate) struct LayerSlot {
     pub(crate) folder: PathBuf,
-    /// What was downloaded.
+    /// The file of the partial download.
     pub(crate) part: PathBuf,
-    /// Where that is kept for other machines, if there may be any.
+    /// Where the finished download is kept for other machines, if the pull is shared.
     pub(crate) recent: Option<PathBuf>,
     pub(crate) trash: Trash,
     pub(crate) _lock: File,
 }
 
-impl Place {
-    /// Unpacks what arrives, and answers whether it was what it should be. Blocks.
+impl LayerSlot {
+    /// Unpacks the stream and returns whether it matched the descriptor. Blocks.
     pub(crate) fn fill(
         self,
         stream: impl Read,
         layer: &Descriptor,
         progress: &watch::Sender<Progress>,
     ) -> Result<(bool, Self), Error> {
-        let verdict = unpack_layer(stream, layer, &self.folder, progress);
-        let whole = matches!(verdict, Ok(Verdict::Whole));
-        if !whole {
+        let verification = unpack_layer(stream, layer, &self.folder, progress);
+        let is_valid = matches!(verification, Ok(Verification::Valid));
+        if !is_valid {
             self.trash.discard(&self.folder).map_err(Error::io("move away", &self.folder))?;
         }
-        if let (true, Some(recent)) = (whole, &self.recent) {
+        if let (true, Some(recent)) = (is_valid, &self.recent) {
             let _ = fs::rename(&self.part, recent);
         }
-        // A download that broke off is gone on with. On a full disk it is in the way.
-        if !matches!(verdict, Ok(Verdict::Short) | Err(Error::Io { .. })) {
+        // Keep an interrupted download so that it can be resumed, unless the disk is full.
+        if !matches!(verification, Ok(Verification::Truncated) | Err(Error::Io { .. })) {
             let _ = fs::remove_file(&self.part);
         }
-        verdict.map(|_| (whole, self))
+        verification.map(|_| (is_valid, self))
     }
 }
 
 impl Layer {
-    /// The layer in a folder, if it is whole.
+    /// Reads the layer in a directory. Returns `None` if it is incomplete.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
-        let marker: Marker = json::read(&folder.join(MARKER))?;
-        let lasts = marker.boot == boot() || folder.join(SYNCED).exists();
+        let marker: Marker = json::read(&folder.join(MARKER_FILE))?;
+        let is_valid = marker.boot == boot_id() || folder.join(SYNCED_FILE).exists();
         let (folder, files) = (folder.to_owned(), folder.join("fs"));
-        lasts.then_some(Self { folder, files, size: marker.size, implied: marker.implied })
+        is_valid.then_some(Self { folder, files, size: marker.size, implied: marker.implied })
     }
 
-    /// The name of its folder.
+    /// Returns the name of the layer's directory.
     pub(crate) fn id(&self) -> &str {
         self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
-    /// Makes a layer by other means.
-    pub(crate) fn make(
+    /// Creates a layer whose files are written by `fill` instead of coming from an archive.
+    pub(crate) fn create(
         folder: &Path,
         fill: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), Error> {
-        let files = begin(folder)?;
+        let files = create_files_dir(folder)?;
         fill(&files).map_err(Error::io("write", &files))?;
-        finish(folder, Unpacked::default())
+        write_marker(folder, Unpacked::default())
     }
 }
 
@@ -108,47 +110,50 @@ fn unpack_layer(
     layer: &Descriptor,
     folder: &Path,
     progress: &watch::Sender<Progress>,
-) -> Result<Verdict, Error> {
-    let files = begin(folder)?;
-    let mut stream = Verified::new(stream, layer, progress);
-    let unpacked = plain(&mut stream).map_err(Fault::Read).and_then(|plain| unpack(plain, &files));
-    if let Err(Fault::Write(path, error)) = unpacked {
+) -> Result<Verification, Error> {
+    let files = create_files_dir(folder)?;
+    let mut stream = VerifyingReader::new(stream, layer, progress);
+    let unpacked = decompress(&mut stream)
+        .map_err(UnpackError::Read)
+        .and_then(|archive| unpack(archive, &files));
+    if let Err(UnpackError::Write(path, error)) = unpacked {
         return Err(Error::io("unpack", &files.join(path))(error));
     }
-    // An archive that cannot be read is mostly one that was damaged on its way.
-    let verdict = stream.finish().map_err(Error::io("keep", folder))?;
-    if verdict != Verdict::Whole {
-        return Ok(verdict);
+    // Check the digest first: an unreadable archive was most likely damaged in transit.
+    let verification = stream.finish().map_err(Error::io("keep", folder))?;
+    if verification != Verification::Valid {
+        return Ok(verification);
     }
     let problem = match unpacked {
-        Ok(unpacked) => return finish(folder, unpacked).map(|()| verdict),
-        Err(Fault::Wrong(problem)) => problem,
-        Err(Fault::Read(error) | Fault::Write(_, error)) => {
+        Ok(unpacked) => return write_marker(folder, unpacked).map(|()| verification),
+        Err(UnpackError::Invalid(problem)) => problem,
+        Err(UnpackError::Read(error) | UnpackError::Write(_, error)) => {
             format!("its archive cannot be read ({error})")
         }
     };
     Err(Error::Invalid { image: format!("layer {}", layer.digest), problem })
 }
 
-fn begin(folder: &Path) -> Result<PathBuf, Error> {
+fn create_files_dir(folder: &Path) -> Result<PathBuf, Error> {
     let files = folder.join("fs");
-    let open = fs::Permissions::from_mode(0o755);
-    let made = fs::create_dir_all(&files).and_then(|()| fs::set_permissions(&files, open));
-    made.map_err(Error::io("create", &files))?;
+    let permissions = fs::Permissions::from_mode(0o755);
+    let created =
+        fs::create_dir_all(&files).and_then(|()| fs::set_permissions(&files, permissions));
+    created.map_err(Error::io("create", &files))?;
     Ok(files)
 }
 
-fn finish(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
+fn write_marker(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
     let Unpacked { size, mut implied } = unpacked;
-    // JSON has no place for others, and no image has them.
+    // JSON cannot hold paths that are not UTF-8, and real images have none.
     implied.retain(|path| path.to_str().is_some());
-    json::write(&folder.join(MARKER), &Marker { size, implied, boot: boot() })
+    json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot: boot_id() })
 }
 
-/// Has a thread force new layers to disk.
+/// Flushes new layers to disk on a background thread.
 pub(crate) fn sync(layers: &[Layer]) {
-    // Held open: should a layer be replaced meanwhile, its successor is not meant.
-    let new = layers.iter().filter(|layer| !layer.folder.join(SYNCED).exists());
+    // Use open descriptors, so that a layer that is replaced meanwhile is not marked as synced.
+    let new = layers.iter().filter(|layer| !layer.folder.join(SYNCED_FILE).exists());
     let folders: Vec<File> = new.filter_map(|layer| File::open(&layer.folder).ok()).collect();
     let Some(first) = folders.first().and_then(|folder| folder.try_clone().ok()) else { return };
     thread::spawn(move || {
@@ -157,13 +162,13 @@ pub(crate) fn sync(layers: &[Layer]) {
         }
         for folder in folders {
             let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
-            // Without the mark the layer is fetched again after the next start of the machine.
-            let _ = openat(&folder, SYNCED, flags, Mode::RUSR);
+            // If this fails, the layer is fetched again after the next reboot.
+            let _ = openat(&folder, SYNCED_FILE, flags, Mode::RUSR);
         }
     });
 }
 
-/// What changes with each start of the machine.
-fn boot() -> String {
+/// Returns an id that changes with every reboot.
+fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }

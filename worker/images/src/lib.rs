@@ -1,12 +1,13 @@
-//! L2: OCI images, pulled, kept and unpacked for overlayfs.
+//! L2: pulls OCI images, stores them and unpacks them for overlayfs.
 //!
-//! [`Store::pull`] fetches an image from a registry or an archive and answers with its [`Image`]: the folders of its
-//! layers, which overlayfs takes as they are, and its configuration. Who runs it is the caller's matter.
+//! [`Store::pull`] fetches an image from a registry or an archive and returns an [`Image`]: its
+//! configuration and its layer directories, which overlayfs can mount directly. Running the image
+//! is up to the caller.
 
 mod archive;
-mod arriving;
 mod authorization;
 mod compression;
+mod download;
 mod error;
 mod image;
 mod json;
@@ -27,9 +28,9 @@ mod unpack;
 pub use error::Error;
 pub use image::{Configuration, Image};
 pub use muster_blobs::Digest;
-pub use prune::{Pruned, Stored};
+pub use prune::{Pruned, StoredImage};
 pub use reference::Reference;
-pub use registry::{Login, Mirror, Patience, Registries};
+pub use registry::{Login, Mirror, Registries, RetryPolicy};
 pub use sharing::Sharing;
 pub use source::Source;
 pub use store::{Progress, Store};

@@ -1,7 +1,9 @@
-//! The locks of layers and images: flock(2), so that the kernel takes them back when their holder dies.
+//! Locks for layers and images. They use flock(2), so the kernel releases them when their holder
+//! dies.
 //!
-//! Whoever makes or removes something holds its lock alone, whoever uses it shares it. Lock files are never deleted: a
-//! second process could lock the new file while the first still holds the old one.
+//! Creating or removing an object takes an exclusive lock, and using it takes a shared lock. Lock
+//! files are never deleted: a second process could lock the new file while the first still holds
+//! the old one.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -12,11 +14,10 @@ use tokio::sync::oneshot;
 
 use crate::error::Error;
 
-/// How a lock is held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum LockMode {
     Shared,
-    Alone,
+    Exclusive,
 }
 
 fn open(path: &Path) -> Result<File, Error> {
@@ -24,19 +25,20 @@ fn open(path: &Path) -> Result<File, Error> {
     file.map_err(Error::io("open the lock file", path))
 }
 
-/// Shares the lock of an image. Blocks, but nobody holds those alone for longer than it takes to delete a small file.
-pub(crate) fn share(path: &Path) -> Result<File, Error> {
+/// Takes a shared lock on an image. Blocks, but only briefly: the exclusive lock is held just to
+/// delete a small file.
+pub(crate) fn lock_shared(path: &Path) -> Result<File, Error> {
     let file = open(path)?;
     file.lock_shared().map_err(Error::io("lock", path))?;
     Ok(file)
 }
 
 /// Takes a lock if it is free.
-pub(crate) fn try_lock(path: &Path, hold: Hold) -> Result<Option<File>, Error> {
+pub(crate) fn try_lock(path: &Path, mode: LockMode) -> Result<Option<File>, Error> {
     let file = open(path)?;
-    let locked = match hold {
-        Hold::Shared => file.try_lock_shared(),
-        Hold::Alone => file.try_lock(),
+    let locked = match mode {
+        LockMode::Shared => file.try_lock_shared(),
+        LockMode::Exclusive => file.try_lock(),
     };
     match locked {
         Ok(()) => Ok(Some(file)),
@@ -45,19 +47,19 @@ pub(crate) fn try_lock(path: &Path, hold: Hold) -> Result<Option<File>, Error> {
     }
 }
 
-/// Takes a lock, waiting as long as it takes.
-pub(crate) async fn lock(path: &Path, hold: Hold) -> Result<File, Error> {
-    if let Some(file) = try_lock(path, hold)? {
+/// Takes a lock, waiting without a timeout.
+pub(crate) async fn lock(path: &Path, mode: LockMode) -> Result<File, Error> {
+    if let Some(file) = try_lock(path, mode)? {
         return Ok(file);
     }
     let file = open(path)?;
     let (sender, receiver) = oneshot::channel();
-    // A thread of its own: the runtime would wait for one of its own when it ends. If the caller has given up, the lock goes
-    // with the message.
+    // Use a plain thread, because the runtime waits for its blocking tasks at shutdown. If the
+    // caller has cancelled, the lock is dropped with the unsent message.
     thread::spawn(move || {
-        let locked = match hold {
-            Hold::Shared => file.lock_shared(),
-            Hold::Alone => file.lock(),
+        let locked = match mode {
+            LockMode::Shared => file.lock_shared(),
+            LockMode::Exclusive => file.lock(),
         };
         let _ = sender.send(locked.map(|()| file));
     });

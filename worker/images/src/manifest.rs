@@ -1,4 +1,4 @@
-//! Manifests: which layers and which configuration make an image for this machine.
+//! Image manifests, which list the layers and configuration of an image for a platform.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,15 +10,15 @@ use crate::error::Error;
 use crate::image::Configuration;
 use crate::source::Source;
 
-/// What we can read, as registries want to be told.
-pub(crate) const MANIFESTS: [&str; 4] = [
+/// The supported manifest media types, for the `Accept` header.
+pub(crate) const MANIFEST_MEDIA_TYPES: [&str; 4] = [
     "application/vnd.oci.image.index.v1+json",
     "application/vnd.oci.image.manifest.v1+json",
     "application/vnd.docker.distribution.manifest.list.v2+json",
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// An index names other manifests, an image has layers.
+/// An index, which lists other manifests, or an image manifest, which lists layers.
 #[derive(Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) manifests: Option<Vec<Descriptor>>,
@@ -27,7 +27,7 @@ pub(crate) struct Manifest {
     pub(crate) layers: Vec<Descriptor>,
 }
 
-/// What is said of something by who refers to it.
+/// An OCI descriptor: a reference to a manifest or blob.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Descriptor {
     pub(crate) digest: Digest,
@@ -36,9 +36,9 @@ pub(crate) struct Descriptor {
     pub(crate) platform: Option<Platform>,
     #[serde(default)]
     pub(crate) annotations: BTreeMap<String, String>,
-    /// Where an archive has it that does not sort by digest.
+    /// The path of the blob in an archive that is not organized by digest.
     #[serde(skip)]
-    pub(crate) place: Option<PathBuf>,
+    pub(crate) archive_path: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -47,15 +47,15 @@ pub(crate) struct Platform {
     os: String,
 }
 
-/// An image as its source tells it.
-pub(crate) struct Content {
+/// The digest, configuration and layers of an image, read from its source.
+pub(crate) struct ResolvedImage {
     pub(crate) digest: Digest,
     pub(crate) configuration: Configuration,
-    /// The lowest first.
+    /// The layers, lowest first.
     pub(crate) layers: Vec<Descriptor>,
 }
 
-/// The configuration's file.
+/// The configuration blob of an image.
 #[derive(Deserialize)]
 struct ConfigurationFile {
     #[serde(flatten)]
@@ -70,28 +70,28 @@ impl Manifest {
         let usable = manifest.filter(|found| found.manifests.is_some() || found.config.is_some());
         usable.ok_or_else(|| Error::Invalid {
             image: image.to_string(),
-            problem: "its manifest is none of OCI or Docker (version 2, schema 2)".to_owned(),
+            problem: "its manifest is not in OCI or Docker (version 2, schema 2) format".to_owned(),
         })
     }
 }
 
-/// The manifest in an index that is for this machine.
+/// Selects the manifest for this machine's platform from an index.
 pub(crate) fn choose(index: Vec<Descriptor>, image: &Source) -> Result<Descriptor, Error> {
-    let fits = |one: &Descriptor| one.platform.as_ref().is_none_or(Platform::is_ours);
-    let platforms = index.iter().filter_map(|one| one.platform.as_ref());
+    let is_native = |entry: &Descriptor| entry.platform.as_ref().is_none_or(Platform::matches_host);
+    let platforms = index.iter().filter_map(|entry| entry.platform.as_ref());
     let found: BTreeSet<String> =
-        platforms.filter(|one| one.os != "unknown").map(Platform::name).collect();
-    index.into_iter().find(fits).ok_or_else(|| wrong_platform(image, found))
+        platforms.filter(|platform| platform.os != "unknown").map(Platform::name).collect();
+    index.into_iter().find(is_native).ok_or_else(|| wrong_platform(image, found))
 }
 
-/// Reads the configuration of an image, which also says what machines it is for.
+/// Parses the configuration of an image and checks that the image is for this machine's platform.
 pub(crate) fn configuration(bytes: &[u8], image: &Source) -> Result<Configuration, Error> {
     let file: ConfigurationFile =
         serde_json::from_slice(bytes).map_err(|error| Error::Invalid {
             image: image.to_string(),
             problem: format!("its configuration cannot be read ({error})"),
         })?;
-    match file.platform.filter(|platform| !platform.is_ours()) {
+    match file.platform.filter(|platform| !platform.matches_host()) {
         Some(platform) => Err(wrong_platform(image, BTreeSet::from([platform.name()]))),
         None => Ok(file.config.unwrap_or_default()),
     }
@@ -104,7 +104,7 @@ fn wrong_platform(image: &Source, found: BTreeSet<String>) -> Error {
 }
 
 impl Platform {
-    fn is_ours(&self) -> bool {
+    fn matches_host(&self) -> bool {
         // Some tools leave both empty.
         matches!(&*self.os, "linux" | "")
             && (self.architecture == architecture() || self.architecture.is_empty())

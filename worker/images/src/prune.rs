@@ -1,4 +1,4 @@
-//! What lies in the store, and how it is kept within a limit.
+//! Listing and pruning the images in the store.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,49 +12,48 @@ use muster_disk::{Cache, Discarded, Entry, assign_shared_sizes};
 use crate::error::Error;
 use crate::json;
 use crate::layer::Layer;
-use crate::lock::{Hold, try_lock};
-use crate::store::{Name, Record, Store};
+use crate::lock::{LockMode, try_lock};
+use crate::store::{ImageRecord, NameRecord, Store};
 
 /// An image in the store.
 #[derive(Debug, Clone)]
-pub struct Stored {
+pub struct StoredImage {
     /// The digest of its manifest.
     pub digest: Digest,
-    /// What was pulled that meant it, and does still.
+    /// The references that resolved to this image when they were last pulled.
     pub names: Vec<String>,
-    /// Bytes on disk of its layers, also of those that it shares.
+    /// The size of its layers on disk in bytes, including layers shared with other images.
     pub size: u64,
-    /// When it was handed out last.
     pub last_used: SystemTime,
-    /// Whether somebody holds it.
+    /// Whether a process holds the image's lock.
     pub in_use: bool,
 }
 
-/// What was removed.
+/// The result of pruning the store.
 #[derive(Debug, Clone, Default)]
 pub struct Pruned {
-    /// The images.
+    /// The removed images.
     pub images: Vec<Digest>,
-    /// Bytes on disk.
+    /// The bytes freed on disk.
     pub bytes: u64,
 }
 
 impl Store {
-    /// The images that are there, the least recently used first. Blocks.
-    pub fn list(&self) -> Result<Vec<Stored>, Error> {
-        let names: Vec<Name> = self.all("names");
+    /// Returns the stored images, least recently used first. Blocks.
+    pub fn list(&self) -> Result<Vec<StoredImage>, Error> {
+        let names: Vec<NameRecord> = self.read_records("names");
         let mut images = Vec::new();
-        for record in self.all::<Record>("images") {
+        for record in self.read_records::<ImageRecord>("images") {
             let lock = self.lock_file(&record.digest.short());
             let modified = fs::metadata(&lock).and_then(|lock| lock.modified());
             let layers = record.layers.iter().filter_map(|id| Layer::read(&self.layer_folder(id)));
             let size = layers.map(|layer| layer.size).sum();
-            let own = names.iter().filter(|name| name.digest == record.digest);
-            images.push(Stored {
-                names: own.map(|name| name.name.clone()).collect(),
+            let image_names = names.iter().filter(|name| name.digest == record.digest);
+            images.push(StoredImage {
+                names: image_names.map(|name| name.name.clone()).collect(),
                 size,
                 last_used: modified.unwrap_or(SystemTime::UNIX_EPOCH),
-                in_use: try_lock(&lock, Hold::Alone)?.is_none(),
+                in_use: try_lock(&lock, LockMode::Exclusive)?.is_none(),
                 digest: record.digest,
             });
         }
@@ -67,7 +66,7 @@ impl Store {
         self.remove_leftovers();
         let before = self.usage();
         let is_recent =
-            |image: &Stored| image.last_used.elapsed().is_ok_and(|age| age < unused_for);
+            |image: &StoredImage| image.last_used.elapsed().is_ok_and(|age| age < unused_for);
         let stale = self.list()?.into_iter().filter(|image| !is_recent(image));
         let images = self.remove(stale.map(|image| image.digest).collect())?;
         Ok(Pruned { images, bytes: before.saturating_sub(self.usage()) })
@@ -77,38 +76,38 @@ impl Store {
     fn remove(&self, images: Vec<Digest>) -> Result<Vec<Digest>, Error> {
         let mut removed = Vec::new();
         for digest in images {
-            if let Some(_lock) = try_lock(&self.lock_file(&digest.short()), Hold::Alone)? {
+            if let Some(_lock) = try_lock(&self.lock_file(&digest.short()), LockMode::Exclusive)? {
                 let record = self.record_file(&digest);
                 self.trash().discard(&record).map_err(Error::io("delete", &record))?;
                 removed.push(digest);
             }
         }
-        self.sweep()?;
+        self.remove_unreferenced()?;
         Ok(removed)
     }
 
-    /// Removes layers that belong to no image, and names that mean none.
-    fn sweep(&self) -> Result<(), Error> {
+    /// Removes layers that belong to no image, and names whose image no longer exists.
+    fn remove_unreferenced(&self) -> Result<(), Error> {
         let parts = self.root.join("parts");
-        let ids = entries(&self.root.join("layers")).into_iter().chain(entries(&parts));
+        let ids = file_names(&self.root.join("layers")).into_iter().chain(file_names(&parts));
         let used = self.used_layers();
-        let mut free = Vec::new();
+        let mut unused = Vec::new();
         for id in ids.filter(|id| !used.contains(id)) {
-            // A pull holds its layers until the image is noted.
-            if let Some(lock) = try_lock(&self.lock_file(&id), Hold::Alone)? {
-                free.push((id, lock));
+            // A pull holds the locks of its layers until the image's record is written.
+            if let Some(lock) = try_lock(&self.lock_file(&id), LockMode::Exclusive)? {
+                unused.push((id, lock));
             }
         }
-        // Such an image may have been noted before we had the locks.
+        // A pull may have written its record before the locks were taken, so check again.
         let used = self.used_layers();
-        for (id, _lock) in free.into_iter().filter(|(id, _)| !used.contains(id)) {
+        for (id, _lock) in unused.into_iter().filter(|(id, _)| !used.contains(id)) {
             for path in [self.layer_folder(&id), parts.join(&id)] {
                 self.trash().discard(&path).map_err(Error::io("move away", &path))?;
             }
         }
-        for id in entries(&self.root.join("names")) {
+        for id in file_names(&self.root.join("names")) {
             let file = self.root.join("names").join(id);
-            let name: Option<Name> = json::read(&file);
+            let name: Option<NameRecord> = json::read(&file);
             if name.is_some_and(|name| !self.record_file(&name.digest).exists()) {
                 let _ = fs::remove_file(&file);
             }
@@ -117,19 +116,22 @@ impl Store {
     }
 
     fn used_layers(&self) -> HashSet<String> {
-        self.all::<Record>("images").into_iter().flat_map(|record| record.layers).collect()
+        self.read_records::<ImageRecord>("images")
+            .into_iter()
+            .flat_map(|record| record.layers)
+            .collect()
     }
 
-    fn all<T: serde::de::DeserializeOwned>(&self, folder: &str) -> Vec<T> {
+    fn read_records<T: serde::de::DeserializeOwned>(&self, folder: &str) -> Vec<T> {
         let folder = self.root.join(folder);
-        entries(&folder).into_iter().filter_map(|name| json::read(&folder.join(name))).collect()
+        file_names(&folder).into_iter().filter_map(|name| json::read(&folder.join(name))).collect()
     }
 }
 
 impl Cache for Store {
     /// The size of all layers, including those that are being downloaded.
     fn usage(&self) -> u64 {
-        let layers = entries(&self.root.join("layers"));
+        let layers = file_names(&self.root.join("layers"));
         let layers = layers.iter().filter_map(|id| Layer::read(&self.layer_folder(id)));
         let downloads =
             ["parts", "recent"].map(|folder| muster_disk::usage(&self.root.join(folder)));
@@ -146,7 +148,8 @@ impl Cache for Store {
         let mut images: Vec<Entry> = images.collect();
         assign_shared_sizes(&mut images, |image| {
             let digest = image.id.parse().ok();
-            let record = digest.and_then(|digest| json::read::<Record>(&self.record_file(&digest)));
+            let record =
+                digest.and_then(|digest| json::read::<ImageRecord>(&self.record_file(&digest)));
             let layers = record.into_iter().flat_map(|record| record.layers);
             let sized = layers.filter_map(|id| {
                 Layer::read(&self.layer_folder(&id)).map(|layer| (id, layer.size))
@@ -162,12 +165,12 @@ impl Cache for Store {
     }
 
     fn remove_leftovers(&self) {
-        self.forget_recent();
+        self.remove_expired_downloads();
         self.trash().leftovers().into_iter().for_each(Discarded::delete);
     }
 }
 
-fn entries(folder: &Path) -> Vec<String> {
+fn file_names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }

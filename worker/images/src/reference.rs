@@ -7,15 +7,15 @@ use muster_blobs::Digest;
 
 use crate::error::Error;
 
-/// Where images come from whose reference names no registry.
-const HUB: &str = "docker.io";
+/// The registry of references that do not name one.
+const DOCKER_HUB: &str = "docker.io";
 
 /// Registry, repository, and tag or digest. `python` is `docker.io/library/python:latest`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Reference {
     pub(crate) registry: String,
     pub(crate) repository: String,
-    /// `None` only where there is a digest.
+    /// `None` only if there is a digest.
     pub(crate) tag: Option<String>,
     pub(crate) digest: Option<Digest>,
 }
@@ -27,7 +27,7 @@ impl Reference {
         &self.registry
     }
 
-    /// What a registry is asked for. The digest counts, where both are given.
+    /// Returns the digest or tag to request from the registry. The digest takes precedence.
     pub(crate) fn version(&self) -> String {
         let digest = self.digest.as_ref().map(ToString::to_string);
         digest.or_else(|| self.tag.clone()).unwrap_or_default()
@@ -38,11 +38,11 @@ impl FromStr for Reference {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong =
+        let invalid =
             |problem: &str| Error::Reference { text: text.to_owned(), problem: problem.to_owned() };
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => {
-                (rest, Some(digest.parse::<Digest>().map_err(|error| wrong(&error.to_string()))?))
+                (rest, Some(digest.parse::<Digest>().map_err(|error| invalid(&error.to_string()))?))
             }
             None => (text, None),
         };
@@ -53,27 +53,29 @@ impl FromStr for Reference {
             None => (rest, None),
         };
         if !tag.is_none_or(is_tag) {
-            return Err(wrong("a tag has up to 128 letters, digits, dots, dashes and underscores"));
+            return Err(invalid(
+                "a tag has up to 128 letters, digits, dots, dashes and underscores",
+            ));
         }
         let (registry, repository) = match name.split_once('/') {
             Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => {
                 (first, rest)
             }
-            _ => (HUB, name),
+            _ => (DOCKER_HUB, name),
         };
         if !is_host(registry) {
-            return Err(wrong("its registry is not the name of a host, with a port or without"));
+            return Err(invalid("its registry is not a host name with an optional port"));
         }
         let registry = match registry {
-            "index.docker.io" | "registry-1.docker.io" => HUB,
+            "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB,
             other => other,
         };
-        if repository.len() > 255 || !repository.split('/').all(is_part) {
-            return Err(wrong(
-                "the parts of a repository's name have small letters, digits, and dots, dashes or underscores between them",
+        if repository.len() > 255 || !repository.split('/').all(is_path_component) {
+            return Err(invalid(
+                "the parts of a repository's name consist of lowercase letters and digits, separated by dots, dashes or underscores",
             ));
         }
-        let official = registry == HUB && !repository.contains('/');
+        let official = registry == DOCKER_HUB && !repository.contains('/');
         let prefix = if official { "library/" } else { "" };
         let tag = tag.or(digest.is_none().then_some("latest"));
         Ok(Self {
@@ -86,15 +88,15 @@ impl FromStr for Reference {
 }
 
 fn is_tag(text: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
-    (1..=128).contains(&text.len()) && !text.starts_with(['.', '-']) && text.bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
+    (1..=128).contains(&text.len()) && !text.starts_with(['.', '-']) && text.bytes().all(is_allowed)
 }
 
-fn is_part(text: &str) -> bool {
+fn is_path_component(text: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let fits = |byte: u8| is_word(byte) || matches!(byte, b'_' | b'.' | b'-');
+    let is_allowed = |byte: u8| is_word(byte) || matches!(byte, b'_' | b'.' | b'-');
     let ends = [text.bytes().next(), text.bytes().last()];
-    ends.iter().all(|end| end.is_some_and(is_word)) && text.bytes().all(fits)
+    ends.iter().all(|end| end.is_some_and(is_word)) && text.bytes().all(is_allowed)
 }
 
 fn is_host(text: &str) -> bool {
@@ -103,8 +105,8 @@ fn is_host(text: &str) -> bool {
         _ => (text, None),
     };
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let named = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
-    let is_name = !host.is_empty() && host.bytes().all(named);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
+    let is_name = !host.is_empty() && host.bytes().all(is_allowed);
     port.is_none_or(|port| port.parse::<u16>().is_ok())
         && inner.map_or(is_name, |inner| inner.parse::<std::net::Ipv6Addr>().is_ok())
 }

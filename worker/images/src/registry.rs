@@ -1,4 +1,4 @@
-//! How registries are reached: logins, mirrors, authorities, patience.
+//! Settings for accessing registries: logins, mirrors, certificate authorities and retries.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,44 +6,37 @@ use std::time::Duration;
 
 use crate::sharing::Sharing;
 
-/// How registries are reached. The default is what most machines need.
+/// Settings for accessing registries. The default suits most machines.
 #[derive(Debug, Clone, Default)]
 pub struct Registries {
-    /// Asked before the registries that they stand for, in this order.
+    /// Mirrors, which are tried in this order before the registry that they mirror.
     pub mirrors: Vec<Mirror>,
-    /// Files with certificates of authorities (PEM) that are trusted besides those of the machine.
+    /// PEM files of certificate authorities to trust in addition to the machine's.
     pub authorities: Vec<PathBuf>,
-    /// Registries and mirrors, as `host` or `host:port`, that are spoken to without TLS. Others never are, but for those on
-    /// loopback.
+    /// Registries and mirrors, as `host` or `host:port`, that are accessed without TLS. All others
+    /// require TLS unless they are on a loopback address.
     pub plain_http: Vec<String>,
-    /// What is done about errors that pass.
-    pub patience: Patience,
-    /// Other machines that pull the same.
+    pub retry_policy: RetryPolicy,
+    /// Sharing of downloads with other machines that pull the same image.
     pub sharing: Option<Sharing>,
 }
 
-/// Another place for the images of a registry.
+/// An alternative source for the images of a registry.
 #[derive(Debug, Clone)]
 pub struct Mirror {
-    /// The registry, such as `docker.io`.
+    /// The mirrored registry, such as `docker.io`.
     pub registry: String,
-    /// `host`, `host:port`, or either with the beginning of the repositories' names there: `mirror.example/hub`.
-    pub place: String,
-    /// The login at the mirror.
+    /// `host` or `host:port`, optionally followed by a repository prefix: `mirror.example/hub`.
+    pub location: String,
     pub login: Option<Login>,
 }
 
-/// Who pulls.
+/// Credentials for a registry.
 #[derive(Clone)]
 pub enum Login {
     /// A user with a password or an access token.
-    Password {
-        /// The user's name.
-        user: String,
-        /// The password.
-        password: String,
-    },
-    /// A token that is exchanged for others, as `az acr login` notes it.
+    Password { user: String, password: String },
+    /// A refresh token that is exchanged for access tokens, as stored by `az acr login`.
     IdentityToken(String),
 }
 
@@ -56,26 +49,26 @@ impl fmt::Debug for Login {
     }
 }
 
-/// What is done about errors that pass: too many requests, servers that fail, connections that break.
+/// How transient errors are retried: rate limits, server errors and broken connections.
 #[derive(Debug, Clone)]
-pub struct Patience {
-    /// How often a request is made that brings nothing.
-    pub tries: u32,
-    /// The first pause between two of them. Each is twice as long as the one before.
-    pub pause: Duration,
-    /// The longest pause. A registry that asks for a longer one is not waited for.
-    pub longest: Duration,
-    /// After this time without a byte a connection counts as broken.
-    pub silence: Duration,
+pub struct RetryPolicy {
+    /// The number of attempts for a request that makes no progress.
+    pub max_attempts: u32,
+    /// The delay before the first retry. It doubles with each further retry.
+    pub initial_delay: Duration,
+    /// The longest delay. The request fails if the registry asks for a longer one.
+    pub max_delay: Duration,
+    /// A connection that delivers no data for this long counts as broken.
+    pub idle_timeout: Duration,
 }
 
-impl Default for Patience {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
-            tries: 6,
-            pause: Duration::from_secs(1),
-            longest: Duration::from_secs(60),
-            silence: Duration::from_secs(30),
+            max_attempts: 6,
+            initial_delay: Duration::from_secs(1),
+            max_delay: Duration::from_secs(60),
+            idle_timeout: Duration::from_secs(30),
         }
     }
 }

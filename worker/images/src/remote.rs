@@ -1,4 +1,4 @@
-//! One repository in its registry, and in the mirrors that stand for it.
+//! A client for one repository in a registry and its mirrors.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,25 +16,25 @@ use tokio::sync::watch;
 
 use crate::authorization::{Challenge, TokenError};
 use crate::error::Error;
-use crate::manifest::MANIFESTS;
+use crate::manifest::MANIFEST_MEDIA_TYPES;
 use crate::reference::Reference;
-use crate::registry::{Login, Patience, Registries};
-use crate::sharing::Shared;
+use crate::registry::{Login, Registries, RetryPolicy};
+use crate::sharing::SharedPull;
 use crate::store::Progress;
 
-/// Nobody's manifest or configuration is larger.
-const LARGEST: usize = 16 << 20;
+/// The size limit for a manifest or configuration.
+const MAX_METADATA_BYTES: usize = 16 << 20;
 
-/// How often a registry is asked that has not answered at all: its name may be wrong.
-const TRIES_OF_SILENT: u32 = 3;
+/// The attempt limit for a registry that has never responded, since its name may be wrong.
+const MAX_ATTEMPTS_WITHOUT_RESPONSE: u32 = 3;
 
-/// Where an image comes from.
+/// The client for pulling one image.
 pub(crate) struct Remote {
     pub(crate) image: Reference,
-    /// The registry itself is the last.
+    /// The mirrors, followed by the registry itself.
     endpoints: Vec<Endpoint>,
-    patience: Patience,
-    pub(crate) shared: Option<Shared>,
+    retry_policy: RetryPolicy,
+    pub(crate) shared: Option<SharedPull>,
     progress: watch::Sender<Progress>,
 }
 
@@ -45,23 +45,23 @@ struct Endpoint {
     host: String,
     repository: String,
     login: Option<Login>,
-    /// The `Authorization` header that was accepted last.
-    shown: Mutex<Option<String>>,
+    /// The most recent `Authorization` header, which later requests reuse.
+    authorization: Mutex<Option<String>>,
     has_answered: AtomicBool,
     image: String,
 }
 
-/// Why a request brought nothing.
+/// A failed request.
 pub(crate) enum Failure {
-    /// It may work the next time.
-    Passing {
+    /// A retry may succeed.
+    Transient {
         problem: Error,
-        /// The registry asks to wait.
+        /// The delay from the `Retry-After` header.
         after: Option<Duration>,
-        /// Something has come nevertheless.
-        moved: bool,
+        /// Whether some data arrived before the failure.
+        made_progress: bool,
     },
-    Final(Error),
+    Permanent(Error),
 }
 
 impl Remote {
@@ -69,13 +69,13 @@ impl Remote {
         image: &Reference,
         registries: &Registries,
         login: Option<&Login>,
-        shared: Option<Shared>,
+        shared: Option<SharedPull>,
         progress: &watch::Sender<Progress>,
     ) -> Result<Self, Error> {
-        let tls = trust(registries)?;
+        let tls = tls_config(registries)?;
         let mut endpoints = Vec::new();
         for mirror in registries.mirrors.iter().filter(|mirror| mirror.registry == image.registry) {
-            let (host, folder) = mirror.place.split_once('/').unwrap_or((&mirror.place, ""));
+            let (host, folder) = mirror.location.split_once('/').unwrap_or((&mirror.location, ""));
             let repository = format!("{folder}/{}", image.repository);
             let repository = repository.trim_start_matches('/').to_owned();
             let endpoint = Endpoint::new(host, repository, image, registries, &tls);
@@ -84,55 +84,55 @@ impl Remote {
         let repository = image.repository.clone();
         let endpoint = Endpoint::new(&image.registry, repository, image, registries, &tls);
         endpoints.push(Endpoint { login: login.cloned(), ..endpoint.await? });
-        let (image, patience) = (image.clone(), registries.patience.clone());
-        Ok(Self { image, endpoints, patience, shared, progress: progress.clone() })
+        let (image, retry_policy) = (image.clone(), registries.retry_policy.clone());
+        Ok(Self { image, endpoints, retry_policy, shared, progress: progress.clone() })
     }
 
-    /// A manifest or a small blob.
-    pub(crate) async fn small(&self, path: &str) -> Result<Vec<u8>, Error> {
-        let known = match &self.shared {
-            Some(shared) => shared.small(path).await,
+    /// Fetches a manifest or configuration, from the neighbouring machine if possible.
+    pub(crate) async fn fetch_metadata(&self, path: &str) -> Result<Vec<u8>, Error> {
+        let shared_copy = match &self.shared {
+            Some(shared) => shared.fetch_metadata(path).await,
             None => None,
         };
-        let found = match known {
-            Some(known) => known,
-            None => self.ask_small(path).await?,
+        let found = match shared_copy {
+            Some(shared_copy) => shared_copy,
+            None => self.fetch_metadata_from_registry(path).await?,
         };
         if let Some(shared) = &self.shared {
-            shared.keep(path, &found);
+            shared.publish_metadata(path, &found);
         }
         Ok(found)
     }
 
-    async fn ask_small(&self, path: &str) -> Result<Vec<u8>, Error> {
+    async fn fetch_metadata_from_registry(&self, path: &str) -> Result<Vec<u8>, Error> {
         let read = async |endpoint: &Endpoint| {
             let mut response = endpoint.get(path, 0).await?;
-            let mut whole = Vec::new();
+            let mut body = Vec::new();
             while let Some(chunk) =
-                response.chunk().await.map_err(|e| endpoint.broken(&e, false))?
+                response.chunk().await.map_err(|e| endpoint.classify_error(&e, false))?
             {
-                whole.extend_from_slice(&chunk);
-                if whole.len() > LARGEST {
-                    let problem = format!("{path} is larger than {} MB", LARGEST >> 20);
+                body.extend_from_slice(&chunk);
+                if body.len() > MAX_METADATA_BYTES {
+                    let problem = format!("{path} is larger than {} MB", MAX_METADATA_BYTES >> 20);
                     let image = endpoint.image.clone();
-                    return Err(Failure::Final(Error::Invalid { image, problem }));
+                    return Err(Failure::Permanent(Error::Invalid { image, problem }));
                 }
             }
-            Ok(whole)
+            Ok(body)
         };
-        self.persist(read).await
+        self.with_retries(read).await
     }
 
-    /// Passes on the bytes of a blob from a position on, until all have come or `take` wants no more.
-    pub(crate) async fn blob(
+    /// Streams a blob from `position` to `on_chunk`, until it ends or `on_chunk` returns false.
+    pub(crate) async fn stream_blob(
         &self,
         path: &str,
         mut position: u64,
         size: u64,
-        mut take: impl AsyncFnMut(bytes::Bytes) -> bool,
+        mut on_chunk: impl AsyncFnMut(bytes::Bytes) -> bool,
     ) -> Result<(), Error> {
         if let Some(shared) = &self.shared
-            && !shared.blob(path, &mut position, size, &mut take).await
+            && !shared.stream_blob(path, &mut position, size, &mut on_chunk).await
         {
             return Ok(());
         }
@@ -142,18 +142,19 @@ impl Remote {
                 return Ok(());
             }
             let mut response = endpoint.get(path, start).await?;
-            // Who does not know ranges begins anew.
-            let known = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { start };
-            let mut skip = usize::try_from(known).unwrap_or(usize::MAX);
+            // A server that does not support ranges sends the blob from its start.
+            let already_received =
+                if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { start };
+            let mut skip = usize::try_from(already_received).unwrap_or(usize::MAX);
             loop {
                 let chunk = response.chunk().await;
-                match chunk.map_err(|error| endpoint.broken(&error, position > start))? {
+                match chunk.map_err(|error| endpoint.classify_error(&error, position > start))? {
                     Some(mut chunk) => {
-                        let known = skip.min(chunk.len());
-                        skip -= known;
-                        let chunk = chunk.split_off(known);
+                        let already_received = skip.min(chunk.len());
+                        skip -= already_received;
+                        let chunk = chunk.split_off(already_received);
                         position += chunk.len() as u64;
-                        if !chunk.is_empty() && !take(chunk).await {
+                        if !chunk.is_empty() && !on_chunk(chunk).await {
                             return Ok(());
                         }
                     }
@@ -161,52 +162,62 @@ impl Remote {
                 }
             }
         };
-        self.persist(read).await
+        self.with_retries(read).await
     }
 
-    /// Asks the mirrors once each, then the registry as often as errors pass.
-    async fn persist<T>(
+    /// Tries each mirror once and then the registry, retrying transient errors.
+    async fn with_retries<T>(
         &self,
         mut attempt: impl AsyncFnMut(&Endpoint) -> Result<T, Failure>,
     ) -> Result<T, Error> {
-        let mut last = Error::Gone;
+        let mut last_error = Error::Gone;
         for (number, endpoint) in self.endpoints.iter().enumerate() {
             let is_last = number + 1 == self.endpoints.len();
-            let mut tries = if is_last { self.patience.tries } else { 1 };
-            let mut made = 0;
-            // Jitter can halve a delay, and `pause` is the least that a registry gets to recover.
-            let mut backoff = Backoff::new(self.patience.pause * 2, self.patience.longest);
-            last = loop {
-                made += 1;
+            let mut max_attempts = if is_last { self.retry_policy.max_attempts } else { 1 };
+            let mut attempts = 0;
+            // Jitter can halve a delay, and the registry must get at least `initial_delay` to
+            // recover.
+            let mut backoff =
+                Backoff::new(self.retry_policy.initial_delay * 2, self.retry_policy.max_delay);
+            last_error = loop {
+                attempts += 1;
                 let (problem, after) = match attempt(endpoint).await {
                     Ok(done) => {
-                        self.progress.send_if_modified(|seen| seen.trouble.take().is_some());
+                        self.progress
+                            .send_if_modified(|progress| progress.retry_reason.take().is_some());
                         return Ok(done);
                     }
-                    Err(Failure::Final(error)) => break error,
-                    Err(Failure::Passing { problem, after, moved }) => {
-                        if moved {
-                            (made, tries) = (1, tries.max(2));
+                    Err(Failure::Permanent(error)) => break error,
+                    Err(Failure::Transient { problem, after, made_progress }) => {
+                        if made_progress {
+                            (attempts, max_attempts) = (1, max_attempts.max(2));
                             backoff.reset();
                         }
                         (problem, after)
                     }
                 };
-                let is_there = endpoint.has_answered.load(Ordering::Relaxed);
-                let tries = if is_there { tries } else { tries.min(TRIES_OF_SILENT) };
-                if made >= tries || after.is_some_and(|after| after > self.patience.longest) {
+                let has_responded = endpoint.has_answered.load(Ordering::Relaxed);
+                let max_attempts = if has_responded {
+                    max_attempts
+                } else {
+                    max_attempts.min(MAX_ATTEMPTS_WITHOUT_RESPONSE)
+                };
+                if attempts >= max_attempts
+                    || after.is_some_and(|after| after > self.retry_policy.max_delay)
+                {
                     break problem;
                 }
-                tracing::debug!(%problem, "asking again");
+                tracing::debug!(%problem, "retrying the request");
                 let problem = problem.summary();
-                let trouble = format!("{problem}; trying again ({} of {tries})", made + 1);
-                self.progress.send_modify(|seen| seen.trouble = Some(trouble));
+                let retry_reason =
+                    format!("{problem}; trying again ({} of {max_attempts})", attempts + 1);
+                self.progress.send_modify(|progress| progress.retry_reason = Some(retry_reason));
                 // The jitter comes on top of `Retry-After`, because many nodes pull at once.
                 let delay = backoff.next_delay();
                 tokio::time::sleep(after.map_or(delay, |after| after + delay / 4)).await;
             };
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
@@ -218,90 +229,92 @@ impl Endpoint {
         registries: &Registries,
         tls: &ClientConfig,
     ) -> Result<Self, Error> {
-        let silence = registries.patience.silence;
+        let idle_timeout = registries.retry_policy.idle_timeout;
         let (local, plain) =
-            (is_loopback(host), registries.plain_http.iter().any(|one| one == host));
+            (is_loopback(host), registries.plain_http.iter().any(|allowed| allowed == host));
         let client = |may_be_plain: bool| {
             let builder = Client::builder()
                 .tls_backend_preconfigured(tls.clone())
                 .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")))
                 .redirect(redirect::Policy::limited(10))
                 .https_only(!may_be_plain)
-                .connect_timeout(silence)
-                .read_timeout(silence);
+                .connect_timeout(idle_timeout)
+                .read_timeout(idle_timeout);
             let builder = if local { builder.no_proxy() } else { builder };
             builder.build().map_err(|error| Error::Unreachable {
                 registry: host.to_owned(),
-                problem: said(&error),
+                problem: root_cause(&error),
             })
         };
         let is_plain = plain
             || local && {
-                // One with TLS calls this a bad request, or says nothing that a client understands.
+                // A TLS server answers plain HTTP with status 400, or with data that is not HTTP.
                 match client(true)?.get(format!("http://{host}/v2/")).send().await {
                     Ok(answer) => answer.status() != StatusCode::BAD_REQUEST,
                     Err(error) => error.is_connect() || error.is_timeout(),
                 }
             };
         let (client, scheme) = (client(is_plain)?, if is_plain { "http" } else { "https" });
-        // The one registry that is reached by another name than its own.
-        let at = if host == "docker.io" { "registry-1.docker.io" } else { host };
+        // Docker Hub is the only registry whose API host differs from its name.
+        let api_host = if host == "docker.io" { "registry-1.docker.io" } else { host };
         Ok(Self {
             client,
-            base: format!("{scheme}://{at}/v2/{repository}"),
+            base: format!("{scheme}://{api_host}/v2/{repository}"),
             host: host.to_owned(),
             repository,
             login: None,
-            shown: Mutex::default(),
+            authorization: Mutex::default(),
             has_answered: AtomicBool::new(false),
             image: image.to_string(),
         })
     }
 
     async fn get(&self, path: &str, from: u64) -> Result<Response, Failure> {
-        let response = self.ask(path, from).await?;
+        let response = self.send_request(path, from).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
-            return self.judge(response);
+            return self.check_status(response);
         }
-        let Some(challenge) = Challenge::of(response.headers()) else {
-            return self.judge(response);
+        let Some(challenge) = Challenge::from_headers(response.headers()) else {
+            return self.check_status(response);
         };
-        let shown = challenge.answer(&self.client, self.login.as_ref(), &self.repository).await;
-        let shown = shown.map_err(|error| match &error {
+        let authorization =
+            challenge.authorize(&self.client, self.login.as_ref(), &self.repository).await;
+        let authorization = authorization.map_err(|error| match &error {
             TokenError::Request(error) => match error.status() {
                 Some(status)
                     if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS =>
                 {
-                    Failure::Final(self.no_login())
+                    Failure::Permanent(self.access_denied())
                 }
-                _ => self.broken(error, false),
+                _ => self.classify_error(error, false),
             },
             // A proxy's error page, for example. A login would not help, but a retry may.
-            TokenError::Unreadable => self.passing(error.to_string(), false),
+            TokenError::Unreadable => self.transient_failure(error.to_string(), false),
         })?;
-        if shown.is_none() {
-            return Err(Failure::Final(self.no_login()));
+        if authorization.is_none() {
+            return Err(Failure::Permanent(self.access_denied()));
         }
-        *self.shown.lock() = shown;
-        self.judge(self.ask(path, from).await?)
+        *self.authorization.lock() = authorization;
+        self.check_status(self.send_request(path, from).await?)
     }
 
-    async fn ask(&self, path: &str, from: u64) -> Result<Response, Failure> {
-        let accept = if path.starts_with("manifests/") { &*MANIFESTS.join(", ") } else { "*/*" };
+    async fn send_request(&self, path: &str, from: u64) -> Result<Response, Failure> {
+        let accept =
+            if path.starts_with("manifests/") { &*MANIFEST_MEDIA_TYPES.join(", ") } else { "*/*" };
         let mut request = self.client.get(format!("{}/{path}", self.base)).header(ACCEPT, accept);
-        let shown = self.shown.lock().clone();
-        if let Some(shown) = shown {
-            request = request.header(AUTHORIZATION, shown);
+        let authorization = self.authorization.lock().clone();
+        if let Some(authorization) = authorization {
+            request = request.header(AUTHORIZATION, authorization);
         }
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
         }
-        let response = request.send().await.map_err(|error| self.broken(&error, false))?;
+        let response = request.send().await.map_err(|error| self.classify_error(&error, false))?;
         self.has_answered.store(true, Ordering::Relaxed);
         Ok(response)
     }
 
-    fn judge(&self, response: Response) -> Result<Response, Failure> {
+    fn check_status(&self, response: Response) -> Result<Response, Failure> {
         let registry = self.host.clone();
         let after = response.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok());
         let until =
@@ -312,61 +325,61 @@ impl Endpoint {
         match response.status() {
             status if status.is_success() => Ok(response),
             StatusCode::NOT_FOUND => {
-                Err(Failure::Final(Error::Unknown { image: self.image.clone(), registry }))
+                Err(Failure::Permanent(Error::Unknown { image: self.image.clone(), registry }))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                Err(Failure::Final(self.no_login()))
+                Err(Failure::Permanent(self.access_denied()))
             }
             StatusCode::TOO_MANY_REQUESTS => {
                 let problem = Error::Busy { registry, after };
-                Err(Failure::Passing { problem, after: wait, moved: false })
+                Err(Failure::Transient { problem, after: wait, made_progress: false })
             }
             status => {
                 let problem = Error::Unreachable { registry, problem: status.to_string() };
                 match status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
-                    true => Err(Failure::Passing { problem, after: wait, moved: false }),
-                    false => Err(Failure::Final(problem)),
+                    true => Err(Failure::Transient { problem, after: wait, made_progress: false }),
+                    false => Err(Failure::Permanent(problem)),
                 }
             }
         }
     }
 
-    fn no_login(&self) -> Error {
+    fn access_denied(&self) -> Error {
         Error::Login {
             image: self.image.clone(),
             registry: self.host.clone(),
-            known: self.login.is_some(),
+            has_login: self.login.is_some(),
         }
     }
 
-    fn passing(&self, problem: String, moved: bool) -> Failure {
+    fn transient_failure(&self, problem: String, made_progress: bool) -> Failure {
         let problem = Error::Unreachable { registry: self.host.clone(), problem };
-        Failure::Passing { problem, after: None, moved }
+        Failure::Transient { problem, after: None, made_progress }
     }
 
-    fn broken(&self, error: &reqwest::Error, moved: bool) -> Failure {
-        if let Some(rustls::Error::InvalidCertificate(problem)) = within(error) {
+    fn classify_error(&self, error: &reqwest::Error, made_progress: bool) -> Failure {
+        if let Some(rustls::Error::InvalidCertificate(problem)) = find_tls_error(error) {
             let (registry, problem) = (self.host.clone(), problem.to_string());
-            return Failure::Final(Error::Certificate { registry, problem });
+            return Failure::Permanent(Error::Certificate { registry, problem });
         }
-        self.passing(said(error), moved)
+        self.transient_failure(root_cause(error), made_progress)
     }
 }
 
-/// What TLS said, if it was that.
-fn within<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+/// Returns the TLS error in the chain of causes, if there is one.
+fn find_tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
     if let Some(found) = error.downcast_ref() {
         return Some(found);
     }
-    // An io::Error does not name what it was made from as its source.
+    // `io::Error::source` skips the error that it wraps.
     let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-    inner.map_or_else(|| within(error.source()?), |inner| within(inner))
+    inner.map_or_else(|| find_tls_error(error.source()?), |inner| find_tls_error(inner))
 }
 
-/// The innermost cause: the outer ones repeat the address.
-fn said(error: &reqwest::Error) -> String {
+/// Describes the innermost cause, because the outer ones only repeat the URL.
+fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return "it is silent".to_owned();
+        return "the request timed out".to_owned();
     }
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
@@ -384,7 +397,7 @@ fn is_loopback(host: &str) -> bool {
     name == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-fn trust(registries: &Registries) -> Result<ClientConfig, Error> {
+fn tls_config(registries: &Registries) -> Result<ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     for file in &registries.authorities {

@@ -1,4 +1,4 @@
-//! What can be pulled.
+//! The sources that an image can be pulled from.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,20 +10,19 @@ use crate::reference::Reference;
 /// An image in a registry, or in an archive on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// In a registry.
     Registry(Reference),
-    /// What `docker save` or `podman save` wrote, or an OCI layout, as an archive or a folder.
+    /// The output of `docker save` or `podman save`, or an OCI layout, as a tar file or directory.
     Archive {
-        /// The archive.
         path: PathBuf,
-        /// Which of its images, where it has several.
+        /// Selects an image if the archive has several.
         name: Option<String>,
     },
 }
 
 impl Source {
-    /// The same, with a relative path seen from a directory.
-    pub fn within(self, directory: Option<&Path>) -> Result<Self, Error> {
+    /// Resolves a relative archive path against `directory`. Fails if the path is relative and
+    /// there is no directory.
+    pub fn resolve_relative_to(self, directory: Option<&Path>) -> Result<Self, Error> {
         match (self, directory) {
             (Self::Archive { path, name }, Some(directory)) => {
                 Ok(Self::Archive { path: directory.join(path), name })
@@ -39,18 +38,18 @@ impl Source {
 impl FromStr for Source {
     type Err = Error;
 
-    /// Reads a reference, or a path that begins with `/` or `./`, also with Podman's `docker-archive:`, `oci-archive:` or
-    /// `oci:` before it and `:NAME` behind it.
+    /// Parses a registry reference, or a path that starts with `/` or `./`. A path may have one of
+    /// Podman's prefixes (`docker-archive:`, `oci-archive:`, `oci:`) and a `:NAME` suffix.
     fn from_str(text: &str) -> Result<Self, Error> {
         let prefixes = ["docker-archive:", "oci-archive:", "oci:"];
-        let named = prefixes.iter().find_map(|prefix| text.strip_prefix(prefix));
-        let place = named.unwrap_or(text);
-        if named.is_none() && !place.starts_with(['/', '.']) {
+        let without_prefix = prefixes.iter().find_map(|prefix| text.strip_prefix(prefix));
+        let location = without_prefix.unwrap_or(text);
+        if without_prefix.is_none() && !location.starts_with(['/', '.']) {
             return text.parse().map(Self::Registry);
         }
-        let (path, name) = match place.split_once(':') {
-            Some((path, name)) if !Path::new(place).exists() => (path, Some(name.to_owned())),
-            _ => (place, None),
+        let (path, name) = match location.split_once(':') {
+            Some((path, name)) if !Path::new(location).exists() => (path, Some(name.to_owned())),
+            _ => (location, None),
         };
         Ok(Self::Archive { path: path.into(), name })
     }

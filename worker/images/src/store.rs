@@ -1,15 +1,15 @@
-//! The store: images in one folder of one machine, which any number of processes may use at once.
+//! The image store: a local directory that any number of processes may use at once.
 //!
 //! ```text
-//! ROOT/layers/0123…/fs    an unpacked layer; complete.json beside it says that it is whole
+//! ROOT/layers/0123…/fs    an unpacked layer; complete.json next to it marks it as complete
 //! ROOT/images/0123….json  an image: its configuration and its layers
-//! ROOT/names/0123….json   which image a reference meant when it was pulled last
-//! ROOT/parts/0123…        a layer on its way
-//! ROOT/recent/0123…       what has just come, for other machines
-//! ROOT/locks/0123…        the lock of a layer or an image; its time is that of the last use
-//! ROOT/trash/             what is being deleted
+//! ROOT/names/0123….json   the image that a reference last resolved to
+//! ROOT/parts/0123…        a partial download
+//! ROOT/recent/0123…       a recent download, served to other machines
+//! ROOT/locks/0123…        the lock of a layer or an image; its mtime is the last use
+//! ROOT/trash/             files that are being deleted
 //! ```
-//! It must lie on a local disk whose file system overlayfs can have as its lower one.
+//! It must be on a local file system that overlayfs supports for lower layers.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -30,59 +30,59 @@ use crate::archive::Archive;
 use crate::error::Error;
 use crate::image::{Configuration, Image};
 use crate::json;
-use crate::layer::{self, Layer, Place};
-use crate::lock::{Hold, lock, share};
-use crate::manifest::{Content, Descriptor};
+use crate::layer::{self, Layer, LayerSlot};
+use crate::lock::{LockMode, lock, lock_shared};
+use crate::manifest::{Descriptor, ResolvedImage};
 use crate::origin::Origin;
 use crate::parents;
 use crate::registry::{Login, Registries};
 use crate::remote::Remote;
-use crate::sharing::Shared;
+use crate::sharing::SharedPull;
 use crate::source::Source;
 
-/// Layers that are fetched and unpacked at a time.
-const PARALLEL: usize = 4;
+/// The number of layers that are fetched and unpacked concurrently.
+const MAX_CONCURRENT_LAYERS: usize = 4;
 
-/// How often a call that waits for another looks how far that one is.
-const TICK: Duration = Duration::from_millis(500);
+/// How often a pull that waits for another pull checks that one's progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A folder of images.
+/// A directory of images.
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) root: PathBuf,
 }
 
-/// Bytes of an image's layers, as they are sent.
+/// The progress of a pull, in bytes of the layers as they are transferred.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// What is there.
+    /// The bytes that are already present.
     pub done: u64,
-    /// All of them. Zero until that is known.
+    /// The total bytes, or zero until the manifest has been read.
     pub total: u64,
-    /// Why the registry is asked again, as long as it has not answered.
-    pub trouble: Option<String>,
+    /// Why a request is being retried. Cleared once the registry responds.
+    pub retry_reason: Option<String>,
 }
 
-/// What is noted of an image.
+/// The stored record of an image.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct ImageRecord {
     pub(crate) digest: Digest,
     pub(crate) configuration: Configuration,
-    /// The names of their folders, the lowest first.
+    /// The names of the layer directories, lowest first.
     pub(crate) layers: Vec<String>,
 }
 
-/// What a reference meant.
+/// Records the image that a reference resolved to.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Name {
+pub(crate) struct NameRecord {
     pub(crate) name: String,
     pub(crate) digest: Digest,
 }
 
 impl Store {
-    /// Opens a store; the folder is made if it is not there.
+    /// Opens a store, creating its directory if necessary.
     pub fn open(root: &Path) -> Result<Self, Error> {
-        // Images hold programs that run as root for whoever may start them.
+        // Keep the store private, because images can contain setuid programs.
         let mut private = DirBuilder::new();
         private.mode(0o700).recursive(true);
         for folder in ["layers", "images", "names", "parts", "recent", "locks", "trash"] {
@@ -93,15 +93,18 @@ impl Store {
         Ok(Self { root })
     }
 
-    /// The image that a source meant when it was pulled last, if it is still there. Asks nobody.
+    /// Returns the image that the source resolved to when it was last pulled, if it is still
+    /// stored. Does not contact a registry.
     pub fn find(&self, source: &Source) -> Result<Option<Image>, Error> {
-        let name: Option<Name> = json::read(&self.name_file(source));
+        let name: Option<NameRecord> = json::read(&self.name_file(source));
         name.map_or(Ok(None), |name| self.image(&name.digest))
     }
 
-    /// Fetches what is missing of the image that a source means now, and keeps it as long as the answer is held. Layers that
-    /// are there are not fetched again; what another call is fetching is waited for. What has come when a call fails or is
-    /// dropped is gone on with by the next.
+    /// Resolves the source and fetches the missing layers. The image is kept while the returned
+    /// value exists.
+    ///
+    /// If another call is fetching a layer, this call waits for it. If a call fails or is dropped,
+    /// the next one resumes its downloads.
     pub async fn pull(
         &self,
         source: &Source,
@@ -112,12 +115,13 @@ impl Store {
         let origin = match source {
             Source::Registry(image) => {
                 let shared = registries.sharing.as_ref();
-                let shared = shared.map(|sharing| Shared::new(self, sharing, image)).transpose()?;
+                let shared =
+                    shared.map(|sharing| SharedPull::new(self, sharing, image)).transpose()?;
                 Origin::Remote(Remote::new(image, registries, login, shared, progress).await?)
             }
             Source::Archive { path, .. } => {
                 let (path, parts) = (path.clone(), self.root.join("parts"));
-                Origin::Archive(block(move || Archive::open(&path, &parts)).await?)
+                Origin::Archive(run_blocking(move || Archive::open(&path, &parts)).await?)
             }
         };
         let content = origin.resolve(source).await?;
@@ -127,8 +131,8 @@ impl Store {
             Some(image) => image,
             None => self.fetch(source, &origin, content, progress).await?,
         };
-        progress.send_replace(Progress { done: total, total, trouble: None });
-        let name = Name { name: source.to_string(), digest: image.digest };
+        progress.send_replace(Progress { done: total, total, retry_reason: None });
+        let name = NameRecord { name: source.to_string(), digest: image.digest };
         json::write(&self.name_file(source), &name)?;
         Ok(image)
     }
@@ -137,44 +141,48 @@ impl Store {
         &self,
         source: &Source,
         origin: &Origin,
-        content: Content,
+        content: ResolvedImage,
         progress: &watch::Sender<Progress>,
     ) -> Result<Image, Error> {
         self.make_room(source, origin, &content.layers).await?;
-        // Of a layer that is there twice the upper one decides, and overlayfs takes it once only.
+        // Overlayfs accepts each layer only once. For a repeated layer, the highest position
+        // counts.
         let mut seen = HashSet::new();
         let mut wanted: Vec<&Descriptor> =
             content.layers.iter().rev().filter(|layer| seen.insert(&layer.digest)).collect();
         wanted.reverse();
         let layers = stream::iter(wanted).map(async |descriptor| {
             let counted = Cell::new(false);
-            let made = async |place| {
+            let create_layer = async |slot| {
                 counted.set(true);
-                origin.layer(descriptor, place, progress).await
+                origin.fetch_layer(descriptor, slot, progress).await
             };
-            let layer = self.layer(&descriptor.digest.short(), progress, made).await?;
+            let layer =
+                self.ensure_layer(&descriptor.digest.short(), progress, create_layer).await?;
             if !counted.get() {
                 progress.send_modify(|progress| progress.done += descriptor.size);
             }
             Ok::<_, Error>(layer)
         });
-        let held: Vec<(Layer, File)> = layers.buffered(PARALLEL).try_collect().await?;
+        let held: Vec<(Layer, File)> = layers.buffered(MAX_CONCURRENT_LAYERS).try_collect().await?;
         let (mut layers, mut leases): (Vec<Layer>, Vec<File>) = held.into_iter().unzip();
-        let directories = parents::hidden(&layers);
+        let directories = parents::find_corrections(&layers);
         if !directories.is_empty() {
             let below: Vec<&str> = layers.iter().map(Layer::id).collect();
             let id = Digest::of(below.join("+").as_bytes());
-            let made = async |place: Place| {
-                Layer::make(&place.folder, |folder| parents::make(&directories, folder))
+            let create_layer = async |slot: LayerSlot| {
+                Layer::create(&slot.folder, |folder| {
+                    parents::create_directories(&directories, folder)
+                })
             };
-            let (top, lease) = self.layer(&id.short(), progress, made).await?;
+            let (top, lease) = self.ensure_layer(&id.short(), progress, create_layer).await?;
             layers.push(top);
             leases.push(lease);
         }
         layer::sync(&layers);
-        // Its record keeps the layers from here on. Until it is written, our leases do.
-        let _lease = share(&self.lock_file(&content.digest.short()))?;
-        let record = Record {
+        // Once written, the record protects the layers from pruning. Until then, the leases do.
+        let _lease = lock_shared(&self.lock_file(&content.digest.short()))?;
+        let record = ImageRecord {
             digest: content.digest,
             configuration: content.configuration,
             layers: layers.iter().map(|layer| layer.id().to_owned()).collect(),
@@ -185,43 +193,44 @@ impl Store {
         Ok(image)
     }
 
-    /// A layer that is there, with a lease on it. It is made by whoever finds it missing first.
-    async fn layer(
+    /// Returns a layer and a lease on it. The first caller that finds it missing creates it.
+    async fn ensure_layer(
         &self,
         id: &str,
         progress: &watch::Sender<Progress>,
-        make: impl AsyncFn(Place) -> Result<(), Error>,
+        make: impl AsyncFn(LayerSlot) -> Result<(), Error>,
     ) -> Result<(Layer, File), Error> {
         let folder = self.layer_folder(id);
         loop {
-            let lease = self.wait(id, Hold::Shared, progress).await?;
+            let lease = self.wait_for_lock(id, LockMode::Shared, progress).await?;
             if let Some(layer) = Layer::read(&folder) {
                 return Ok((layer, lease));
             }
             drop(lease);
-            let alone = self.wait(id, Hold::Alone, progress).await?;
+            let exclusive = self.wait_for_lock(id, LockMode::Exclusive, progress).await?;
             if Layer::read(&folder).is_some() {
                 continue;
             }
             let trash = self.trash();
-            // What a process left that was killed.
+            // Discard the files that a killed process may have left.
             let (old, to) = (folder.clone(), trash.clone());
-            block(move || to.discard(&old).map_err(Error::io("move away", &old))).await?;
+            run_blocking(move || to.discard(&old).map_err(Error::io("move away", &old))).await?;
             let part = self.root.join("parts").join(id);
-            make(Place { folder: folder.clone(), part, recent: None, trash, _lock: alone }).await?;
+            make(LayerSlot { folder: folder.clone(), part, recent: None, trash, _lock: exclusive })
+                .await?;
         }
     }
 
-    /// Waits for the lock of a layer, and shows meanwhile how much its holder has fetched.
-    async fn wait(
+    /// Waits for a layer's lock, and meanwhile reports the download progress of its holder.
+    async fn wait_for_lock(
         &self,
         id: &str,
-        hold: Hold,
+        mode: LockMode,
         progress: &watch::Sender<Progress>,
     ) -> Result<File, Error> {
         let (file, part) = (self.lock_file(id), self.root.join("parts").join(id));
-        let mut locked = pin!(lock(&file, hold));
-        let mut ticks = tokio::time::interval(TICK);
+        let mut locked = pin!(lock(&file, mode));
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let mut seen = 0;
         let result = loop {
             tokio::select! {
@@ -238,7 +247,7 @@ impl Store {
         result
     }
 
-    /// Sees to it that what is missing will find room.
+    /// Ensures that the missing layers fit on the disk, evicting unused images if necessary.
     async fn make_room(
         &self,
         source: &Source,
@@ -248,18 +257,19 @@ impl Store {
         let missing = layers
             .iter()
             .filter(|layer| Layer::read(&self.layer_folder(&layer.digest.short())).is_none());
-        let needed = missing.map(|layer| layer.size).sum::<u64>().saturating_mul(origin.share());
+        let needed =
+            missing.map(|layer| layer.size).sum::<u64>().saturating_mul(origin.disk_usage_factor());
         let free = self.available()?;
         if needed <= free {
             return Ok(());
         }
         let store = self.clone();
-        // Nothing is removed in vain.
+        // Evict nothing if even an empty store would not leave enough space.
         let prune = move || match store.usage().checked_sub(needed - free) {
             Some(keep) => shrink(&store, keep).map_err(Error::io("make room in", &store.root)),
             None => Ok(()),
         };
-        block(prune).await?;
+        run_blocking(prune).await?;
         let free = self.available()?;
         if needed <= free {
             return Ok(());
@@ -268,17 +278,17 @@ impl Store {
         Err(Error::TooLarge { image, folder, needed, free })
     }
 
-    /// An image by digest, if it is there with all its layers.
+    /// Returns the image with this digest if it is stored with all its layers.
     fn image(&self, digest: &Digest) -> Result<Option<Image>, Error> {
         let lock = self.lock_file(&digest.short());
-        let lease = share(&lock)?;
-        let record: Option<Record> = json::read(&self.record_file(digest));
+        let lease = lock_shared(&lock)?;
+        let record: Option<ImageRecord> = json::read(&self.record_file(digest));
         let Some(record) = record.filter(|record| record.digest == *digest) else {
             return Ok(None);
         };
         let layers = record.layers.iter().map(|id| Layer::read(&self.layer_folder(id)));
         let Some(layers) = layers.collect::<Option<Vec<_>>>() else { return Ok(None) };
-        // Only the order in which images are removed hangs on it.
+        // The time only affects the eviction order, so a failure is harmless.
         let _ = lease.set_modified(SystemTime::now());
         Ok(Some(Image {
             digest: record.digest,
@@ -315,15 +325,15 @@ impl Store {
     }
 }
 
-/// Runs what blocks where it may.
-pub(crate) async fn block<T: Send + 'static>(
+/// Runs blocking work on the runtime's blocking thread pool.
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     match spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is ending.
+            // The runtime is shutting down.
             Err(_) => Err(Error::Gone),
         },
     }

@@ -1,7 +1,8 @@
-//! An archive of a layer as a folder that overlayfs takes as it is.
+//! Unpacks the archive of a layer into a directory that overlayfs can mount directly.
 //!
-//! Every name is looked up with `openat2(2)` as if the folder were the root, so that no link and no `..` leads out of it.
-//! Whiteouts become what overlayfs expects: character devices 0:0, and an attribute of opaque directories.
+//! Every path is resolved with `openat2(2)` as if the directory were the root, so that no link or
+//! `..` can escape it. Whiteouts are converted to the form that overlayfs expects: character
+//! devices 0:0, and an extended attribute on opaque directories.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -18,35 +19,34 @@ use rustix::fs::{
 use rustix::io::Errno;
 use tar::{Archive, Entry, EntryType};
 
-use crate::compression::BUFFER;
+use crate::compression::BUFFER_BYTES;
 
-/// How PAX headers name extended attributes.
-const XATTR: &str = "SCHILY.xattr.";
-const WHITEOUT: &[u8] = b".wh.";
-const OPAQUE: &[u8] = b".wh..wh..opq";
+/// The prefix of extended attributes in PAX headers.
+const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
+const WHITEOUT_PREFIX: &[u8] = b".wh.";
+const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 
-/// Why an archive was not unpacked.
 #[derive(Debug)]
-pub(crate) enum Fault {
-    /// It cannot be read.
+pub(crate) enum UnpackError {
+    /// The archive cannot be read.
     Read(io::Error),
-    /// It says what cannot be.
-    Wrong(String),
-    /// The file system said no.
+    /// The archive has an invalid entry.
+    Invalid(String),
+    /// Writing to the file system failed.
     Write(PathBuf, io::Error),
 }
 
-/// What is known of a layer once it is unpacked.
+/// A summary of an unpacked layer.
 #[derive(Debug, Default)]
 pub(crate) struct Unpacked {
-    /// Bytes on disk, about.
+    /// The approximate size on disk in bytes.
     pub(crate) size: u64,
-    /// Directories that the archive has something in, but does not mention.
+    /// Directories that contain entries of the archive but have no entry of their own.
     pub(crate) implied: BTreeSet<PathBuf>,
 }
 
-/// Where an entry goes.
-struct Place {
+/// The destination of an archive entry.
+struct Destination {
     folder: Rc<OwnedFd>,
     name: OsString,
     path: PathBuf,
@@ -56,109 +56,114 @@ struct Unpacker {
     root: OwnedFd,
     is_root: bool,
     unpacked: Unpacked,
-    /// The folder that was written to last: most entries go where the one before went.
-    last: Option<(PathBuf, Rc<OwnedFd>)>,
-    /// Modes and times of directories. They are set when nothing more is written there.
+    /// The most recently used directory, cached because consecutive entries usually share it.
+    cached_folder: Option<(PathBuf, Rc<OwnedFd>)>,
+    /// The modes and times of directories, which are applied after all entries are written.
     directories: Vec<(PathBuf, u32, i64)>,
-    /// Devices that only root can make, and hard links to them.
+    /// Devices that were skipped because only root can create them, and hard links to them.
     skipped: HashSet<PathBuf>,
     buffer: Vec<u8>,
 }
 
 /// Unpacks an archive into an empty folder.
-pub(crate) fn unpack(archive: impl Read, folder: &Path) -> Result<Unpacked, Fault> {
-    let root = open(folder).map_err(|error| Fault::Write(folder.to_owned(), error))?;
+pub(crate) fn unpack(archive: impl Read, folder: &Path) -> Result<Unpacked, UnpackError> {
+    let root = open(folder).map_err(|error| UnpackError::Write(folder.to_owned(), error))?;
     let mut unpacker = Unpacker {
         root,
         is_root: rustix::process::geteuid().is_root(),
         unpacked: Unpacked { implied: BTreeSet::from([PathBuf::new()]), ..Unpacked::default() },
-        last: None,
+        cached_folder: None,
         directories: Vec::new(),
         skipped: HashSet::new(),
-        buffer: vec![0; BUFFER],
+        buffer: vec![0; BUFFER_BYTES],
     };
     let mut archive = Archive::new(archive);
-    for entry in archive.entries().map_err(Fault::Read)? {
-        unpacker.entry(entry.map_err(Fault::Read)?)?;
+    for entry in archive.entries().map_err(UnpackError::Read)? {
+        unpacker.unpack_entry(entry.map_err(UnpackError::Read)?)?;
     }
     unpacker.finish()
 }
 
 impl Unpacker {
-    fn entry<R: Read>(&mut self, mut entry: Entry<'_, R>) -> Result<(), Fault> {
+    fn unpack_entry<R: Read>(&mut self, mut entry: Entry<'_, R>) -> Result<(), UnpackError> {
         let kind = entry.header().entry_type();
         if kind.is_pax_global_extensions() {
             return Ok(());
         }
-        let path = within(&entry.path_bytes())?;
+        let path = relative_path(&entry.path_bytes())?;
         self.unpacked.size += 4096;
         let Some(name) = path.file_name().map(OsStr::to_owned) else {
-            return self.top(&mut entry);
+            return self.unpack_root(&mut entry);
         };
-        let folder = self.folder(path.parent().unwrap_or(Path::new("")))?;
-        let place = Place { folder, name, path };
-        let result = match place.name.as_bytes() {
-            OPAQUE => opaque(&place.folder, self.is_root),
+        let folder = self.ensure_folder(path.parent().unwrap_or(Path::new("")))?;
+        let destination = Destination { folder, name, path };
+        let result = match destination.name.as_bytes() {
+            OPAQUE_WHITEOUT => mark_opaque(&destination.folder, self.is_root),
             name if name.starts_with(b".wh..wh.") => Ok(()),
-            name if name.starts_with(WHITEOUT) => self.whiteout(&place, &name[WHITEOUT.len()..]),
-            _ => return self.thing(&mut entry, &place, kind),
+            name if name.starts_with(WHITEOUT_PREFIX) => {
+                self.create_whiteout(&destination, &name[WHITEOUT_PREFIX.len()..])
+            }
+            _ => return self.create_entry(&mut entry, &destination, kind),
         };
-        result.map_err(|error| place.failed(error))
+        result.map_err(|error| destination.failed(error))
     }
 
-    /// The directory of the layer itself.
-    fn top<R: Read>(&mut self, entry: &mut Entry<'_, R>) -> Result<(), Fault> {
-        let folder = self.folder(Path::new(""))?;
-        let place = Place { folder, name: ".".into(), path: PathBuf::new() };
-        self.unpacked.implied.remove(&place.path);
-        self.attributes(entry, &place, EntryType::Directory)
+    /// Applies the entry for the layer's root directory.
+    fn unpack_root<R: Read>(&mut self, entry: &mut Entry<'_, R>) -> Result<(), UnpackError> {
+        let folder = self.ensure_folder(Path::new(""))?;
+        let destination = Destination { folder, name: ".".into(), path: PathBuf::new() };
+        self.unpacked.implied.remove(&destination.path);
+        self.apply_attributes(entry, &destination, EntryType::Directory)
     }
 
-    fn thing<R: Read>(
+    fn create_entry<R: Read>(
         &mut self,
         entry: &mut Entry<'_, R>,
-        place: &Place,
+        destination: &Destination,
         kind: EntryType,
-    ) -> Result<(), Fault> {
-        let replaces = self.make_way(place, kind).map_err(|error| place.failed(error))?;
-        let (folder, name) = (&*place.folder, &*place.name);
+    ) -> Result<(), UnpackError> {
+        let replaces =
+            self.remove_existing(destination, kind).map_err(|error| destination.failed(error))?;
+        let (folder, name) = (&*destination.folder, &*destination.name);
         let private = Mode::RUSR | Mode::WUSR | Mode::XUSR;
-        let made: Result<(), Errno> = match kind {
+        let created: Result<(), Errno> = match kind {
             EntryType::Directory => {
-                self.unpacked.implied.remove(&place.path);
+                self.unpacked.implied.remove(&destination.path);
                 match rustix::fs::mkdirat(folder, name, private) {
                     Err(Errno::EXIST) => Ok(()),
-                    made => made,
+                    created => created,
                 }
             }
             EntryType::Symlink => {
                 let target = entry.link_name_bytes().unwrap_or_default();
                 rustix::fs::symlinkat(&*target, folder, name)
             }
-            EntryType::Link => return self.link(entry, place),
+            EntryType::Link => return self.create_hard_link(entry, destination),
             EntryType::Fifo | EntryType::Char | EntryType::Block => {
-                let made = self.special(entry, place, kind)?;
-                if made == Err(Errno::PERM) {
-                    self.skipped.insert(place.path.clone());
+                let created = self.create_special_file(entry, destination, kind)?;
+                if created == Err(Errno::PERM) {
+                    self.skipped.insert(destination.path.clone());
                     return Ok(());
                 }
-                made
+                created
             }
-            // What the type means that we do not know, tar(5) takes for a file, too.
-            _ => return self.file(entry, place),
+            // Like tar(5), treat unknown entry types as regular files.
+            _ => return self.create_file(entry, destination),
         };
-        made.map_err(|error| place.failed(error.into()))?;
+        created.map_err(|error| destination.failed(error.into()))?;
         if replaces {
-            let made = open_at(folder, name).and_then(|made| opaque(&made, self.is_root));
-            made.map_err(|error| place.failed(error))?;
+            let created =
+                open_at(folder, name).and_then(|created| mark_opaque(&created, self.is_root));
+            created.map_err(|error| destination.failed(error))?;
         }
-        self.attributes(entry, place, kind)
+        self.apply_attributes(entry, destination, kind)
     }
 
-    /// Removes what an earlier entry has put there. Answers whether a directory takes the place of one that is gone from the
-    /// layers below.
-    fn make_way(&mut self, place: &Place, kind: EntryType) -> io::Result<bool> {
-        let found = rustix::fs::statat(&*place.folder, &*place.name, AtFlags::SYMLINK_NOFOLLOW);
+    /// Removes whatever an earlier entry created at this path. Returns whether a new directory
+    /// replaces a whiteout, in which case it must be made opaque.
+    fn remove_existing(&mut self, destination: &Destination, kind: EntryType) -> io::Result<bool> {
+        let found =
+            rustix::fs::statat(&*destination.folder, &*destination.name, AtFlags::SYMLINK_NOFOLLOW);
         let found = match found {
             Ok(found) => found,
             Err(Errno::NOENT) => return Ok(false),
@@ -168,40 +173,42 @@ impl Unpacker {
         if is_directory && kind.is_dir() {
             return Ok(false);
         }
-        // It may have been reached through what goes now.
-        self.last = None;
+        // The cached directory may have been reached through the entry that is being removed.
+        self.cached_folder = None;
         match is_directory {
             true => {
-                fs::remove_dir_all(place.at())?;
-                self.unpacked.implied.retain(|path| !path.starts_with(&place.path));
-                self.directories.retain(|(path, ..)| !path.starts_with(&place.path));
+                fs::remove_dir_all(destination.proc_path())?;
+                self.unpacked.implied.retain(|path| !path.starts_with(&destination.path));
+                self.directories.retain(|(path, ..)| !path.starts_with(&destination.path));
             }
-            false => rustix::fs::unlinkat(&*place.folder, &*place.name, AtFlags::empty())?,
+            false => {
+                rustix::fs::unlinkat(&*destination.folder, &*destination.name, AtFlags::empty())?
+            }
         }
         Ok(is_whiteout(&found) && kind.is_dir())
     }
 
-    fn whiteout(&mut self, place: &Place, name: &[u8]) -> io::Result<()> {
+    fn create_whiteout(&mut self, destination: &Destination, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") {
             return Err(ErrorKind::InvalidInput.into());
         }
-        let (folder, name) = (&*place.folder, OsStr::from_bytes(name));
+        let (folder, name) = (&*destination.folder, OsStr::from_bytes(name));
         match rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0) {
-            // It means the layers below, not what this one has there itself.
+            // A whiteout hides only the lower layers, not this layer's own entry.
             Err(Errno::EXIST) => match open_at(folder, name) {
-                Ok(directory) => opaque(&directory, self.is_root),
+                Ok(directory) => mark_opaque(&directory, self.is_root),
                 Err(_) => Ok(()),
             },
-            made => Ok(made?),
+            created => Ok(created?),
         }
     }
 
-    fn special<R: Read>(
+    fn create_special_file<R: Read>(
         &mut self,
         entry: &Entry<'_, R>,
-        place: &Place,
+        destination: &Destination,
         kind: EntryType,
-    ) -> Result<Result<(), Errno>, Fault> {
+    ) -> Result<Result<(), Errno>, UnpackError> {
         let header = entry.header();
         let device = || {
             let (major, minor) = (header.device_major()?, header.device_minor()?);
@@ -209,166 +216,195 @@ impl Unpacker {
         };
         let (file_type, device) = match kind {
             EntryType::Fifo => (FileType::Fifo, 0),
-            EntryType::Char => (FileType::CharacterDevice, device().map_err(Fault::Read)?),
-            _ => (FileType::BlockDevice, device().map_err(Fault::Read)?),
+            EntryType::Char => (FileType::CharacterDevice, device().map_err(UnpackError::Read)?),
+            _ => (FileType::BlockDevice, device().map_err(UnpackError::Read)?),
         };
         let mode = Mode::RUSR | Mode::WUSR;
-        Ok(rustix::fs::mknodat(&*place.folder, &*place.name, file_type, mode, device))
+        Ok(rustix::fs::mknodat(&*destination.folder, &*destination.name, file_type, mode, device))
     }
 
-    fn link<R: Read>(&mut self, entry: &Entry<'_, R>, place: &Place) -> Result<(), Fault> {
-        let target = within(&entry.link_name_bytes().unwrap_or_default())?;
+    fn create_hard_link<R: Read>(
+        &mut self,
+        entry: &Entry<'_, R>,
+        destination: &Destination,
+    ) -> Result<(), UnpackError> {
+        let target = relative_path(&entry.link_name_bytes().unwrap_or_default())?;
         if self.skipped.contains(&target) {
-            self.skipped.insert(place.path.clone());
+            self.skipped.insert(destination.path.clone());
             return Ok(());
         }
         let missing = || {
-            let (path, target) = (place.path.display(), target.display());
-            Fault::Wrong(format!("{path} is a link to {target}, which is not in the same layer"))
+            let (path, target) = (destination.path.display(), target.display());
+            UnpackError::Invalid(format!(
+                "{path} is a link to {target}, which is not in the same layer"
+            ))
         };
         let name = target.file_name().ok_or_else(missing)?;
         let folder = target.parent().unwrap_or(Path::new(""));
-        let folder = self.look_up(folder).map_err(|_| missing())?;
-        match rustix::fs::linkat(&folder, name, &*place.folder, &*place.name, AtFlags::empty()) {
+        let folder = self.open_in_root(folder).map_err(|_| missing())?;
+        match rustix::fs::linkat(
+            &folder,
+            name,
+            &*destination.folder,
+            &*destination.name,
+            AtFlags::empty(),
+        ) {
             Err(Errno::NOENT) => Err(missing()),
-            linked => linked.map_err(|error| place.failed(error.into())),
+            linked => linked.map_err(|error| destination.failed(error.into())),
         }
     }
 
-    fn file<R: Read>(&mut self, entry: &mut Entry<'_, R>, place: &Place) -> Result<(), Fault> {
-        let failed = |error| place.failed(error);
+    fn create_file<R: Read>(
+        &mut self,
+        entry: &mut Entry<'_, R>,
+        destination: &Destination,
+    ) -> Result<(), UnpackError> {
+        let failed = |error| destination.failed(error);
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR;
-        let file = rustix::fs::openat(&*place.folder, &*place.name, flags, mode);
+        let file = rustix::fs::openat(&*destination.folder, &*destination.name, flags, mode);
         let mut file = File::from(file.map_err(|error| failed(error.into()))?);
         loop {
             let length = match entry.read(&mut self.buffer) {
                 Ok(0) => break,
                 Ok(length) => length,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(Fault::Read(error)),
+                Err(error) => return Err(UnpackError::Read(error)),
             };
             file.write_all(&self.buffer[..length]).map_err(failed)?;
             self.unpacked.size += length as u64;
         }
         drop(file);
-        self.attributes(entry, place, EntryType::Regular)
+        self.apply_attributes(entry, destination, EntryType::Regular)
     }
 
-    /// Owner, mode, times and extended attributes. Links have only an owner.
-    fn attributes<R: Read>(
+    /// Applies the owner, mode, times and extended attributes. Symbolic links get only an owner.
+    fn apply_attributes<R: Read>(
         &mut self,
         entry: &mut Entry<'_, R>,
-        place: &Place,
+        destination: &Destination,
         kind: EntryType,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), UnpackError> {
         let header = entry.header();
-        let owner = (header.uid().map_err(Fault::Read)?, header.gid().map_err(Fault::Read)?);
-        let mode = header.mode().map_err(Fault::Read)? & 0o7777;
+        let owner =
+            (header.uid().map_err(UnpackError::Read)?, header.gid().map_err(UnpackError::Read)?);
+        let mode = header.mode().map_err(UnpackError::Read)? & 0o7777;
         let seconds = i64::try_from(header.mtime().unwrap_or_default()).unwrap_or_default();
         if self.is_root {
             let (user, group) = (owner.0.try_into().ok(), owner.1.try_into().ok());
             let (user, group) = (user.map(Uid::from_raw), group.map(Gid::from_raw));
             let owned = rustix::fs::chownat(
-                &*place.folder,
-                &*place.name,
+                &*destination.folder,
+                &*destination.name,
                 user,
                 group,
                 AtFlags::SYMLINK_NOFOLLOW,
             );
-            allowed(owned).map_err(|error| place.failed(error))?;
+            ignore_unsupported(owned).map_err(|error| destination.failed(error))?;
         }
         if kind.is_symlink() {
             return Ok(());
         }
-        let extensions = entry.pax_extensions().map_err(Fault::Read)?;
+        let extensions = entry.pax_extensions().map_err(UnpackError::Read)?;
         for extension in extensions.into_iter().flatten().flatten() {
-            let Some(name) = extension.key().ok().and_then(|key| key.strip_prefix(XATTR)) else {
+            let Some(name) =
+                extension.key().ok().and_then(|key| key.strip_prefix(PAX_XATTR_PREFIX))
+            else {
                 continue;
             };
-            // What overlayfs reads is for us to say.
+            // An image must not set the attributes that control overlayfs.
             if name.starts_with("trusted.") || name.starts_with("user.overlay.") {
                 continue;
             }
             let value = extension.value_bytes();
-            let set = rustix::fs::lsetxattr(place.at(), name, value, XattrFlags::empty());
-            allowed(set).map_err(|error| place.failed(error))?;
+            let set =
+                rustix::fs::lsetxattr(destination.proc_path(), name, value, XattrFlags::empty());
+            ignore_unsupported(set).map_err(|error| destination.failed(error))?;
         }
-        // A directory must stay writable for us until it is full.
+        // A directory must stay writable until all its entries are unpacked.
         if kind.is_dir() {
-            self.directories.push((place.path.clone(), mode, seconds));
+            self.directories.push((destination.path.clone(), mode, seconds));
             return Ok(());
         }
         let mode = Mode::from_raw_mode(mode);
-        let set = rustix::fs::chmodat(&*place.folder, &*place.name, mode, AtFlags::empty());
-        set.map_err(|error| place.failed(error.into()))?;
-        let times = times(seconds);
         let set =
-            rustix::fs::utimensat(&*place.folder, &*place.name, &times, AtFlags::SYMLINK_NOFOLLOW);
-        set.map_err(|error| place.failed(error.into()))
+            rustix::fs::chmodat(&*destination.folder, &*destination.name, mode, AtFlags::empty());
+        set.map_err(|error| destination.failed(error.into()))?;
+        let times = times(seconds);
+        let set = rustix::fs::utimensat(
+            &*destination.folder,
+            &*destination.name,
+            &times,
+            AtFlags::SYMLINK_NOFOLLOW,
+        );
+        set.map_err(|error| destination.failed(error.into()))
     }
 
-    fn finish(mut self) -> Result<Unpacked, Fault> {
-        self.last = None;
-        // The innermost first: a directory may be closed to us afterwards.
-        self.directories.sort_by(|one, other| other.0.cmp(&one.0));
+    fn finish(mut self) -> Result<Unpacked, UnpackError> {
+        self.cached_folder = None;
+        // Handle the innermost directories first, because a parent's mode may deny further access.
+        self.directories.sort_by(|left, right| right.0.cmp(&left.0));
         for (path, mode, seconds) in std::mem::take(&mut self.directories) {
-            let set = self.look_up(&path).and_then(|directory| {
+            let set = self.open_in_root(&path).and_then(|directory| {
                 rustix::fs::futimens(&directory, &times(seconds))?;
                 Ok(rustix::fs::fchmod(&directory, Mode::from_raw_mode(mode))?)
             });
-            set.map_err(|error| Fault::Write(path, error))?;
+            set.map_err(|error| UnpackError::Write(path, error))?;
         }
         Ok(self.unpacked)
     }
 
-    /// The folder at a path, made with all above it if it is not there.
-    fn folder(&mut self, path: &Path) -> Result<Rc<OwnedFd>, Fault> {
-        if let Some((last, folder)) = &self.last
-            && last == path
+    /// Opens the directory at a path, creating it and its ancestors if necessary.
+    fn ensure_folder(&mut self, path: &Path) -> Result<Rc<OwnedFd>, UnpackError> {
+        if let Some((cached_folder, folder)) = &self.cached_folder
+            && cached_folder == path
         {
             return Ok(Rc::clone(folder));
         }
-        let folder = match self.look_up(path) {
+        let folder = match self.open_in_root(path) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
             {
-                self.make(path)?
+                self.create_implied_folder(path)?
             }
-            found => found.map_err(|error| Fault::Write(path.to_owned(), error))?,
+            found => found.map_err(|error| UnpackError::Write(path.to_owned(), error))?,
         };
         let folder = Rc::new(folder);
-        self.last = Some((path.to_owned(), Rc::clone(&folder)));
+        self.cached_folder = Some((path.to_owned(), Rc::clone(&folder)));
         Ok(folder)
     }
 
-    fn make(&mut self, path: &Path) -> Result<OwnedFd, Fault> {
-        let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(Fault::Write(path.to_owned(), ErrorKind::NotFound.into()));
+    fn create_implied_folder(&mut self, path: &Path) -> Result<OwnedFd, UnpackError> {
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+            return Err(UnpackError::Write(path.to_owned(), ErrorKind::NotFound.into()));
         };
-        let place = Place { folder: self.folder(above)?, name: name.into(), path: path.into() };
-        let (folder, failed) = (&*place.folder, |error| place.failed(error));
+        let destination = Destination {
+            folder: self.ensure_folder(parent)?,
+            name: name.into(),
+            path: path.into(),
+        };
+        let (folder, failed) = (&*destination.folder, |error| destination.failed(error));
         let found = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok();
         if found.is_some_and(|found| !is_whiteout(&found)) {
-            let problem = format!("{} has files in it, but is no directory", path.display());
-            return Err(Fault::Wrong(problem));
+            let problem = format!("{} has files in it, but is not a directory", path.display());
+            return Err(UnpackError::Invalid(problem));
         }
-        let replaces = self.make_way(&place, EntryType::Directory).map_err(failed)?;
+        let replaces = self.remove_existing(&destination, EntryType::Directory).map_err(failed)?;
         let mode = Mode::from_raw_mode(0o755);
         rustix::fs::mkdirat(folder, name, mode).map_err(|error| failed(error.into()))?;
-        let made = open_at(folder, name).map_err(failed)?;
-        // Whatever the umask.
-        rustix::fs::fchmod(&made, mode).map_err(|error| failed(error.into()))?;
+        let created = open_at(folder, name).map_err(failed)?;
+        // Set the mode explicitly, because the umask applies to `mkdirat`.
+        rustix::fs::fchmod(&created, mode).map_err(|error| failed(error.into()))?;
         if replaces {
-            opaque(&made, self.is_root).map_err(failed)?;
+            mark_opaque(&created, self.is_root).map_err(failed)?;
         }
         self.unpacked.implied.insert(path.to_owned());
         self.unpacked.size += 4096;
-        Ok(made)
+        Ok(created)
     }
 
-    /// Opens a directory as a process would whose root is the layer's folder.
-    fn look_up(&self, path: &Path) -> io::Result<OwnedFd> {
+    /// Opens a directory, resolving the path with the layer's directory as the root.
+    fn open_in_root(&self, path: &Path) -> io::Result<OwnedFd> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -376,14 +412,15 @@ impl Unpacker {
     }
 }
 
-impl Place {
-    /// A path for calls that take no descriptor. They do not follow a link in its last part.
-    fn at(&self) -> PathBuf {
+impl Destination {
+    /// Returns a path for system calls that take no descriptor. Such calls must not follow a link
+    /// in the last component.
+    fn proc_path(&self) -> PathBuf {
         Path::new("/proc/self/fd").join(self.folder.as_raw_fd().to_string()).join(&self.name)
     }
 
-    fn failed(&self, error: io::Error) -> Fault {
-        Fault::Write(self.path.clone(), error)
+    fn failed(&self, error: io::Error) -> UnpackError {
+        UnpackError::Write(self.path.clone(), error)
     }
 }
 
@@ -397,18 +434,21 @@ fn open_at(folder: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(folder, name, flags, Mode::empty())?)
 }
 
-/// The path of an entry below the layer's folder.
-fn within(name: &[u8]) -> Result<PathBuf, Fault> {
+/// Returns an entry's path relative to the layer's directory, rejecting `..`.
+fn relative_path(name: &[u8]) -> Result<PathBuf, UnpackError> {
     let path = Path::new(OsStr::from_bytes(name));
     if path.components().any(|part| part == Component::ParentDir) {
-        return Err(Fault::Wrong(format!("its path {} leads out of the image", path.display())));
+        return Err(UnpackError::Invalid(format!(
+            "its path {} leads out of the image",
+            path.display()
+        )));
     }
     Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
 }
 
-/// Marks a directory as one that hides those below. Mounts in a user namespace read the second attribute, others the first,
-/// which only root can set.
-fn opaque(directory: &OwnedFd, is_root: bool) -> io::Result<()> {
+/// Marks a directory as opaque, so that it hides the lower layers. Mounts in a user namespace read
+/// the `user.` attribute. Other mounts read the `trusted.` attribute, which only root can set.
+fn mark_opaque(directory: &OwnedFd, is_root: bool) -> io::Result<()> {
     let set = |name| rustix::fs::fsetxattr(directory, name, b"y", XattrFlags::empty());
     let user = set("user.overlay.opaque");
     if is_root && set("trusted.overlay.opaque").is_ok() {
@@ -421,8 +461,8 @@ pub(crate) fn is_whiteout(found: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice && found.st_rdev == 0
 }
 
-/// Passes over what the kernel or the file system does not let us do.
-fn allowed(done: Result<(), Errno>) -> io::Result<()> {
+/// Ignores errors for operations that the kernel or file system does not permit or support.
+fn ignore_unsupported(done: Result<(), Errno>) -> io::Result<()> {
     match done {
         Err(Errno::PERM | Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
         done => Ok(done?),

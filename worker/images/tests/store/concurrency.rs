@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-use super::image::{Layer, Made, Packed, image};
+use super::image::{Layer, Packed, TestImage, image};
 use super::server::{Fault, Server};
 use super::{open, pull};
 
@@ -16,7 +16,7 @@ pub(crate) fn program() -> PathBuf {
     own.ancestors().nth(2).expect("cargo's folder").join("examples/pull")
 }
 
-fn large() -> Made {
+fn large() -> TestImage {
     let layers = (0..3).map(|number| {
         let content = format!("{number}").repeat(1_000_000);
         Layer::new().file("file", &content).pack(Packed::Plain)
@@ -28,21 +28,21 @@ fn large() -> Made {
 async fn pulls_of_one_image_do_the_work_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let made = large();
-    let name = server.put("1", &made);
-    let (one, other) = (open(folder.path()), open(folder.path()));
+    let test_image = large();
+    let name = server.put("1", &test_image);
+    let (first, second) = (open(folder.path()), open(folder.path()));
     let process = Command::new(program())
         .arg(folder.path().join("store"))
         .arg(&name)
         .stdout(Stdio::piped())
         .spawn()
         .expect("cargo has built it");
-    let (one, other) = tokio::join!(pull(&one, &name), pull(&other, &name));
-    let (one, other) = (one.expect("an image"), other.expect("an image"));
-    assert_eq!(one.layers, other.layers);
+    let (first, second) = tokio::join!(pull(&first, &name), pull(&second, &name));
+    let (first, second) = (first.expect("an image"), second.expect("an image"));
+    assert_eq!(first.layers, second.layers);
     let output = process.wait_with_output().expect("our child");
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), one.digest.to_string());
-    for layer in &made.layers {
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), first.digest.to_string());
+    for layer in &test_image.layers {
         assert_eq!(server.requests(layer).len(), 1);
     }
 }
@@ -51,9 +51,9 @@ async fn pulls_of_one_image_do_the_work_once() {
 async fn what_a_killed_pull_has_fetched_is_not_fetched_again() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let made = large();
-    let name = server.put("1", &made);
-    for layer in &made.layers {
+    let test_image = large();
+    let name = server.put("1", &test_image);
+    for layer in &test_image.layers {
         server.fail(layer, [Fault::Silence(500_000)]);
     }
     let mut process = Command::new(program())
@@ -79,7 +79,7 @@ async fn what_a_killed_pull_has_fetched_is_not_fetched_again() {
         let content = fs::read_to_string(layer.join("file")).expect("a file");
         assert!(content == number.to_string().repeat(1_000_000));
     }
-    for layer in &made.layers {
+    for layer in &test_image.layers {
         let starts: Vec<_> = server.requests(layer).iter().map(|request| request.range).collect();
         assert_eq!(starts, [None, Some(500_000)]);
     }
@@ -90,12 +90,12 @@ async fn what_a_killed_pull_has_fetched_is_not_fetched_again() {
 async fn a_pull_that_is_dropped_lets_the_next_one_go_on() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let made = large();
-    let name = server.put("1", &made);
-    server.fail(&made.layers[0], [Fault::Silence(10)]);
+    let test_image = large();
+    let name = server.put("1", &test_image);
+    server.fail(&test_image.layers[0], [Fault::Silence(10)]);
     let store = open(folder.path());
     let asked = async {
-        let layer = made.layers[0].clone();
+        let layer = test_image.layers[0].clone();
         tokio::task::spawn_blocking(move || {
             server.asked(&layer);
             server

@@ -1,4 +1,4 @@
-//! Registries that fail, and images that are not what they should be.
+//! Failing registries and invalid images.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use muster_images::{Error, Image, Login, Progress, Source};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::image::{Layer, Made, Packed, architecture, digest, image, image_for, index};
+use super::image::{Layer, Packed, TestImage, architecture, digest, image, image_for, index};
 use super::server::{Fault, Server};
 use super::{open, pull, registries};
 
-/// More than a connection takes at once.
-fn large() -> Made {
+/// Returns an image that is too large to be sent in one write.
+fn large() -> TestImage {
     image(vec![Layer::new().file("large", &"large".repeat(200_000)).pack(Packed::Plain)], json!({}))
 }
 
@@ -20,13 +20,13 @@ fn large() -> Made {
 async fn errors_that_pass_are_waited_out_and_nothing_is_sent_twice() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let made = large();
-    let name = server.put("1", &made);
+    let test_image = large();
+    let name = server.put("1", &test_image);
     server.fail(
         "manifests/1",
         [Fault::Status("429 Wait\r\nRetry-After: 1"), Fault::Status("500 No")],
     );
-    let layer = &made.layers[0];
+    let layer = &test_image.layers[0];
     server.fail(
         layer,
         [Fault::Status("503 No"), Fault::Cut(300_000), Fault::Silence(200_000), Fault::Cut(0)],
@@ -44,12 +44,12 @@ async fn errors_that_stay_are_told_in_a_sentence() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = open(folder.path());
     let server = Server::start();
-    let made = large();
-    let name = server.put("1", &made);
+    let test_image = large();
+    let name = server.put("1", &test_image);
     server.fail("manifests/1", vec![Fault::Status("429 Wait"); 4]);
     let busy = pull(&store, &name).await.expect_err("it is busy");
     assert!(!busy.is_permanent() && busy.to_string().contains("too many requests"), "{busy}");
-    // Nobody waits an hour.
+    // The client does not wait for an hour.
     server.fail("manifests/1", [Fault::Status("429 Wait\r\nRetry-After: 3600")]);
     let busy = pull(&store, &name).await.expect_err("it is busy");
     assert!(busy.to_string().contains("3600 seconds"), "{busy}");
@@ -64,12 +64,12 @@ async fn errors_that_stay_are_told_in_a_sentence() {
         "{broken}"
     );
 
-    // Damaged once is fetched again, damaged twice is told.
+    // A damaged layer is fetched again. If it is damaged twice, the pull fails.
     let other = || Fault::Other(b"something else".to_vec());
-    server.fail(&made.layers[0], [other()]);
+    server.fail(&test_image.layers[0], [other()]);
     drop(pull(&store, &name).await.expect("an image"));
     store.prune(Duration::ZERO).expect("a store");
-    server.fail(&made.layers[0], [other(), other(), other(), other()]);
+    server.fail(&test_image.layers[0], [other(), other(), other(), other()]);
     let damaged = pull(&store, &name).await.expect_err("it is damaged");
     assert!(matches!(damaged, Error::Damaged { .. }), "{damaged}");
     assert_eq!(store.list().expect("a store").len(), 0);
@@ -77,11 +77,11 @@ async fn errors_that_stay_are_told_in_a_sentence() {
     let port = TcpListener::bind("127.0.0.1:0").and_then(|own| own.local_addr()).expect("a port");
     let (progress, seen) = watch::channel(Progress::default());
     let image: Source = format!("{port}/a").parse().expect("a name");
-    let nobody = store.pull(&image, &registries(), None, &progress).await;
-    let nobody = nobody.expect_err("nobody is there any more");
-    let trouble = seen.borrow().trouble.clone().expect("it was told meanwhile");
-    assert!(trouble.ends_with("; trying again (3 of 3)"), "{trouble}");
-    assert!(matches!(nobody, Error::Unreachable { .. }), "{nobody}");
+    let unreachable = store.pull(&image, &registries(), None, &progress).await;
+    let unreachable = unreachable.expect_err("nobody is there any more");
+    let retry_reason = seen.borrow().retry_reason.clone().expect("it was told meanwhile");
+    assert!(retry_reason.ends_with("; trying again (3 of 3)"), "{retry_reason}");
+    assert!(matches!(unreachable, Error::Unreachable { .. }), "{unreachable}");
 }
 
 #[tokio::test]
@@ -94,8 +94,9 @@ async fn the_image_for_this_machine_is_taken_from_an_index() {
         (image(layers("ours"), json!({})), image_for("s390x", layers("other"), json!({})));
     server.put("ours", &ours);
     server.put("other", &other);
-    let all = server.put_manifest("all", &index(&[("s390x", &other), (architecture(), &ours)]));
-    let image = pull(&store, &all).await.expect("an image");
+    let full_index =
+        server.put_manifest("all", &index(&[("s390x", &other), (architecture(), &ours)]));
+    let image = pull(&store, &full_index).await.expect("an image");
     assert!(image.layers[0].join("ours").exists());
     assert_eq!(image.digest.to_string(), digest(&ours.manifest));
 
@@ -115,14 +116,14 @@ async fn the_image_for_this_machine_is_taken_from_an_index() {
 async fn an_image_without_room_is_refused_before_it_is_fetched() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let mut made = large();
-    let size = made.blobs[&made.layers[0]].len();
-    let manifest = String::from_utf8(made.manifest).expect("JSON");
-    made.manifest = manifest.replace(&size.to_string(), "40000000000000000").into_bytes();
-    let name = server.put("1", &made);
+    let mut test_image = large();
+    let size = test_image.blobs[&test_image.layers[0]].len();
+    let manifest = String::from_utf8(test_image.manifest).expect("JSON");
+    test_image.manifest = manifest.replace(&size.to_string(), "40000000000000000").into_bytes();
+    let name = server.put("1", &test_image);
     let large = pull(&open(folder.path()), &name).await.expect_err("it is large");
     assert!(matches!(large, Error::TooLarge { .. }), "{large}");
-    assert_eq!(server.requests(&made.layers[0]).len(), 0);
+    assert_eq!(server.requests(&test_image.layers[0]).len(), 0);
 }
 
 #[tokio::test]
@@ -131,11 +132,11 @@ async fn tokens_are_fetched_where_the_registry_says() {
     let server = Server::start();
     let name = server.put("1", &large());
     server.file("/token", br#"{"access_token": "short"}"#);
-    let ask = format!(
+    let challenge = format!(
         "401 Who\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"a b\",scope=\"repository:a:pull\"",
         server.address
     );
-    let ask: &'static str = ask.leak();
+    let challenge: &'static str = challenge.leak();
     let store = open(folder.path());
     let source: Source = name.parse().expect("a reference");
     for login in [
@@ -143,24 +144,34 @@ async fn tokens_are_fetched_where_the_registry_says() {
         Some(Login::Password { user: "me".into(), password: "secret".into() }),
         Some(Login::IdentityToken("long".into())),
     ] {
-        server.fail("manifests/1", [Fault::Status(ask)]);
+        server.fail("manifests/1", [Fault::Status(challenge)]);
         store
             .pull(&source, &registries(), login.as_ref(), &watch::Sender::default())
             .await
             .expect("an image");
     }
-    let shown = server.requests("manifests/1");
-    assert!(shown.iter().skip(1).step_by(2).all(|request| request.authorization == "Bearer short"));
-    let asked = server.requests("/token");
+    let manifest_requests = server.requests("manifests/1");
+    assert!(
+        manifest_requests
+            .iter()
+            .skip(1)
+            .step_by(2)
+            .all(|request| request.authorization == "Bearer short")
+    );
+    let token_requests = server.requests("/token");
     assert_eq!(
-        asked[0].line.trim_end(),
+        token_requests[0].line.trim_end(),
         "GET /token?scope=repository%3Aa%3Apull&service=a+b HTTP/1.1"
     );
-    assert_eq!((&*asked[0].authorization, &*asked[1].authorization), ("", "Basic bWU6c2VjcmV0"));
+    assert_eq!(
+        (&*token_requests[0].authorization, &*token_requests[1].authorization),
+        ("", "Basic bWU6c2VjcmV0")
+    );
     assert!(
-        asked[2].line.starts_with("POST") && asked[2].body.contains("refresh_token=long"),
+        token_requests[2].line.starts_with("POST")
+            && token_requests[2].body.contains("refresh_token=long"),
         "{:?}",
-        asked[2]
+        token_requests[2]
     );
 }
 
@@ -172,7 +183,8 @@ async fn pull_with_token_response(response: &str) -> (Server, Result<Image, Erro
     server.file("/token", response.as_bytes());
     let challenge =
         format!("401 Who\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\"", server.address);
-    let attempts = if response.contains("good") { 1 } else { registries().patience.tries };
+    let attempts =
+        if response.contains("good") { 1 } else { registries().retry_policy.max_attempts };
     server.fail("manifests/1", vec![Fault::Status(challenge.leak()); attempts as usize]);
     let pulled = pull(&open(folder.path()), &name).await;
     (server, pulled)

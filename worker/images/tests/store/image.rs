@@ -1,4 +1,4 @@
-//! Images as tests need them.
+//! Builders for test images.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -6,7 +6,7 @@ use std::io::Write as _;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-/// How a layer is packed.
+/// The compression of a layer.
 #[derive(Clone, Copy)]
 pub(crate) enum Packed {
     Plain,
@@ -22,7 +22,7 @@ impl Layer {
         Self(Builder::new(Vec::new()))
     }
 
-    /// Any entry, also with names and links that nobody should write.
+    /// Adds an arbitrary entry. Unsafe names and link targets are allowed.
     pub(crate) fn entry(
         mut self,
         kind: EntryType,
@@ -83,20 +83,20 @@ impl Layer {
             }
             Packed::Zstd => {
                 let level = ruzstd::encoding::CompressionLevel::Fastest;
-                // In two frames, with one to skip between them.
-                let (one, other) = archive.split_at(archive.len() / 2);
-                let mut whole = ruzstd::encoding::compress_to_vec(one, level);
-                whole.extend([0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0, 1, 2, 3]);
-                whole.extend(ruzstd::encoding::compress_to_vec(other, level));
-                whole
+                // Write two frames with a skippable frame between them.
+                let (first_half, second_half) = archive.split_at(archive.len() / 2);
+                let mut frames = ruzstd::encoding::compress_to_vec(first_half, level);
+                frames.extend([0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0, 1, 2, 3]);
+                frames.extend(ruzstd::encoding::compress_to_vec(second_half, level));
+                frames
             }
         }
     }
 }
 
-/// Blobs by digest, and the manifest that binds them.
+/// An image's manifest and its blobs by digest.
 #[derive(Clone, Default)]
-pub(crate) struct Made {
+pub(crate) struct TestImage {
     pub(crate) blobs: BTreeMap<String, Vec<u8>>,
     pub(crate) manifest: Vec<u8>,
     pub(crate) layers: Vec<String>,
@@ -104,45 +104,45 @@ pub(crate) struct Made {
 }
 
 /// An image for this machine.
-pub(crate) fn image(layers: Vec<Vec<u8>>, config: Value) -> Made {
+pub(crate) fn image(layers: Vec<Vec<u8>>, config: Value) -> TestImage {
     image_for(architecture(), layers, config)
 }
 
-pub(crate) fn image_for(architecture: &str, layers: Vec<Vec<u8>>, config: Value) -> Made {
-    let mut made = Made::default();
-    // Right for layers that are not compressed.
+pub(crate) fn image_for(architecture: &str, layers: Vec<Vec<u8>>, config: Value) -> TestImage {
+    let mut test_image = TestImage::default();
+    // These ids are correct only for uncompressed layers.
     let ids: Vec<String> = layers.iter().map(|layer| digest(layer)).collect();
     let configuration = json!({
         "architecture": architecture, "os": "linux", "config": config,
         "rootfs": {"type": "layers", "diff_ids": ids},
     });
-    made.configuration = configuration.to_string().into_bytes();
+    test_image.configuration = configuration.to_string().into_bytes();
     let mut add = |media: &str, blob: Vec<u8>| {
         let digest = digest(&blob);
         let media = format!("application/vnd.oci.image.{media}");
         let descriptor = json!({"mediaType": media, "digest": digest, "size": blob.len()});
-        made.blobs.insert(digest.clone(), blob);
+        test_image.blobs.insert(digest.clone(), blob);
         (digest, descriptor)
     };
-    let (_, config) = add("config.v1+json", made.configuration.clone());
+    let (_, config) = add("config.v1+json", test_image.configuration.clone());
     let layers = layers.into_iter().map(|layer| add("layer.v1.tar", layer));
     let (digests, layers): (Vec<_>, Vec<_>) = layers.unzip();
-    made.layers = digests;
-    made.manifest = json!({
+    test_image.layers = digests;
+    test_image.manifest = json!({
         "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": config, "layers": layers,
     })
     .to_string()
     .into_bytes();
-    made
+    test_image
 }
 
 /// An index of images for several machines.
-pub(crate) fn index(images: &[(&str, &Made)]) -> Vec<u8> {
-    let manifests = images.iter().map(|(architecture, made)| {
+pub(crate) fn index(images: &[(&str, &TestImage)]) -> Vec<u8> {
+    let manifests = images.iter().map(|(architecture, test_image)| {
         json!({
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "digest": digest(&made.manifest), "size": made.manifest.len(),
+            "digest": digest(&test_image.manifest), "size": test_image.manifest.len(),
             "platform": {"os": "linux", "architecture": architecture},
         })
     });
@@ -157,7 +157,7 @@ pub(crate) fn digest(bytes: &[u8]) -> String {
     format!("sha256:{hash}")
 }
 
-/// This machine's, by Go's name.
+/// Returns this machine's architecture under its Go name.
 pub(crate) fn architecture() -> &'static str {
     if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }
 }

@@ -13,23 +13,23 @@ mod unpacking;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_images::{Error, Image, Patience, Progress, Registries, Source, Store};
+use muster_images::{Error, Image, Progress, Registries, RetryPolicy, Source, Store};
 use tokio::sync::watch;
 
-/// Pulls without a login, and does not wait long for anything.
+/// Pulls without a login and with short timeouts.
 async fn pull(store: &Store, image: &str) -> Result<Image, Error> {
     let image: Source = image.parse()?;
     store.pull(&image, &registries(), None, &watch::channel(Progress::default()).0).await
 }
 
 fn registries() -> Registries {
-    let patience = Patience {
-        tries: 4,
-        pause: Duration::from_millis(5),
-        longest: Duration::from_secs(5),
-        silence: Duration::from_secs(2),
+    let retry_policy = RetryPolicy {
+        max_attempts: 4,
+        initial_delay: Duration::from_millis(5),
+        max_delay: Duration::from_secs(5),
+        idle_timeout: Duration::from_secs(2),
     };
-    Registries { patience, ..Registries::default() }
+    Registries { retry_policy, ..Registries::default() }
 }
 
 fn open(folder: &Path) -> Store {

@@ -11,7 +11,7 @@ use super::image::{Layer, Packed, image};
 use super::pull;
 use super::server::Server;
 
-/// An image of one megabyte of its own above a layer that all share.
+/// Publishes an image with one megabyte of its own on top of a shared base layer.
 fn put(server: &Server, name: &str) -> String {
     let base = Layer::new().file("base", &"base".repeat(250_000)).pack(Packed::Plain);
     let own = Layer::new().file(name, &"own!".repeat(250_000)).pack(Packed::Plain);

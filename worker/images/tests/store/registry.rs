@@ -10,11 +10,12 @@ use muster_tests::skip;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::image::{Layer, Made, Packed, image};
+use super::image::{Layer, Packed, TestImage, image};
 use super::{open, pull, registries};
 
 /// The user `muster` with the password `secret`.
-const USER: &str = "muster:$2y$04$BB56RNFzyBrjVJXvPqGKzeqwa3DawZrhRwob51vnom8VgHmJ6lOSW\n";
+const HTPASSWD_ENTRY: &str =
+    "muster:$2y$04$BB56RNFzyBrjVJXvPqGKzeqwa3DawZrhRwob51vnom8VgHmJ6lOSW\n";
 
 struct Registry {
     child: Child,
@@ -22,7 +23,7 @@ struct Registry {
 }
 
 impl Registry {
-    /// `None` where it is not installed.
+    /// Starts a registry. Returns `None` if docker-registry is not installed.
     fn serve(folder: &Path, more: &Value) -> Option<Self> {
         let storage = json!({"filesystem": {"rootdirectory": folder.join("blobs")}});
         let mut config =
@@ -50,26 +51,26 @@ impl Registry {
             let rest = listening.and_then(|rest| rest.split(['"', ',']).next());
             address = rest.map(|address| address.trim().to_owned());
         }
-        // Whoever closes it ends the registry with its next line.
+        // Keep reading the log: the registry exits if it writes to a closed pipe.
         std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
         Some(Self { child, address: address.expect("it was found") })
     }
 
-    /// Pushes as engines do.
-    async fn push(&self, name: &str, made: &Made) {
+    /// Pushes an image the way a container engine does.
+    async fn push(&self, name: &str, test_image: &TestImage) {
         let client = reqwest::Client::builder().tls_backend_preconfigured(tls()).no_proxy();
         let client = client.build().expect("a client");
         let base = format!("http://{}/v2/{name}", self.address);
-        for (digest, blob) in &made.blobs {
-            let begun =
+        for (digest, blob) in &test_image.blobs {
+            let upload =
                 client.post(format!("{base}/blobs/uploads/")).send().await.expect("an answer");
-            let place = begun.headers()["location"].to_str().expect("an address");
-            let put = client.put(format!("{place}&digest={digest}")).body(blob.clone());
+            let location = upload.headers()["location"].to_str().expect("an address");
+            let put = client.put(format!("{location}&digest={digest}")).body(blob.clone());
             assert_eq!(put.send().await.expect("an answer").status(), 201);
         }
         let media = "application/vnd.oci.image.manifest.v1+json";
         let put = client.put(format!("{base}/manifests/1")).header("content-type", media);
-        let answer = put.body(made.manifest.clone()).send().await.expect("an answer");
+        let answer = put.body(test_image.manifest.clone()).send().await.expect("an answer");
         assert_eq!(answer.status(), 201);
     }
 }
@@ -88,7 +89,7 @@ fn tls() -> rustls::ClientConfig {
     builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth()
 }
 
-fn of_fifty_layers() -> Made {
+fn of_fifty_layers() -> TestImage {
     let layers = (0..50).map(|number| {
         let packed = [Packed::Plain, Packed::Gzip, Packed::Zstd][number % 3];
         let name = format!("layer-{number}");
@@ -105,15 +106,15 @@ fn of_fifty_layers() -> Made {
 async fn an_image_comes_with_all_its_layers_and_its_configuration() {
     let folder = tempfile::tempdir().expect("a folder");
     let Some(registry) = Registry::serve(folder.path(), &json!({})) else { return };
-    let made = of_fifty_layers();
-    registry.push("team/a", &made).await;
+    let test_image = of_fifty_layers();
+    registry.push("team/a", &test_image).await;
     let name = format!("{}/team/a:1", registry.address);
     let store = open(folder.path());
     let (progress, seen) = watch::channel(Progress::default());
     let source: Source = name.parse().expect("a reference");
     let image = store.pull(&source, &registries(), None, &progress).await.expect("an image");
-    let total = made.layers.iter().map(|layer| made.blobs[layer].len() as u64).sum();
-    assert_eq!(*seen.borrow(), Progress { done: total, total, trouble: None });
+    let total = test_image.layers.iter().map(|layer| test_image.blobs[layer].len() as u64).sum();
+    assert_eq!(*seen.borrow(), Progress { done: total, total, retry_reason: None });
 
     assert_eq!(image.layers.len(), 50);
     for (number, layer) in image.layers.iter().enumerate() {
@@ -142,9 +143,9 @@ async fn an_image_comes_with_all_its_layers_and_its_configuration() {
 async fn a_login_is_shown_to_those_who_ask() {
     let folder = tempfile::tempdir().expect("a folder");
     let users = folder.path().join("users");
-    fs::write(&users, USER).expect("the folder is the test's own");
-    let Some(open_one) = Registry::serve(folder.path(), &json!({})) else { return };
-    open_one
+    fs::write(&users, HTPASSWD_ENTRY).expect("the folder is the test's own");
+    let Some(anonymous) = Registry::serve(folder.path(), &json!({})) else { return };
+    anonymous
         .push("a", &image(vec![Layer::new().file("a", "a").pack(Packed::Gzip)], json!({})))
         .await;
     let auth = json!({"auth": {"htpasswd": {"realm": "test", "path": users}}});
@@ -153,11 +154,11 @@ async fn a_login_is_shown_to_those_who_ask() {
     let store = open(folder.path());
     let login =
         |password: &str| Login::Password { user: "muster".into(), password: password.into() };
-    for (login, known) in [(None, false), (Some(login("wrong")), true)] {
+    for (login, has_login) in [(None, false), (Some(login("wrong")), true)] {
         let pulled =
             store.pull(&source, &registries(), login.as_ref(), &watch::Sender::default()).await;
         assert!(
-            matches!(&pulled, Err(Error::Login { known: said, .. }) if *said == known),
+            matches!(&pulled, Err(Error::Login { has_login: reported, .. }) if *reported == has_login),
             "{pulled:?}"
         );
     }
@@ -171,7 +172,7 @@ async fn a_login_is_shown_to_those_who_ask() {
     // A mirror has a login of its own, and the registry's name does not matter then.
     let mirror = Mirror {
         registry: "r.invalid".into(),
-        place: registry.address.clone(),
+        location: registry.address.clone(),
         login: Some(login),
     };
     let registries = Registries { mirrors: vec![mirror], ..registries() };

@@ -1,4 +1,4 @@
-//! A registry of the tests' own, which fails when it is told to.
+//! A test registry with fault injection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -6,18 +6,18 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 
-use super::image::{Made, digest};
+use super::image::{TestImage, digest};
 
-/// What becomes of a request.
+/// A fault to inject into a response.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// This status line, and further headers.
+    /// Responds with this status line and any further headers.
     Status(&'static str),
-    /// The connection ends after so many bytes of the body.
+    /// Closes the connection after this many bytes of the body.
     Cut(usize),
-    /// After so many bytes nothing more comes.
+    /// Stalls after this many bytes of the body.
     Silence(usize),
-    /// These bytes in place of the right ones.
+    /// Sends these bytes instead of the correct ones.
     Other(Vec<u8>),
 }
 
@@ -32,12 +32,12 @@ pub(crate) struct Request {
 
 #[derive(Default)]
 struct State {
-    /// By path.
+    /// Response bodies by path.
     files: BTreeMap<String, Vec<u8>>,
-    /// What happens to the next requests whose path ends so.
+    /// The faults for upcoming requests, by path suffix.
     faults: Vec<(String, VecDeque<Fault>)>,
     requests: Vec<Request>,
-    /// Connections on which nothing more is said.
+    /// Stalled connections, which are kept open.
     silent: Vec<TcpStream>,
 }
 
@@ -55,21 +55,21 @@ impl Server {
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let shared = Arc::clone(&own);
-                // A client that goes away is no concern of ours.
+                // Errors are ignored, because clients may disconnect.
                 thread::spawn(move || serve(&stream, &shared));
             }
         });
         Self { address, shared }
     }
 
-    /// Holds an image under a tag, and answers its reference.
-    pub(crate) fn put(&self, tag: &str, made: &Made) -> String {
+    /// Publishes an image under a tag and returns its reference.
+    pub(crate) fn put(&self, tag: &str, test_image: &TestImage) -> String {
         let mut state = self.state();
-        for (digest, blob) in &made.blobs {
+        for (digest, blob) in &test_image.blobs {
             state.files.insert(format!("/v2/a/blobs/{digest}"), blob.clone());
         }
         drop(state);
-        self.put_manifest(tag, &made.manifest)
+        self.put_manifest(tag, &test_image.manifest)
     }
 
     pub(crate) fn put_manifest(&self, tag: &str, manifest: &[u8]) -> String {
@@ -97,7 +97,8 @@ impl Server {
     pub(crate) fn asked(&self, text: &str) {
         let (state, changed) = &*self.shared;
         let state = state.lock().expect("nobody panics");
-        let missing = |state: &mut State| !state.requests.iter().any(|one| one.line.contains(text));
+        let missing =
+            |state: &mut State| !state.requests.iter().any(|request| request.line.contains(text));
         drop(changed.wait_while(state, missing).expect("nobody panics"));
     }
 

@@ -10,11 +10,11 @@ use serde_json::json;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::image::{Layer, Made, Packed, image};
+use super::image::{Layer, Packed, TestImage, image};
 use super::server::Server;
 use super::{open, registries};
 
-/// One whose blobs are all these bytes.
+/// A neighbour that returns these bytes for every blob.
 #[derive(Debug)]
 struct Broken(&'static [u8]);
 
@@ -38,7 +38,7 @@ async fn pull(
     store.pull(&image, &registries, None, &watch::channel(Progress::default()).0).await
 }
 
-fn made() -> Made {
+fn test_image() -> TestImage {
     let layers = (0..3).map(|number| {
         let content = format!("{number}").repeat(3_000_000);
         Layer::new().file("file", &content).pack(Packed::Plain)
@@ -50,11 +50,11 @@ fn made() -> Made {
 async fn a_group_asks_the_registry_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let made = made();
-    let name = server.put("1", &made);
+    let test_image = test_image();
+    let name = server.put("1", &test_image);
     let stores: Vec<Store> =
         (0..6).map(|number| open(&folder.path().join(number.to_string()))).collect();
-    // The last begin first.
+    // Start in reverse order, so that each machine starts before its neighbour.
     let pulls = stores.iter().enumerate().rev().map(|(number, store)| {
         let neighbour = number.checked_sub(1).map(|_| stores[number / 4].clone());
         let neighbour = neighbour.map(|store| Arc::new(store) as Arc<dyn Neighbour>);
@@ -63,10 +63,10 @@ async fn a_group_asks_the_registry_once() {
     let images = futures_util::future::join_all(pulls).await;
     let images: Vec<Image> = images.into_iter().map(|image| image.expect("an image")).collect();
     assert!(images.iter().all(|image| image.digest == images[0].digest));
-    for asked in made.layers.iter().map(String::as_str).chain(["manifests/1"]) {
+    for asked in test_image.layers.iter().map(String::as_str).chain(["manifests/1"]) {
         assert_eq!(server.requests(asked).len(), 1, "{asked}");
     }
-    // Another group asks again, and what is there already is nobody's to wait for.
+    // A late pull must not wait for layers that the neighbour has already unpacked.
     let late = open(&folder.path().join("late"));
     pull(&late, &name, Some(Arc::new(stores[0].clone()))).await.expect("an image");
 }
@@ -75,7 +75,7 @@ async fn a_group_asks_the_registry_once() {
 async fn what_a_neighbour_gets_wrong_comes_from_the_registry() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start();
-    let name = server.put("1", &made());
+    let name = server.put("1", &test_image());
     for (number, answer) in [&b""[..], b"{}", b"nonsense"].into_iter().enumerate() {
         let store = open(&folder.path().join(number.to_string()));
         let image = pull(&store, &name, Some(Arc::new(Broken(answer)))).await;

@@ -22,14 +22,21 @@ async fn pull_layers(folder: &Path, layers: Vec<Layer>) -> Result<Image, Error> 
     pull(&open(folder), &server.put("1", &image(layers, json!({})))).await
 }
 
-/// What a script prints that stands in the root of an image. The options are those of mount and of unshare.
-fn within(layers: &[PathBuf], options: &str, space: &str, user: u32, script: &str) -> String {
+/// Mounts the layers and returns the output of a script run in their root. `options` is passed to
+/// mount and `space` to unshare.
+fn run_in_overlay(
+    layers: &[PathBuf],
+    options: &str,
+    namespace_flags: &str,
+    user: u32,
+    script: &str,
+) -> String {
     let lower: Vec<&str> =
         layers.iter().rev().map(|layer| layer.to_str().expect("a name")).collect();
     let mount = format!("mount -t overlay overlay -o lowerdir={}{options} /mnt", lower.join(":"));
     let script = format!("set -e; {mount}; cd /mnt; {script}");
     let mut command = Command::new("unshare");
-    command.args([space, "sh", "-c", &script]).uid(user).gid(user);
+    command.args([namespace_flags, "sh", "-c", &script]).uid(user).gid(user);
     let output = command.output().expect("unshare is everywhere");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).expect("text")
@@ -63,8 +70,8 @@ fn changed() -> Vec<Layer> {
     vec![lower, upper]
 }
 
-const SEEN: &str = "a/stays\nb/new\nc/new\nd/new\ntmp/new\n1777\n";
-const LOOK: &str = "find * -type f | sort; stat -c %a tmp";
+const EXPECTED_LISTING: &str = "a/stays\nb/new\nc/new\nd/new\ntmp/new\n1777\n";
+const LIST_SCRIPT: &str = "find * -type f | sort; stat -c %a tmp";
 
 #[tokio::test]
 async fn overlayfs_shows_what_the_image_means() {
@@ -75,7 +82,7 @@ async fn overlayfs_shows_what_the_image_means() {
     let folder = tempfile::tempdir().expect("a folder");
     let image = pull_layers(folder.path(), changed()).await.expect("an image");
     assert_eq!(image.layers.len(), 3, "one is for the mode of /tmp");
-    assert_eq!(within(&image.layers, "", "-m", 0, LOOK), SEEN);
+    assert_eq!(run_in_overlay(&image.layers, "", "-m", 0, LIST_SCRIPT), EXPECTED_LISTING);
 }
 
 #[tokio::test]
@@ -95,7 +102,7 @@ async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
     let name = server.put("1", &image(layers.collect(), json!({})));
     let open_to_all = fs::Permissions::from_mode(0o777);
     fs::set_permissions(folder.path(), open_to_all).expect("our folder");
-    // Where the user may read it.
+    // Copy the program to a directory that the user can read.
     let program = folder.path().join("pull");
     fs::copy(super::concurrency::program(), &program).expect("cargo has built it");
     let store = folder.path().join("store");
@@ -110,9 +117,9 @@ async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
         let ids = record["layers"].as_array().expect("a list").iter();
         ids.map(|id| store.join("layers").join(id.as_str().expect("text")).join(name)).collect()
     };
-    let look = format!("{LOOK}; ls -A");
-    let seen = within(&layers("fs"), ",userxattr", "-Urm", 65534, &look);
-    let files = SEEN.replace("d/new", "closed/file\nd/new");
+    let script = format!("{LIST_SCRIPT}; ls -A");
+    let seen = run_in_overlay(&layers("fs"), ",userxattr", "-Urm", 65534, &script);
+    let files = EXPECTED_LISTING.replace("d/new", "closed/file\nd/new");
     assert_eq!(seen, format!("{files}a\nb\nc\nclosed\nd\ntmp\n"));
 }
 
@@ -171,7 +178,7 @@ async fn nothing_leaves_the_folder_of_its_layer() {
         let refused = pull_layers(folder.path(), vec![layer]).await.expect_err("it leads out");
         assert!(matches!(refused, Error::Invalid { .. }), "{refused}");
     }
-    // Links are followed as in the image: what they name is below its root.
+    // Links resolve as they would in a container, relative to the image's root.
     let layer = Layer::new()
         .link(EntryType::Symlink, "absolute", outside)
         .link(EntryType::Symlink, "up", "../../../../../../..")

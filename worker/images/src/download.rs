@@ -1,4 +1,5 @@
-//! A layer on its way: what has arrived is written to disk, hashed, and unpacked as it comes.
+//! Readers for a layer that is being downloaded. The data is saved, hashed and unpacked as it
+//! arrives.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -11,35 +12,36 @@ use tokio::sync::{mpsc, watch};
 use crate::manifest::Descriptor;
 use crate::store::Progress;
 
-/// A download, with what an earlier one has left of it in front.
-pub(crate) struct Arriving {
+/// Reads the data that an interrupted download left on disk, followed by new chunks, which it also
+/// appends to the file.
+pub(crate) struct ResumableDownload {
     part: File,
-    /// Bytes of the file that are still to be read.
-    kept: u64,
+    /// The number of previously downloaded bytes that have not been read yet.
+    saved_bytes: u64,
     chunks: mpsc::Receiver<Bytes>,
     current: Bytes,
 }
 
-impl Arriving {
-    /// Opens or creates the file, and answers how much of the layer it has.
+impl ResumableDownload {
+    /// Opens or creates the partial file. Also returns the number of bytes that it already holds.
     pub(crate) fn new(path: &Path, chunks: mpsc::Receiver<Bytes>) -> io::Result<(Self, u64)> {
         let part = OpenOptions::new().read(true).append(true).create(true).open(path)?;
-        let kept = part.metadata()?.len();
-        Ok((Self { part, kept, chunks, current: Bytes::new() }, kept))
+        let saved_bytes = part.metadata()?.len();
+        Ok((Self { part, saved_bytes, chunks, current: Bytes::new() }, saved_bytes))
     }
 }
 
-impl Read for Arriving {
+impl Read for ResumableDownload {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.kept > 0 {
-            let length = (&self.part).take(self.kept).read(buffer)?;
-            self.kept -= length as u64;
+        if self.saved_bytes > 0 {
+            let length = (&self.part).take(self.saved_bytes).read(buffer)?;
+            self.saved_bytes -= length as u64;
             return Ok(length);
         }
         while self.current.is_empty() {
             let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
             if let Err(error) = self.part.write_all(&chunk) {
-                // What comes later would be missing its beginning.
+                // Later chunks would leave a gap in the file.
                 self.chunks.close();
                 while self.chunks.try_recv().is_ok() {}
                 return Err(error);
@@ -52,8 +54,8 @@ impl Read for Arriving {
     }
 }
 
-/// What is read is hashed and counted.
-pub(crate) struct Verified<R> {
+/// Hashes the bytes that are read and adds them to the pull's progress.
+pub(crate) struct VerifyingReader<R> {
     stream: R,
     layer: Descriptor,
     hasher: Hasher,
@@ -61,41 +63,41 @@ pub(crate) struct Verified<R> {
     progress: watch::Sender<Progress>,
 }
 
-/// What a stream turned out to be.
+/// The result of comparing a stream with its descriptor.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Whole,
-    /// It ended too early.
-    Short,
-    Other,
+pub(crate) enum Verification {
+    Valid,
+    /// The stream ended early.
+    Truncated,
+    Mismatch,
 }
 
-impl<R: Read> Verified<R> {
+impl<R: Read> VerifyingReader<R> {
     pub(crate) fn new(stream: R, layer: &Descriptor, progress: &watch::Sender<Progress>) -> Self {
         let hasher = layer.digest.hasher();
         Self { stream, layer: layer.clone(), hasher, read: 0, progress: progress.clone() }
     }
 
-    /// Reads what is left, and judges the whole.
-    pub(crate) fn finish(mut self) -> io::Result<Verdict> {
+    /// Reads the rest of the stream and checks its size and digest.
+    pub(crate) fn finish(mut self) -> io::Result<Verification> {
         io::copy(&mut self, &mut io::sink())?;
-        let verdict = if self.read < self.layer.size {
-            Verdict::Short
+        let verification = if self.read < self.layer.size {
+            Verification::Truncated
         } else if self.read == self.layer.size && self.hasher.clone().finish() == self.layer.digest
         {
-            Verdict::Whole
+            Verification::Valid
         } else {
-            Verdict::Other
+            Verification::Mismatch
         };
-        if verdict == Verdict::Whole {
-            // It stays counted.
+        if verification == Verification::Valid {
+            // Keep `drop` from subtracting these bytes from the progress.
             self.read = 0;
         }
-        Ok(verdict)
+        Ok(verification)
     }
 }
 
-impl<R: Read> Read for Verified<R> {
+impl<R: Read> Read for VerifyingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.stream.read(buffer)?;
         self.hasher.update(&buffer[..length]);
@@ -105,7 +107,7 @@ impl<R: Read> Read for Verified<R> {
     }
 }
 
-impl<R> Drop for Verified<R> {
+impl<R> Drop for VerifyingReader<R> {
     fn drop(&mut self) {
         self.progress.send_modify(|progress| progress.done -= self.read);
     }
