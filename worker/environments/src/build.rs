@@ -1,7 +1,8 @@
-//! Building one environment, under its lock, in the folder where it will stay: a virtual environment
-//! cannot be moved, its scripts and its configuration hold its path. What is there already without a
-//! marker is what a killed build left; it is thrown away, which costs little because the
-//! downloads lie in uv's or pip's cache.
+//! Builds one environment under its build lock.
+//!
+//! The build runs in the final directory, because a virtual environment cannot be moved: its
+//! scripts and configuration contain its path. An existing directory without a marker is left over
+//! from a killed build. It is discarded, which is cheap because uv or pip has cached the downloads.
 
 use std::ffi::OsString;
 use std::fs;
@@ -12,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use muster_disk::FileSystem;
 
 use crate::cancel::Cancel;
-use crate::check::{Check, Checked};
+use crate::check::{Check, CheckResult};
 use crate::error::{Error, Output};
 use crate::interpreter::Interpreter;
 use crate::inventory::discard;
@@ -24,15 +25,15 @@ use crate::pip_config::PipConfig;
 use crate::progress::{Phase, Reporter};
 use crate::recipe::{Recipe, TorchBackend};
 use crate::requirement::Requirement;
-use crate::tool::{Ended, Event, Tool};
+use crate::tool::{Event, Tool, ToolExit};
 use crate::uv::Uv;
 
-/// With less than this free nothing is even begun; the smallest environment takes 10 MB.
-const LEAST_ROOM: u64 = 50_000_000;
+/// A build does not start with less free space than this. The smallest environment takes 10 MB.
+const MIN_FREE_BYTES: u64 = 50_000_000;
 
-const REQUIREMENTS: &str = "requirements.txt";
+const REQUIREMENTS_FILE: &str = "requirements.txt";
 
-/// uv with what it needs to run for a store.
+/// A uv program with the interpreter and variables to run it for a store.
 pub(crate) struct UvSetup<'a> {
     pub(crate) uv: &'a Uv,
     pub(crate) interpreter: &'a Interpreter,
@@ -41,58 +42,63 @@ pub(crate) struct UvSetup<'a> {
 }
 
 impl<'a> UvSetup<'a> {
-    pub(crate) fn new(uv: &'a Uv, interpreter: &'a Interpreter, ground: &Ground<'a>) -> Self {
-        let mut variables = ground.for_uv();
+    pub(crate) fn new(
+        uv: &'a Uv,
+        interpreter: &'a Interpreter,
+        store_context: &StoreContext<'a>,
+    ) -> Self {
+        let mut variables = store_context.for_uv();
         variables.insert("UV_PYTHON_DOWNLOADS".into(), "never".into());
-        Self { uv, interpreter, variables, cancel: ground.cancel }
+        Self { uv, interpreter, variables, cancel: store_context.cancel }
     }
 }
 
-/// uv links files from its cache, which needs both on one disk. Where the user's cache is on another
-/// one (a home folder on NFS), or there is no home folder, the store has a cache of its own.
-fn own_cache(machine: &Machine, root: &Path) -> Option<PathBuf> {
+/// Returns a uv cache inside the store if the user has no home directory or the default cache is on
+/// another file system, such as NFS. uv links files from its cache, which requires a single file
+/// system.
+fn store_local_cache(machine: &Machine, root: &Path) -> Option<PathBuf> {
     if machine.get("UV_CACHE_DIR").is_some() {
         return None;
     }
-    let own = root.join(".cache/uv");
-    let Some(usual) = machine.folder("XDG_CACHE_HOME", ".cache") else {
-        return Some(own);
+    let local_cache = root.join(".cache/uv");
+    let Some(default_cache) = machine.folder("XDG_CACHE_HOME", ".cache") else {
+        return Some(local_cache);
     };
     let device = |path: &Path| {
-        let there = path.ancestors().find_map(|path| fs::metadata(path).ok());
-        there.map(|metadata| metadata.dev())
+        let existing = path.ancestors().find_map(|path| fs::metadata(path).ok());
+        existing.map(|metadata| metadata.dev())
     };
-    (device(&usual) != device(root)).then_some(own)
+    (device(&default_cache) != device(root)).then_some(local_cache)
 }
 
-/// What every build of a store stands on.
-pub(crate) struct Ground<'a> {
+/// The state that all steps of a build share.
+pub(crate) struct StoreContext<'a> {
     pub(crate) machine: &'a Machine,
     pub(crate) pip: &'a PipConfig,
     pub(crate) root: &'a Path,
     pub(crate) cancel: &'a Cancel,
 }
 
-impl Ground<'_> {
-    /// The variables to start uv with.
+impl StoreContext<'_> {
+    /// Returns the environment variables for running uv.
     pub(crate) fn for_uv(&self) -> Variables {
         let mut variables = self.machine.for_tools();
         variables.extend(self.pip.for_uv(self.machine));
         variables.insert("UV_NO_PROGRESS".into(), "1".into());
-        if let Some(cache) = own_cache(self.machine, self.root) {
+        if let Some(cache) = store_local_cache(self.machine, self.root) {
             variables.insert("UV_CACHE_DIR".into(), cache.into());
         }
         variables
     }
 }
 
-/// One build.
+/// The inputs of one build.
 pub(crate) struct Build<'a> {
-    pub(crate) ground: &'a Ground<'a>,
+    pub(crate) store_context: &'a StoreContext<'a>,
     pub(crate) lock: &'a BuildLock,
     pub(crate) recipe: &'a Recipe,
     pub(crate) requirements: &'a [Requirement],
-    /// The spec's modules to try.
+    /// The modules that the spec requires to be importable.
     pub(crate) check: &'a [String],
     /// Whether torch should find a GPU.
     pub(crate) cuda: bool,
@@ -103,42 +109,42 @@ pub(crate) struct Build<'a> {
 }
 
 impl Build<'_> {
-    /// Builds the environment. On an error nothing of it is left.
+    /// Builds the environment. On failure, the partial build is removed.
     pub(crate) fn run(mut self, reporter: &mut Reporter<'_>) -> Result<Marker, Error> {
-        let folder = self.ground.root.join(self.recipe.name());
-        discard(self.ground.root, &folder)?;
-        let available = FileSystem::of(self.ground.root)
-            .map_err(Error::io("ask for the free space of", self.ground.root))?
+        let folder = self.store_context.root.join(self.recipe.name());
+        discard(self.store_context.root, &folder)?;
+        let available = FileSystem::of(self.store_context.root)
+            .map_err(Error::io("measure the free space of", self.store_context.root))?
             .available;
-        if available < LEAST_ROOM {
+        if available < MIN_FREE_BYTES {
             return Err(Error::NoSpace {
-                root: self.ground.root.to_owned(),
+                root: self.store_context.root.to_owned(),
                 available,
                 output: Output::default(),
             });
         }
         reporter.watch(&folder);
-        let built = self.steps(&folder, reporter);
+        let built = self.run_steps(&folder, reporter);
         if built.is_err() {
-            // The error is what matters; what cannot be cleared now is cleared by the next build.
-            let _ = discard(self.ground.root, &folder);
+            // Report the build error. If the cleanup fails, the next build repeats it.
+            let _ = discard(self.store_context.root, &folder);
         }
         built
     }
 
-    fn steps(&mut self, folder: &Path, reporter: &mut Reporter<'_>) -> Result<Marker, Error> {
+    fn run_steps(&mut self, folder: &Path, reporter: &mut Reporter<'_>) -> Result<Marker, Error> {
         let start = reporter.elapsed();
         let builder = match self.uv {
-            Some(uv) => self.with_uv(uv, folder, reporter)?,
-            None => self.with_pip(folder, reporter)?,
+            Some(uv) => self.build_with_uv(uv, folder, reporter)?,
+            None => self.build_with_pip(folder, reporter)?,
         };
-        let Checked { packages, notice } = Check {
+        let CheckResult { packages, notice } = Check {
             folder,
             requirements: self.requirements,
             modules: self.check,
             cuda: self.cuda,
-            variables: &self.ground.machine.for_tools(),
-            cancel: self.ground.cancel,
+            variables: &self.store_context.machine.for_tools(),
+            cancel: self.store_context.cancel,
             lock: self.lock,
         }
         .run(reporter)?;
@@ -160,18 +166,18 @@ impl Build<'_> {
             took: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             notices: self.notices.clone(),
         };
-        self.ground.cancel.check()?;
+        self.store_context.cancel.check()?;
         marker.write(folder)?;
         Ok(marker)
     }
 
-    fn with_uv(
+    fn build_with_uv(
         &self,
         uv: &Uv,
         folder: &Path,
         reporter: &mut Reporter<'_>,
     ) -> Result<String, Error> {
-        let setup = UvSetup::new(uv, self.interpreter, self.ground);
+        let setup = UvSetup::new(uv, self.interpreter, self.store_context);
         reporter.phase(Phase::Creating);
         let mut create: Vec<OsString> =
             ["venv", "--no-project", "--python"].map(Into::into).to_vec();
@@ -184,13 +190,13 @@ impl Build<'_> {
             ["pip", "install", "--compile-bytecode", "--python"].map(Into::into).to_vec();
         install.push(folder.join("bin/python").into());
         install.extend(["-r".into(), requirements.into()]);
-        install.extend(self.ground.pip.arguments_for_uv());
+        install.extend(self.store_context.pip.arguments_for_uv());
         let mut variables = setup.variables;
         let backend = match self.torch {
             TorchBackend::Index => None,
             TorchBackend::Cpu => Some("cpu"),
             TorchBackend::Cuda { driver } => {
-                // uv would ask the driver itself; the caller has done so already.
+                // Pass the known driver version, so that uv does not query the driver again.
                 variables.insert("UV_CUDA_DRIVER_VERSION".into(), driver.into());
                 Some("auto")
             }
@@ -203,32 +209,32 @@ impl Build<'_> {
         let step = "installing the packages";
         let installed = self.run_tool(step, &uv.program, install, &variables, reporter);
         match installed {
-            // Only pip is missing, and Python brings one along.
-            Err(Error::NoNetwork { .. }) if self.is_plain() && self.interpreter.has_venv => {
-                discard(self.ground.root, folder)?;
-                self.with_pip(folder, reporter)
+            // The only requirement is pip, which Python bundles.
+            Err(Error::NoNetwork { .. }) if self.needs_only_pip() && self.interpreter.has_venv => {
+                discard(self.store_context.root, folder)?;
+                self.build_with_pip(folder, reporter)
             }
             Err(error) => Err(error),
             Ok(()) => Ok(format!("uv {}", uv.version)),
         }
     }
 
-    fn with_pip(&self, folder: &Path, reporter: &mut Reporter<'_>) -> Result<String, Error> {
+    fn build_with_pip(&self, folder: &Path, reporter: &mut Reporter<'_>) -> Result<String, Error> {
         if !self.interpreter.has_venv {
             return Err(Error::NoVenv { python: self.interpreter.program.clone() });
         }
-        let variables = self.ground.machine.for_tools();
+        let variables = self.store_context.machine.for_tools();
         reporter.phase(Phase::Creating);
         let mut create: Vec<OsString> = ["-m", "venv"].map(Into::into).to_vec();
         create.push(folder.into());
         let step = "creating the environment";
         let program = &self.interpreter.program;
         self.run_tool(step, program, create, &variables, reporter)?;
-        if !self.is_plain() {
+        if !self.needs_only_pip() {
             let wanted: Vec<Requirement> = self
                 .requirements
                 .iter()
-                // The environment has one already.
+                // `python -m venv` has already installed pip.
                 .filter(|requirement| requirement.to_string() != "pip")
                 .cloned()
                 .collect();
@@ -244,13 +250,13 @@ impl Build<'_> {
         Ok("pip".to_owned())
     }
 
-    fn is_plain(&self) -> bool {
-        self.requirements.iter().all(|r| r.to_string() == "pip")
+    fn needs_only_pip(&self) -> bool {
+        self.requirements.iter().all(|requirement| requirement.to_string() == "pip")
     }
 
     fn write_requirements(&self, folder: &Path, list: &[Requirement]) -> Result<PathBuf, Error> {
-        let file = folder.join(REQUIREMENTS);
-        let lines: String = list.iter().map(|r| format!("{r}\n")).collect();
+        let file = folder.join(REQUIREMENTS_FILE);
+        let lines: String = list.iter().map(|requirement| format!("{requirement}\n")).collect();
         fs::write(&file, lines).map_err(Error::io("write", &file))?;
         Ok(file)
     }
@@ -264,31 +270,31 @@ impl Build<'_> {
         reporter: &mut Reporter<'_>,
     ) -> Result<(), Error> {
         let mut output = InstallerOutput::default();
-        let ended: Ended = Tool {
+        let exit: ToolExit = Tool {
             program,
             arguments,
             variables,
-            folder: self.ground.root,
-            cancel: self.ground.cancel,
+            folder: self.store_context.root,
+            cancel: self.store_context.cancel,
             lock: Some(self.lock),
-            limit: None,
+            timeout: None,
         }
         .run(&mut |event| match event {
-            Event::Line(line) => match output.line(line) {
+            Event::Line(line) => match output.parse_line(line) {
                 Some(phase) => reporter.phase(phase),
                 None => reporter.tick(),
             },
             Event::Tick => reporter.tick(),
         })?;
-        if ended.success() {
+        if exit.success() {
             return Ok(());
         }
         let failure = Failure {
             step,
-            ended,
+            exit,
             requirements: self.requirements,
             python: self.interpreter.minor(),
-            root: self.ground.root,
+            root: self.store_context.root,
         };
         Err(failure.into_error())
     }

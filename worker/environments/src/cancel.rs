@@ -1,22 +1,22 @@
-//! Giving up on a build from another thread.
+//! Cancellation of a build from another thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 
-/// A switch that ends a build: its tool is killed, what was built is thrown away, and `ensure` returns
-/// [`Error::Cancelled`]. Clones are the same switch. Once on, it stays on.
+/// A cancellation token for builds. Cancelling kills the running tool, discards the partial build
+/// and makes `ensure` return [`Error::Cancelled`]. Clones share their state, and a cancellation
+/// cannot be undone.
 #[derive(Debug, Clone, Default)]
 pub struct Cancel(Arc<AtomicBool>);
 
 impl Cancel {
-    /// Ends the builds that were given this switch, within a fifth of a second.
+    /// Cancels the builds that use this token. They stop within 200 ms.
     pub fn cancel(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is on.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.load(Ordering::Relaxed)

@@ -1,6 +1,6 @@
-//! Trying out an environment before it counts as built: every package that was asked for must be
-//! there, and the modules that everything depends on must import. What imports also gets its bytecode
-//! written and its files into the page cache, which the first ranks are glad of.
+//! Verifies an environment before it counts as built: every requested package must be installed,
+//! and the main modules must import. Importing also writes bytecode and warms the page cache, which
+//! speeds up the first ranks.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,12 +16,12 @@ use crate::progress::{Phase, Reporter};
 use crate::requirement::Requirement;
 use crate::tool::{Event, Tool};
 
-/// An import that takes longer hangs.
-const LIMIT: Duration = Duration::from_secs(300);
+/// A check that takes longer than this is assumed to hang.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Modules that must import where their package was asked for. Others are not tried: some packages
-/// need a display, a device or a license to import.
-const MODULES: [(&str, &str); 16] = [
+/// Pairs of a package and the module that must import if the package was requested. Other modules
+/// are not imported, because some need a display, a device or a license.
+const WELL_KNOWN_MODULES: [(&str, &str); 16] = [
     ("deepspeed", "deepspeed"),
     ("jax", "jax"),
     ("lightgbm", "lightgbm"),
@@ -40,9 +40,9 @@ const MODULES: [(&str, &str); 16] = [
     ("xgboost-cpu", "xgboost"),
 ];
 
-/// Runs in the new environment with the question as its argument. Prints a line before each import, so
-/// that a hang or a crash has a name, and one line of JSON at the end.
-const SCRIPT: &str = "\
+/// Runs in the new environment with a [`CheckRequest`] as its argument. Prints a line before each
+/// import, so that a hang or crash can be attributed, and a JSON [`CheckResponse`] at the end.
+const CHECK_SCRIPT: &str = "\
 import importlib, importlib.metadata as metadata, json, sys
 question = json.loads(sys.argv[1])
 answer = {'packages': {}, 'missing': [], 'cuda': None, 'tensorflow': None}
@@ -69,14 +69,14 @@ print('MUSTER ' + json.dumps(answer), flush=True)
 ";
 
 #[derive(Serialize)]
-struct Question<'a> {
+struct CheckRequest<'a> {
     packages: Vec<&'a str>,
     modules: &'a [String],
     cuda: bool,
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct CheckResponse {
     packages: BTreeMap<String, String>,
     missing: Vec<String>,
     /// The CUDA version that torch was built for, and whether it finds a GPU.
@@ -87,8 +87,8 @@ struct Answer {
     paddle: Option<bool>,
 }
 
-impl Answer {
-    /// Says so if the framework would train on the CPU beside a GPU.
+impl CheckResponse {
+    /// Returns a notice if the framework would train on the CPU although the machine has a GPU.
     fn notice(&self) -> Option<String> {
         let torch =
             self.cuda.as_ref().and_then(|(built_for, found)| cuda_notice(built_for, *found));
@@ -101,15 +101,15 @@ impl Answer {
 const PADDLE_WITHOUT_CUDA: &str = "this machine has a GPU, but the package paddlepaddle was built without CUDA; run the \
      image itself with muster.dev/runtime: container";
 
-/// The packages of TensorFlow come without CUDA, and those with CUDA as extras exist since 2.14.
+/// TensorFlow's packages do not include CUDA, and the CUDA extra exists only since 2.14.
 const TENSORFLOW_WITHOUT_CUDA: &str = "this machine has a GPU, but TensorFlow does not find it: there are no packages with \
      CUDA for versions before 2.14; use a newer version, or run the image itself with muster.dev/runtime: container";
 
-/// What is tried.
+/// The inputs of a check.
 pub(crate) struct Check<'a> {
     pub(crate) folder: &'a Path,
     pub(crate) requirements: &'a [Requirement],
-    /// The modules of the rule; empty: the well-known ones.
+    /// The modules that the rule lists. If empty, the well-known modules are imported.
     pub(crate) modules: &'a [String],
     /// Whether torch should find a GPU.
     pub(crate) cuda: bool,
@@ -118,38 +118,39 @@ pub(crate) struct Check<'a> {
     pub(crate) lock: &'a BuildLock,
 }
 
-/// What was found.
+/// The result of a successful check.
 #[derive(Debug)]
-pub(crate) struct Checked {
+pub(crate) struct CheckResult {
     /// Versions by package.
     pub(crate) packages: BTreeMap<String, String>,
     pub(crate) notice: Option<String>,
 }
 
 impl Check<'_> {
-    pub(crate) fn run(self, reporter: &mut Reporter<'_>) -> Result<Checked, Error> {
+    pub(crate) fn run(self, reporter: &mut Reporter<'_>) -> Result<CheckResult, Error> {
         let modules = self.modules();
-        // A marker may rule a package out for this machine, so it need not be there.
+        // An environment marker may exclude a package on this machine.
         let packages = self.requirements.iter().filter(|r| !r.has_marker());
-        let question = Question {
+        let request = CheckRequest {
             packages: packages.map(Requirement::name).collect(),
             modules: &modules,
             cuda: self.cuda,
         };
-        let question = serde_json::to_string(&question).expect("strings and a flag");
+        let request = serde_json::to_string(&request).expect("strings and a flag");
         reporter.phase(Phase::Checking { module: String::new() });
         let mut importing = None;
-        let mut answer: Option<Answer> = None;
+        let mut response: Option<CheckResponse> = None;
         let python = self.folder.join("bin/python");
-        let ended = Tool {
+        let exit = Tool {
             program: &python,
-            // Isolated: neither the user's packages nor the folder that it runs in may help.
-            arguments: ["-I", "-c", SCRIPT, &question].map(Into::into).to_vec(),
+            // Isolated mode keeps the user's packages and the working directory off the import
+            // path.
+            arguments: ["-I", "-c", CHECK_SCRIPT, &request].map(Into::into).to_vec(),
             variables: self.variables,
             folder: self.folder,
             cancel: self.cancel,
             lock: Some(self.lock),
-            limit: Some(LIMIT),
+            timeout: Some(CHECK_TIMEOUT),
         }
         .run(&mut |event| match event {
             Event::Line(line) => {
@@ -157,35 +158,35 @@ impl Check<'_> {
                     importing = Some(module.to_owned());
                     reporter.phase(Phase::Checking { module: module.to_owned() });
                 } else if let Some(json) = line.strip_prefix("MUSTER ") {
-                    answer = serde_json::from_str(json).ok();
+                    response = serde_json::from_str(json).ok();
                 }
             }
             Event::Tick => reporter.tick(),
         })?;
-        let Some(answer) = answer.filter(|_| ended.success()) else {
-            let status = ended.status_text();
+        let Some(response) = response.filter(|_| exit.success()) else {
+            let status = exit.status_text();
             return Err(Error::Check {
                 problem: match importing {
                     Some(module) => format!("import {module} failed ({status})"),
                     None => format!("its Python failed ({status})"),
                 },
-                output: ended.output,
+                output: exit.output,
             });
         };
-        if !answer.missing.is_empty() {
+        if !response.missing.is_empty() {
             return Err(Error::Check {
-                problem: format!("{} is not there", answer.missing.join(", ")),
-                output: ended.output,
+                problem: format!("{} is not installed", response.missing.join(", ")),
+                output: exit.output,
             });
         }
-        Ok(Checked { notice: answer.notice(), packages: answer.packages })
+        Ok(CheckResult { notice: response.notice(), packages: response.packages })
     }
 
     fn modules(&self) -> Vec<String> {
         if !self.modules.is_empty() {
             return self.modules.to_vec();
         }
-        MODULES
+        WELL_KNOWN_MODULES
             .iter()
             .filter(|(package, _)| self.requirements.iter().any(|r| r.name() == *package))
             .map(|(_, module)| (*module).to_owned())
@@ -222,13 +223,13 @@ mod tests {
 
     #[test]
     fn tensorflow_and_paddle_without_cuda_are_told() {
-        for (module, told) in
+        for (module, expected) in
             [("tensorflow", TENSORFLOW_WITHOUT_CUDA), ("paddle", PADDLE_WITHOUT_CUDA)]
         {
             for finds in [false, true] {
-                let answer = serde_json::json!({"packages": {}, "missing": [], module: finds});
-                let answer: Answer = serde_json::from_value(answer).expect("an answer");
-                assert_eq!(answer.notice().as_deref(), (!finds).then_some(told));
+                let response = serde_json::json!({"packages": {}, "missing": [], module: finds});
+                let response: CheckResponse = serde_json::from_value(response).expect("an answer");
+                assert_eq!(response.notice().as_deref(), (!finds).then_some(expected));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Why an environment could not be had. Every sentence ends with what to do next; what a tool said is
-//! attached with its last lines.
+//! Errors of the environment store. Each message ends with what to do next, followed by the last
+//! lines of the tool's output, if any.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use thiserror::Error;
 use crate::process::ProcessId;
 use crate::version::PythonMinor;
 
-/// Why an environment could not be had.
+/// An error from building, using or removing an environment.
 #[derive(Debug, Error)]
 pub enum Error {
     /// No usable interpreter.
@@ -19,143 +19,92 @@ pub enum Error {
         PythonMinor::OLDEST
     )]
     NoPython {
-        /// Where was looked, and what was found there.
+        /// The locations that were searched, or what was found there.
         searched: String,
     },
-    /// Another Python than the one that nothing can replace.
+    /// The job requires an exact Python version that is not available.
     #[error(
         "Python {wanted} is not on this machine, which has {found}, and could not be fetched; install it (uv python install {wanted}), or ask for another version"
     )]
     OtherPython {
-        /// What was asked for.
         wanted: PythonMinor,
-        /// The one that would be used otherwise.
+        /// The version that is available instead.
         found: String,
     },
-    /// An interpreter that cannot make virtual environments, and no uv that could.
+    /// The interpreter cannot create virtual environments, and uv is not available.
     #[error(
         "{} cannot make virtual environments, its modules venv and ensurepip are missing; install them (Debian, Ubuntu: apt install python3-venv), or put uv in the PATH of the agent",
         python.display()
     )]
-    NoVenv {
-        /// The interpreter.
-        python: PathBuf,
-    },
+    NoVenv { python: PathBuf },
     /// `MUSTER_UV` names something that is not uv.
     #[error(
-        "MUSTER_UV is {}, but {problem}; set it to a uv program of version 0.5 or newer, to off to use pip, or leave it away",
+        "MUSTER_UV is {}, but {problem}; set it to a uv program of version 0.5 or newer, to off to use pip, or unset it",
         program.display()
     )]
-    BadUv {
-        /// The value.
-        program: PathBuf,
-        /// What happened with it.
-        problem: String,
-    },
+    BadUv { program: PathBuf, problem: String },
     /// The disk is full, or nearly.
     #[error(
         "there is no room for the environment under {}: {} MB are free; remove unused environments (muster env prune), clear the download cache (uv cache clean), or choose another folder{output}",
         root.display(), available / 1_000_000
     )]
     NoSpace {
-        /// The store's folder.
         root: PathBuf,
-        /// Bytes free for us.
+        /// The available bytes.
         available: u64,
-        /// What the tool said.
         output: Output,
     },
     /// The package index cannot be reached.
     #[error(
         "{step} failed because the package index cannot be reached; check the network of this machine, or set PIP_INDEX_URL (or index-url in /etc/pip.conf) to an index that it can reach{output}"
     )]
-    NoNetwork {
-        /// What was being done.
-        step: &'static str,
-        /// What the tool said.
-        output: Output,
-    },
-    /// No set of versions fits.
+    NoNetwork { step: &'static str, output: Output },
+    /// No combination of versions satisfies the requirements.
     #[error("{}", unsatisfiable(requirements, python, output, JobOrigin::Manifest))]
-    Unsatisfiable {
-        /// What was asked for.
-        requirements: Vec<String>,
-        /// The interpreter's minor version.
-        python: PythonMinor,
-        /// What the tool said.
-        output: Output,
-    },
+    Unsatisfiable { requirements: Vec<String>, python: PythonMinor, output: Output },
     /// Any other failure of a tool.
-    #[error("{step} failed ({status}); its last words were:{output}")]
-    Tool {
-        /// What was being done.
-        step: &'static str,
-        /// The exit status in words.
-        status: String,
-        /// What the tool said.
-        output: Output,
-    },
-    /// Everything was installed, but it does not work.
+    #[error("{step} failed ({status}); its output ends with:{output}")]
+    Tool { step: &'static str, status: String, output: Output },
+    /// The packages were installed, but the check of the environment failed.
     #[error(
         "the environment was installed but does not work: {problem}; change the packages of the image's rule, or list in check: what must import{output}"
     )]
-    Check {
-        /// What went wrong.
-        problem: String,
-        /// What Python said.
-        output: Output,
-    },
-    /// The caller gave up.
+    Check { problem: String, output: Output },
+    /// The caller cancelled the build.
     #[error("building the environment was cancelled")]
     Cancelled,
     /// Another process built the same environment while this one waited, and failed.
     #[error("process {pid}, which this one waited for, could not build the environment: {message}")]
     FailedElsewhere {
-        /// The process that tried.
         pid: u32,
-        /// Its error.
         message: String,
         /// Whether a retry may succeed.
         transient: bool,
     },
-    /// An environment that somebody still uses cannot be removed.
-    #[error("environment {key} is in use{}; stop its jobs first", by(users))]
+    /// An environment cannot be removed because it is in use.
+    #[error("environment {key} is in use{}; stop its jobs first", describe_users(users))]
     InUse {
         /// The short key.
         key: String,
         /// The processes known to use it.
         users: Vec<ProcessId>,
     },
-    /// An environment was removed before the process that was to use it had noted itself.
+    /// An environment was removed before its user could register.
     #[error("environment {} was removed before it could be used; the next start builds it again", path.display())]
-    Gone {
-        /// The environment's folder.
-        path: PathBuf,
-    },
+    Gone { path: PathBuf },
     /// No environment has this key.
     #[error("there is no environment {key:?}; muster env list shows those that are there")]
-    Unknown {
-        /// The key as given.
-        key: String,
-    },
-    /// More than one environment has this beginning of a key.
-    #[error("{key:?} stands for more than one environment: {}; give more of the key", matches.join(", "))]
+    Unknown { key: String },
+    /// The key prefix matches more than one environment.
+    #[error("{key:?} matches more than one environment: {}; give more of the key", matches.join(", "))]
     Ambiguous {
-        /// The key as given.
         key: String,
-        /// The names that fit.
+        /// The names of the matching environments.
         matches: Vec<String>,
     },
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
-    Io {
-        /// What was tried.
-        action: &'static str,
-        /// With what.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: std::io::Error },
 }
 
 fn unsatisfiable(
@@ -164,12 +113,12 @@ fn unsatisfiable(
     output: &Output,
     origin: JobOrigin,
 ) -> String {
-    let place = origin.choose(
+    let location = origin.choose(
         "the image's rule or in the annotation muster.dev/packages",
         "--packages or your requirements",
     );
     format!(
-        "the packages {} cannot be installed together for Python {python}; change the versions in {place}{output}",
+        "the packages {} cannot be installed together for Python {python}; change the versions in {location}{output}",
         requirements.join(", ")
     )
 }
@@ -215,7 +164,7 @@ impl Error {
     }
 }
 
-fn by(users: &[ProcessId]) -> String {
+fn describe_users(users: &[ProcessId]) -> String {
     if users.is_empty() {
         return String::new();
     }
@@ -228,7 +177,7 @@ fn by(users: &[ProcessId]) -> String {
 pub struct Output(pub Vec<String>);
 
 impl Output {
-    /// Whether one of the lines holds one of the texts, whatever the case.
+    /// Returns whether any line contains any of the lowercase `texts`, ignoring case.
     pub(crate) fn mentions(&self, texts: &[&str]) -> bool {
         self.0.iter().any(|line| {
             let line = line.to_lowercase();

@@ -16,8 +16,8 @@ pub struct ImageReference {
 }
 
 impl ImageReference {
-    /// Reads a reference as it stands in a manifest. Never fails: what is no proper reference simply
-    /// matches no rule, and the manifest's own validation speaks about it.
+    /// Parses a reference from a manifest. Never fails: an invalid reference matches no rule, and
+    /// manifest validation reports it.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let text = text.trim();
@@ -78,7 +78,7 @@ pub(crate) fn split_tag(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Takes Docker Hub's registry and its `library/` off a name.
+/// Removes Docker Hub's registry and its `library/` prefix from a name.
 pub(crate) fn short_name(name: &str) -> &str {
     let on_hub = ["docker.io/", "index.docker.io/", "registry-1.docker.io/"]
         .iter()

@@ -1,9 +1,9 @@
-//! Which Python an environment is made with.
+//! Selects the Python interpreter for an environment.
 //!
-//! The machine's `python3` if it is what the image wants; else one of the wanted version, looked for in
-//! PATH (`python3.11`), in the usual system folders, among pyenv's, uv's and the store's; else the machine's
-//! `python3` after all, with a notice. Every candidate is run, not only looked at: pyenv's shims are
-//! there for versions that are not installed.
+//! The machine's `python3` is used if it has the requested version. Otherwise a matching
+//! `python3.N` is searched for in `PATH`, the usual system directories, and the installations of
+//! pyenv, uv and the store. If there is none, `python3` is used with a notice. Every candidate is
+//! run to verify it, because pyenv has shims for versions that are not installed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,10 +19,10 @@ use crate::machine::{Machine, is_program};
 use crate::tool::{Event, Tool};
 use crate::version::{PythonMinor, PythonWish, Version};
 
-/// A Python that runs.
+/// A working Python interpreter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interpreter {
-    /// The program; of a virtual environment's Python, the one that it was made from.
+    /// The executable. For a virtual environment's Python, this is the base interpreter.
     pub program: PathBuf,
     /// Such as `cpython`.
     pub implementation: String,
@@ -30,12 +30,11 @@ pub struct Interpreter {
     pub version: String,
     /// Such as `linux-x86_64`.
     pub platform: String,
-    /// Whether it can make environments with pip in them by itself.
+    /// Whether it has the `venv` and `ensurepip` modules.
     pub has_venv: bool,
 }
 
 impl Interpreter {
-    /// The minor version.
     #[must_use]
     pub fn minor(&self) -> PythonMinor {
         // Only versions that parse get past the probe.
@@ -43,29 +42,29 @@ impl Interpreter {
     }
 }
 
-/// A choice, and what should be said about it.
+/// The selected interpreter, with a notice if it is not the requested version.
 #[derive(Debug, Clone)]
-pub(crate) struct Choice {
+pub(crate) struct SelectedPython {
     pub(crate) interpreter: Interpreter,
     pub(crate) notice: Option<String>,
 }
 
-/// Finds interpreters, and remembers its choices for a while: asking a Python costs up to 100 ms.
+/// Finds interpreters and caches the results, because probing one takes up to 100 ms.
 #[derive(Debug, Default)]
-pub(crate) struct Interpreters {
-    /// The folder of those that the store has fetched.
-    fetched: Option<PathBuf>,
-    chosen: Mutex<BTreeMap<String, (Instant, Choice)>>,
+pub(crate) struct InterpreterFinder {
+    /// The directory of the interpreters that the store has downloaded.
+    download_folder: Option<PathBuf>,
+    cache: Mutex<BTreeMap<String, (Instant, SelectedPython)>>,
 }
 
-/// How long a choice is remembered. A Python that is installed later is found after this time.
-const REMEMBERED: Duration = Duration::from_secs(60);
+/// How long a selection is cached. A newly installed Python is found after this time.
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// No Python takes this long to start, except from a dead network disk.
-const PROBE_LIMIT: Duration = Duration::from_secs(20);
+/// Python takes this long to start only from an unresponsive network disk.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Prints what [`Interpreter`] holds as one line of JSON. Must run on any Python 3.
-const PROBE: &str = "\
+const PROBE_SCRIPT: &str = "\
 import importlib.util, json, platform, sys, sysconfig
 find = importlib.util.find_spec
 print('MUSTER ' + json.dumps({
@@ -76,37 +75,37 @@ print('MUSTER ' + json.dumps({
     'has_venv': find('venv') is not None and find('ensurepip') is not None,
 }))";
 
-impl Interpreters {
-    pub(crate) fn new(fetched: PathBuf) -> Self {
-        Self { fetched: Some(fetched), ..Self::default() }
+impl InterpreterFinder {
+    pub(crate) fn new(download_folder: PathBuf) -> Self {
+        Self { download_folder: Some(download_folder), ..Self::default() }
     }
 
-    /// Another Python has come.
-    pub(crate) fn forget(&self) {
-        self.chosen.lock().clear();
+    /// Clears the cache, for example after a Python was downloaded.
+    pub(crate) fn clear_cache(&self) {
+        self.cache.lock().clear();
     }
 
-    /// The interpreter for a wish.
+    /// Selects an interpreter for the version constraint.
     pub(crate) fn choose(
         &self,
         wish: Option<&PythonWish>,
         machine: &Machine,
         cancel: &Cancel,
-    ) -> Result<Choice, Error> {
+    ) -> Result<SelectedPython, Error> {
         let key = wish.map_or_else(String::new, ToString::to_string);
         {
-            let chosen = self.chosen.lock();
-            if let Some((at, choice)) = chosen.get(&key)
-                && at.elapsed() < REMEMBERED
+            let cache = self.cache.lock();
+            if let Some((at, choice)) = cache.get(&key)
+                && at.elapsed() < CACHE_TTL
                 && is_program(&choice.interpreter.program)
             {
                 return Ok(choice.clone());
             }
         }
-        let search = Search { machine, cancel, fetched: self.fetched.clone() };
+        let search = Search { machine, cancel, download_folder: self.download_folder.clone() };
         let choice = search.choose(wish)?;
-        let mut chosen = self.chosen.lock();
-        chosen.insert(key, (Instant::now(), choice.clone()));
+        let mut cache = self.cache.lock();
+        cache.insert(key, (Instant::now(), choice.clone()));
         Ok(choice)
     }
 }
@@ -114,27 +113,27 @@ impl Interpreters {
 struct Search<'a> {
     machine: &'a Machine,
     cancel: &'a Cancel,
-    fetched: Option<PathBuf>,
+    download_folder: Option<PathBuf>,
 }
 
 impl Search<'_> {
-    fn choose(&self, wish: Option<&PythonWish>) -> Result<Choice, Error> {
+    fn choose(&self, wish: Option<&PythonWish>) -> Result<SelectedPython, Error> {
         let accepts = |minor: PythonMinor| {
             minor >= PythonMinor::OLDEST && wish.is_none_or(|wish| wish.accepts(minor))
         };
         let default = self.default_python()?;
         if let Some(interpreter) = default.clone().filter(|found| accepts(found.minor())) {
-            return Ok(Choice { interpreter, notice: None });
+            return Ok(SelectedPython { interpreter, notice: None });
         }
-        if let Some(interpreter) = self.versioned(&accepts)? {
-            return Ok(Choice { interpreter, notice: None });
+        if let Some(interpreter) = self.find_versioned(&accepts)? {
+            return Ok(SelectedPython { interpreter, notice: None });
         }
         let usable = match default.clone().filter(|d| d.minor() >= PythonMinor::OLDEST) {
             Some(default) => Some(default),
-            None => self.versioned(&|minor| minor >= PythonMinor::OLDEST)?,
+            None => self.find_versioned(&|minor| minor >= PythonMinor::OLDEST)?,
         };
         match (usable, wish) {
-            (Some(interpreter), Some(wish)) => Ok(Choice {
+            (Some(interpreter), Some(wish)) => Ok(SelectedPython {
                 notice: Some(format!(
                     "Python {wish} is wanted but not on this machine; {} ({}) is used instead",
                     interpreter.version,
@@ -142,18 +141,18 @@ impl Search<'_> {
                 )),
                 interpreter,
             }),
-            (Some(interpreter), None) => Ok(Choice { interpreter, notice: None }),
+            (Some(interpreter), None) => Ok(SelectedPython { interpreter, notice: None }),
             (None, _) => Err(Error::NoPython { searched: self.describe(default.as_ref()) }),
         }
     }
 
-    /// The first `python3` of PATH that runs.
+    /// Returns the first working `python3` in `PATH`.
     fn default_python(&self) -> Result<Option<Interpreter>, Error> {
         self.first_that_runs(self.machine.programs("python3"))
     }
 
-    /// The newest `python3.N` that is accepted and runs.
-    fn versioned(
+    /// Returns the newest working `python3.N` that `accepts` allows.
+    fn find_versioned(
         &self,
         accepts: &dyn Fn(PythonMinor) -> bool,
     ) -> Result<Option<Interpreter>, Error> {
@@ -162,30 +161,30 @@ impl Search<'_> {
             let Ok(entries) = fs::read_dir(&folder) else {
                 continue;
             };
-            let mut here: Vec<(PythonMinor, PathBuf)> = entries
+            let mut in_folder: Vec<(PythonMinor, PathBuf)> = entries
                 .flatten()
                 .filter_map(|entry| {
                     let name = entry.file_name();
                     let minor = PythonMinor::parse(name.to_str()?.strip_prefix("python")?)?;
-                    // `python3.11` and nothing like `python3.11.4`.
+                    // Accept `python3.11`, but not `python3.11.4`.
                     let exact = *name == *format!("python{minor}");
                     (exact && accepts(minor)).then(|| (minor, entry.path()))
                 })
                 .filter(|(_, path)| is_program(path))
                 .collect();
-            candidates.append(&mut here);
+            candidates.append(&mut in_folder);
         }
-        // Stable: within one version the order of the folders stays.
+        // The sort is stable, so the directory order decides within a version.
         candidates.sort_by_key(|(minor, _)| std::cmp::Reverse(*minor));
         let programs = candidates.into_iter().map(|(_, path)| path).collect();
         let found = self.first_that_runs(programs)?;
         Ok(found.filter(|interpreter| accepts(interpreter.minor())))
     }
 
-    /// Folders that may hold a `python3.N`, the nearest first.
+    /// Returns the directories that may contain a `python3.N`, in order of preference.
     fn folders(&self) -> Vec<PathBuf> {
         let mut folders = self.machine.path();
-        // An empty PATH means that nothing shall be found, not that the system is to be searched.
+        // An empty `PATH` also disables the search of the system directories.
         if !folders.is_empty() {
             folders.extend(["/usr/local/bin", "/usr/bin"].map(PathBuf::from));
         }
@@ -194,7 +193,7 @@ impl Search<'_> {
         let uv = uv.or_else(|| {
             Some(self.machine.folder("XDG_DATA_HOME", ".local/share")?.join("uv/python"))
         });
-        for root in [pyenv.map(|root| root.join("versions")), uv, self.fetched.clone()]
+        for root in [pyenv.map(|root| root.join("versions")), uv, self.download_folder.clone()]
             .into_iter()
             .flatten()
         {
@@ -231,14 +230,14 @@ impl Search<'_> {
     fn probe(&self, program: &Path) -> Result<Option<Interpreter>, Error> {
         let variables = self.machine.for_tools();
         let mut found = None;
-        let ended = Tool {
+        let exit = Tool {
             program,
-            arguments: ["-I", "-S", "-c", PROBE].map(Into::into).to_vec(),
+            arguments: ["-I", "-S", "-c", PROBE_SCRIPT].map(Into::into).to_vec(),
             variables: &variables,
             folder: Path::new("/"),
             cancel: self.cancel,
             lock: None,
-            limit: Some(PROBE_LIMIT),
+            timeout: Some(PROBE_TIMEOUT),
         }
         .run(&mut |event| {
             if let Event::Line(line) = event
@@ -248,10 +247,10 @@ impl Search<'_> {
             }
         })?;
         let found = found.filter(|found| PythonMinor::parse(&found.version).is_some());
-        Ok(found.filter(|_| ended.success()))
+        Ok(found.filter(|_| exit.success()))
     }
 
-    /// What was looked at, for the message that nothing was found.
+    /// Describes the search for the error that no Python was found.
     fn describe(&self, default: Option<&Interpreter>) -> String {
         if let Some(default) = default {
             return format!(

@@ -1,4 +1,4 @@
-//! What a store holds, and taking things out of it.
+//! Listing, pruning and removing the environments of a store.
 
 use std::fs;
 use std::io;
@@ -13,38 +13,34 @@ use crate::marker::Marker;
 use crate::process::ProcessId;
 use crate::recipe::EnvironmentKey;
 use crate::store::EnvironmentStore;
-use crate::usage::State;
+use crate::usage::EnvironmentState;
 
-/// An environment as a list shows it.
+/// A stored environment, as listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
     /// The name of its folder.
     pub name: String,
-    /// Its folder.
     pub path: PathBuf,
-    /// Its key.
     pub key: EnvironmentKey,
     /// Such as `3.11.7`.
     pub python_version: String,
-    /// What was asked for; without versions unless they were asked for.
+    /// The requirements as requested, not the resolved versions.
     pub requirements: Vec<String>,
     /// How many packages are installed.
     pub packages: usize,
-    /// Bytes on disk. Files that uv linked from its cache are counted, and are freed only when the
-    /// cache lets go of them too.
+    /// Bytes on disk. This includes files that uv linked from its cache, which are freed only when
+    /// the cache removes them too.
     pub size: u64,
-    /// When it was built.
     pub created: SystemTime,
-    /// When it was used last.
     pub last_used: SystemTime,
     /// The processes that are known to use it.
     pub users: Vec<ProcessId>,
-    /// Whether a process holds it without having said which processes will use it.
+    /// Whether a process holds a lease on it.
     pub held: bool,
 }
 
 impl Stored {
-    /// Whether it cannot be removed now.
+    /// Returns whether it is leased or has users, which prevents its removal.
     #[must_use]
     pub fn in_use(&self) -> bool {
         self.held || !self.users.is_empty()
@@ -56,7 +52,7 @@ impl Stored {
 pub enum PruneRule {
     /// Those that have not been used for this time.
     UnusedFor(Duration),
-    /// Every one.
+    /// Every environment that is not in use.
     AllUnused,
 }
 
@@ -65,14 +61,14 @@ pub enum PruneRule {
 pub struct Pruned {
     /// Removed environments.
     pub removed: Vec<Stored>,
-    /// Environments that the rule names, but that are in use.
+    /// Environments that match the rule but are in use.
     pub in_use: Vec<Stored>,
-    /// Folders of interrupted builds and deletions that went with them.
+    /// The removed directories of interrupted builds and deletions.
     pub leftovers: Vec<PathBuf>,
 }
 
 impl EnvironmentStore {
-    /// The whole environments, the last used one first.
+    /// Returns the complete environments, most recently used first.
     pub fn list(&self) -> Result<Vec<Stored>, Error> {
         let mut stored = Vec::new();
         for path in self.folders()? {
@@ -84,27 +80,27 @@ impl EnvironmentStore {
         Ok(stored)
     }
 
-    /// Removes environments that nobody uses, and what interrupted builds left behind. With `dry_run`
-    /// nothing is removed, and the answer says what would be.
+    /// Removes the unused environments that match the rule, and the leftovers of interrupted
+    /// builds. With `dry_run`, only reports what would be removed.
     pub fn prune(&self, rule: PruneRule, dry_run: bool) -> Result<Pruned, Error> {
         let now = SystemTime::now();
         let mut pruned = Pruned::default();
         for stored in self.list()? {
-            let named = match rule {
+            let matches_rule = match rule {
                 PruneRule::UnusedFor(time) => {
                     now.duration_since(stored.last_used).is_ok_and(|age| age >= time)
                 }
                 PruneRule::AllUnused => true,
             };
-            if !named {
+            if !matches_rule {
                 continue;
             }
             if stored.in_use() {
                 pruned.in_use.push(stored);
-            } else if dry_run || self.take_out(&stored.path, &stored.key)? {
+            } else if dry_run || self.try_remove(&stored.path, &stored.key)? {
                 pruned.removed.push(stored);
             } else {
-                // Somebody took it up since the list was made.
+                // It came into use after the list was made.
                 pruned.in_use.push(stored);
             }
         }
@@ -112,9 +108,9 @@ impl EnvironmentStore {
         Ok(pruned)
     }
 
-    /// Removes one environment, named by its folder, its key, or the beginning of its key.
+    /// Removes one environment, identified by its name, its key or a prefix of its key.
     pub fn remove(&self, name_or_key: &str) -> Result<Stored, Error> {
-        let mut fits: Vec<Stored> = self
+        let mut candidates: Vec<Stored> = self
             .list()?
             .into_iter()
             .filter(|stored| {
@@ -122,23 +118,23 @@ impl EnvironmentStore {
                 key || stored.name == name_or_key
             })
             .collect();
-        if fits.len() > 1 {
+        if candidates.len() > 1 {
             return Err(Error::Ambiguous {
                 key: name_or_key.to_owned(),
-                matches: fits.into_iter().map(|stored| stored.name).collect(),
+                matches: candidates.into_iter().map(|stored| stored.name).collect(),
             });
         }
-        let Some(stored) = fits.pop() else {
+        let Some(stored) = candidates.pop() else {
             return Err(Error::Unknown { key: name_or_key.to_owned() });
         };
-        if stored.in_use() || !self.take_out(&stored.path, &stored.key)? {
+        if stored.in_use() || !self.try_remove(&stored.path, &stored.key)? {
             return Err(Error::InUse { key: stored.name, users: stored.users });
         }
         Ok(stored)
     }
 
     fn describe(&self, path: PathBuf, marker: Marker) -> Result<Stored, Error> {
-        let state = State::of(self.root(), &marker.key)?;
+        let state = EnvironmentState::of(self.root(), &marker.key)?;
         let created = marker.created();
         let held = state.try_exclusive()?.is_none();
         let name = path.file_name().unwrap_or_default();
@@ -157,9 +153,9 @@ impl EnvironmentStore {
         })
     }
 
-    /// Deletes an environment unless somebody builds or uses it. Says whether it did.
-    fn take_out(&self, path: &Path, key: &EnvironmentKey) -> Result<bool, Error> {
-        let state = State::of(self.root(), key)?;
+    /// Deletes an environment unless it is being built or used. Returns whether it was deleted.
+    fn try_remove(&self, path: &Path, key: &EnvironmentKey) -> Result<bool, Error> {
+        let state = EnvironmentState::of(self.root(), key)?;
         let Some(build) = BuildLock::try_acquire(&state.build_lock())? else {
             return Ok(false);
         };
@@ -170,8 +166,8 @@ impl EnvironmentStore {
             return Ok(false);
         }
         let discarded = trash(self.root()).take(path).map_err(Error::io("move away", path))?;
-        state.forget();
-        // From here on it is gone: nobody need wait for the deletion.
+        state.clear_history();
+        // The environment is out of the store now, so others need not wait for the deletion.
         drop((exclusive, build));
         if let Some(discarded) = discarded {
             discarded.delete();
@@ -179,14 +175,14 @@ impl EnvironmentStore {
         Ok(true)
     }
 
-    /// Removes builds that did not finish and are not going on, with what still runs of them, and what is left in the trash.
+    /// Removes abandoned builds, kills their remaining processes and empties the trash.
     pub fn clear_leftovers(&self, dry_run: bool) -> Result<Vec<PathBuf>, Error> {
         let mut cleared = Vec::new();
         for path in self.folders()? {
             let Some(key) = key_of(&path).filter(|_| !Marker::exists(&path)) else {
                 continue;
             };
-            let state = State::of(self.root(), &key)?;
+            let state = EnvironmentState::of(self.root(), &key)?;
             let lock = state.build_lock();
             if dry_run {
                 if !BuildLock::is_building(&lock)? {
@@ -197,7 +193,7 @@ impl EnvironmentStore {
             let Some(_lock) = BuildLock::take_over(&lock)? else {
                 continue;
             };
-            // Under the lock it may have become whole, or may have gone.
+            // The build may have finished or been removed before the lock was taken.
             if !Marker::exists(&path) && path.exists() {
                 discard(self.root(), &path)?;
                 cleared.push(path);
@@ -212,7 +208,7 @@ impl EnvironmentStore {
         Ok(cleared)
     }
 
-    /// The folders that are environments, or were to become some.
+    /// Returns the directories of complete and incomplete environments.
     fn folders(&self) -> Result<Vec<PathBuf>, Error> {
         let failed = Error::io("read the folder", self.root());
         let mut folders: Vec<PathBuf> = fs::read_dir(self.root())
@@ -245,7 +241,7 @@ impl Cache for EnvironmentStore {
     fn evict(&self, ids: &[String]) -> io::Result<()> {
         for path in ids.iter().map(|name| self.root().join(name)) {
             if let Some(key) = key_of(&path) {
-                self.take_out(&path, &key).map_err(io::Error::other)?;
+                self.try_remove(&path, &key).map_err(io::Error::other)?;
             }
         }
         Ok(())

@@ -1,10 +1,11 @@
-//! The lock under which one environment is built, by one process at a time.
+//! The lock that lets only one process at a time build an environment.
 //!
-//! It is an flock(2), so the kernel takes it back when its holder dies, however it dies. The tools that
-//! a builder starts get the lock as their standard input: a file description that is locked as long
-//! as any of its descriptors is open. A builder killed with SIGKILL therefore leaves the lock held
-//! until its last tool has ended, and no second builder writes into the same folder next to it. The
-//! one who waits kills such orphans instead of waiting for them; the lock file says which they are.
+//! It uses flock(2), so the kernel releases it when its holder dies. The builder's tools inherit
+//! the lock as their standard input, and it stays held while any descriptor is open. If the builder
+//! is killed, the lock is therefore held until its last tool exits, and no second builder writes to
+//! the same directory meanwhile. A waiting builder kills such orphaned tools, which the lock file
+//! identifies.
+//!
 //! Lock files are never deleted: a second builder could lock the new file while the first still
 //! holds the old one.
 
@@ -21,12 +22,12 @@ use serde::{Deserialize, Serialize};
 use crate::cancel::Cancel;
 use crate::error::Error;
 use crate::process::ProcessId;
-use crate::progress::{Phase, Reporter, TICK};
+use crate::progress::{PROGRESS_INTERVAL, Phase, Reporter};
 
-/// How long processes that were killed may take to be gone.
-const ORPHANS_END: Duration = Duration::from_secs(5);
+/// How long to wait for killed orphans to exit.
+const ORPHAN_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The lock, held until dropped.
 #[derive(Debug)]
@@ -35,12 +36,12 @@ pub(crate) struct BuildLock {
     holder: Holder,
 }
 
-/// What a lock file says of its holder. It is a hint for people and for finding orphans; that the lock
-/// is held is what the kernel says.
+/// The contents of a lock file. They are only a hint for messages and for finding orphans; the
+/// kernel decides whether the lock is held.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Holder {
     builder: ProcessId,
-    /// The tool that runs for it, the leader of a process group.
+    /// The builder's running tool, which leads a process group.
     tool: Option<ProcessId>,
 }
 
@@ -49,21 +50,22 @@ impl BuildLock {
     pub(crate) fn try_acquire(path: &Path) -> Result<Option<Self>, Error> {
         let file = open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Self::held(file))),
+            Ok(()) => Ok(Some(Self::from_locked_file(file))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(Error::io("lock", path)(error)),
         }
     }
 
-    /// Whether somebody builds who lives.
+    /// Returns whether a live builder holds the lock.
     pub(crate) fn is_building(path: &Path) -> Result<bool, Error> {
         let is_held = Self::try_acquire(path)?.is_none();
         Ok(is_held && Holder::read(&open(path)?).is_none_or(|holder| holder.builder.is_alive()))
     }
 
-    /// Takes the lock unless somebody builds. What a builder that was killed has left running is ended.
+    /// Takes the lock unless a live builder holds it. Kills the tools that a dead builder left
+    /// running.
     pub(crate) fn take_over(path: &Path) -> Result<Option<Self>, Error> {
-        let deadline = Instant::now() + ORPHANS_END;
+        let deadline = Instant::now() + ORPHAN_EXIT_TIMEOUT;
         loop {
             if let Some(lock) = Self::try_acquire(path)? {
                 return Ok(Some(lock));
@@ -72,15 +74,15 @@ impl BuildLock {
             let Some(holder) = holder.filter(|_| Instant::now() < deadline) else {
                 return Ok(None);
             };
-            // One that was just started is not noted yet, and ends by itself.
+            // A tool that was not recorded yet cannot be killed, but it exits by itself.
             if let Some(orphan) = holder.orphan() {
                 orphan.kill_group();
             }
-            thread::park_timeout(AGAIN);
+            thread::park_timeout(RETRY_INTERVAL);
         }
     }
 
-    /// Takes the lock, waiting as long as it takes, and says so.
+    /// Takes the lock, reporting progress while it waits.
     pub(crate) fn acquire(
         path: &Path,
         cancel: &Cancel,
@@ -91,8 +93,8 @@ impl BuildLock {
         }
         let file = open(path)?;
         let observed = open(path)?;
-        // flock has no time limit, and the caller wants to hear from us: a thread waits. When the
-        // caller has given up, the lock that the thread gets at last is dropped with the message.
+        // flock has no timeout, so a thread waits while this one reports progress. If the caller
+        // cancels, the lock is dropped with the unsent message.
         let (sender, receiver) = sync_channel(1);
         thread::spawn(move || {
             let locked = file.lock();
@@ -104,8 +106,8 @@ impl BuildLock {
                 orphan.kill_group();
             }
             reporter.phase(Phase::Waiting { builder: holder.map(|holder| holder.builder.pid()) });
-            match receiver.recv_timeout(TICK) {
-                Ok(Ok(file)) => return Ok(Self::held(file)),
+            match receiver.recv_timeout(PROGRESS_INTERVAL) {
+                Ok(Ok(file)) => return Ok(Self::from_locked_file(file)),
                 Ok(Err(error)) => return Err(Error::io("lock", path)(error)),
                 Err(RecvTimeoutError::Timeout) => cancel.check()?,
                 Err(RecvTimeoutError::Disconnected) => {
@@ -116,19 +118,19 @@ impl BuildLock {
         }
     }
 
-    fn held(file: File) -> Self {
+    fn from_locked_file(file: File) -> Self {
         let lock = Self { file, holder: Holder { builder: ProcessId::current(), tool: None } };
         lock.holder.write(&lock.file);
         lock
     }
 
-    /// Notes the tool that runs now, so that it can be found should this process be killed.
-    pub(crate) fn note_tool(&self, tool: Option<ProcessId>) {
+    /// Records the running tool, so that it can be found if this process is killed.
+    pub(crate) fn record_tool(&self, tool: Option<ProcessId>) {
         let holder = Holder { tool, ..self.holder };
         holder.write(&self.file);
     }
 
-    /// The lock as a descriptor for a tool to hold on to.
+    /// Duplicates the lock's descriptor for a tool to inherit.
     pub(crate) fn share(&self) -> io::Result<File> {
         self.file.try_clone()
     }
@@ -136,16 +138,16 @@ impl BuildLock {
 
 impl Drop for BuildLock {
     fn drop(&mut self) {
-        // Closing alone would leave the lock with any process that a tool left behind.
+        // Only closing the file would leave the lock held by any process that a tool left behind.
         let _ = self.file.unlock();
     }
 }
 
 impl Holder {
     fn write(self, file: &File) {
-        // A hint only: a full disk must not be what ends a build that needs no more room.
+        // Errors are ignored: this is only a hint, and a full disk must not fail the build here.
         let mut text = serde_json::to_vec(&self).unwrap_or_default();
-        // Over whatever longer text stood there.
+        // Pad the text to overwrite any longer previous contents.
         text.resize(text.len().max(256), b' ');
         let _ = file.write_all_at(&text, 0);
     }
@@ -156,7 +158,7 @@ impl Holder {
         serde_json::from_slice(buffer[..length].trim_ascii()).ok()
     }
 
-    /// The tool, if its builder is dead.
+    /// Returns the tool if its builder is dead.
     fn orphan(self) -> Option<ProcessId> {
         self.tool.filter(|_| !self.builder.is_alive())
     }
@@ -210,12 +212,12 @@ mod tests {
     fn a_tool_whose_builder_is_dead_is_killed_by_the_next_builder() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("lock");
-        // A builder that existed and is gone: a process that has ended already.
+        // Get the id of a process that has exited.
         let mut gone = Command::new("sleep").arg("600").spawn().expect("sleep");
         let builder = ProcessId::of(gone.id()).expect("it runs");
         gone.kill().expect("our child");
         gone.wait().expect("our child");
-        // What a SIGKILL leaves: the descriptor closed, not unlocked.
+        // Simulate SIGKILL, which closes the descriptor without unlocking it.
         let file = open(&path).expect("a lock file");
         file.lock().expect("a lock");
         let shared = file.try_clone().expect("a second descriptor");

@@ -1,5 +1,5 @@
-//! The machine as this crate sees it: the variables of the process, taken once and passed down, and the
-//! programs they lead to.
+//! A snapshot of the process's environment variables, and the lookup of programs and directories
+//! from them.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -11,15 +11,15 @@ use rustix::fs::{Access, access};
 /// Environment variables by name.
 pub type Variables = BTreeMap<OsString, OsString>;
 
-/// The variables of a process, and what follows from them.
+/// The environment variables that determine where Python, uv and the package index are found.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     variables: Variables,
 }
 
-/// Variables that would make Python, pip or uv work on something else than the environment being built.
-/// `MUSTER_` is not passed on either.
-const MISLEADING: [&str; 25] = [
+/// Variables that are hidden from Python, pip and uv, because they would direct them away from the
+/// environment being built. `MUSTER_` variables are hidden too.
+const HIDDEN_VARIABLES: [&str; 25] = [
     "CONDA_PREFIX",
     "PIP_DRY_RUN",
     "PIP_NO_DEPS",
@@ -54,7 +54,7 @@ impl Machine {
         Self::from_variables(std::env::vars_os())
     }
 
-    /// Variables given one by one.
+    /// Creates a machine with the given variables.
     pub fn from_variables<K, V>(variables: impl IntoIterator<Item = (K, V)>) -> Self
     where
         K: Into<OsString>,
@@ -65,7 +65,7 @@ impl Machine {
         Self { variables }
     }
 
-    /// A variable that is set and not empty.
+    /// Returns a variable's value if it is set and not empty.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&OsStr> {
         self.variables
@@ -74,7 +74,7 @@ impl Machine {
             .filter(|value| !value.is_empty())
     }
 
-    /// A variable as text.
+    /// Like [`Self::get`], but only for UTF-8 values.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.get(name).and_then(OsStr::to_str)
     }
@@ -84,7 +84,7 @@ impl Machine {
         self.get("HOME").map(PathBuf::from)
     }
 
-    /// `$NAME`, or a folder under the home one.
+    /// Returns the directory in the variable `name`, or else `under_home` in the home directory.
     pub(crate) fn folder(&self, name: &str, under_home: &str) -> Option<PathBuf> {
         self.get(name).map(PathBuf::from).or_else(|| Some(self.home()?.join(under_home)))
     }
@@ -95,7 +95,7 @@ impl Machine {
         std::env::split_paths(path).filter(|folder| folder.is_absolute()).collect()
     }
 
-    /// Every program of this name in `PATH`, the first one first.
+    /// Returns every program of this name in `PATH`, in search order.
     pub(crate) fn programs(&self, name: &str) -> Vec<PathBuf> {
         self.path()
             .into_iter()
@@ -104,15 +104,15 @@ impl Machine {
             .collect()
     }
 
-    /// The variables to start Python, pip and uv with.
+    /// Returns the environment variables for running Python, pip and uv.
     pub(crate) fn for_tools(&self) -> Variables {
         let mut variables = self.variables.clone();
         variables.retain(|name, _| {
-            !MISLEADING.iter().any(|bad| OsStr::new(bad) == name)
+            !HIDDEN_VARIABLES.iter().any(|hidden| OsStr::new(hidden) == name)
                 && !name.as_bytes().starts_with(b"MUSTER_")
         });
         for (name, value) in [
-            // Their messages are read: English, without colours, without questions.
+            // Their output is parsed, so it must be in English, without colours or prompts.
             ("LC_ALL", "C.UTF-8"),
             ("NO_COLOR", "1"),
             ("PYTHONNOUSERSITE", "1"),
@@ -121,7 +121,7 @@ impl Machine {
             ("PIP_NO_COLOR", "1"),
             ("PIP_DISABLE_PIP_VERSION_CHECK", "1"),
             ("PIP_ROOT_USER_ACTION", "ignore"),
-            // A pip.conf may ask for these in general; in an environment they are errors.
+            // A pip.conf may enable these, but they cause errors when building an environment.
             ("PIP_USER", "0"),
             ("PIP_REQUIRE_VIRTUALENV", "0"),
         ] {

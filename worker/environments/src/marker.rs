@@ -1,5 +1,5 @@
-//! `complete.json`: the file that makes a folder an environment. It is written last, when everything else
-//! is on disk, so a folder without it is a build that did not finish.
+//! `complete.json`, the file that marks an environment as complete. It is written after everything
+//! else is on disk, so a directory without it is an unfinished build.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,9 +13,9 @@ use crate::error::Error;
 use crate::interpreter::Interpreter;
 use crate::recipe::{EnvironmentKey, Recipe};
 
-const FILE: &str = "complete.json";
+const MARKER_FILE: &str = "complete.json";
 
-/// What the marker says of its environment.
+/// The metadata of a built environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Marker {
     pub(crate) key: EnvironmentKey,
@@ -27,9 +27,9 @@ pub(crate) struct Marker {
     pub(crate) packages: BTreeMap<String, String>,
     /// Bytes on disk.
     pub(crate) size: u64,
-    /// Seconds after 1970.
+    /// Seconds since the Unix epoch.
     pub(crate) created: u64,
-    /// Milliseconds from the first step to this file.
+    /// The duration of the build in milliseconds.
     pub(crate) took: u64,
     pub(crate) notices: Vec<String>,
 }
@@ -37,22 +37,22 @@ pub(crate) struct Marker {
 impl Marker {
     /// Reads the marker of a folder. `None` if there is none, or none that this version can read.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
-        let text = fs::read(folder.join(FILE)).ok()?;
+        let text = fs::read(folder.join(MARKER_FILE)).ok()?;
         serde_json::from_slice(&text).ok()
     }
 
     /// Whether the folder has a marker, readable or not.
     pub(crate) fn exists(folder: &Path) -> bool {
-        folder.join(FILE).exists()
+        folder.join(MARKER_FILE).exists()
     }
 
-    /// Forces the folder to disk, then the marker.
+    /// Flushes the environment to disk and then writes the marker.
     pub(crate) fn write(&self, folder: &Path) -> Result<(), Error> {
         let failed = |error| Error::io("write the marker of the environment", folder)(error);
         sync_file_system(folder).map_err(failed)?;
         let mut json = serde_json::to_vec_pretty(self).map_err(|error| failed(error.into()))?;
         json.push(b'\n');
-        write_atomic(&folder.join(FILE), &json, Durability::Synced).map_err(failed)
+        write_atomic(&folder.join(MARKER_FILE), &json, Durability::Synced).map_err(failed)
     }
 
     pub(crate) fn created(&self) -> SystemTime {
@@ -60,9 +60,9 @@ impl Marker {
     }
 }
 
-/// Whether what is cheap to see of an environment is there: its configuration, and a Python to run. The
-/// interpreter that it was made from may have been uninstalled, which leaves a dangling link.
-pub(crate) fn looks_whole(folder: &Path) -> bool {
+/// Checks cheaply that an environment has its configuration and a Python executable. The link to
+/// Python dangles if the base interpreter was uninstalled.
+pub(crate) fn looks_intact(folder: &Path) -> bool {
     let python = folder.join("bin/python");
     folder.join("pyvenv.cfg").is_file() && crate::machine::is_program(&python)
 }

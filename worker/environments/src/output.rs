@@ -1,55 +1,56 @@
-//! What uv and pip print when their output is a pipe, read as progress and as causes of failure.
+//! Parses the piped output of uv and pip into progress and causes of failure.
 //!
 //! uv (0.5 to 0.13) prints `Resolved 12 packages in 179ms`, `Downloading torch (541.2MiB)` for packages
 //! above a megabyte, ` Downloaded torch`, `Prepared 12 packages in ..`, `Installed ..`, `Bytecode
 //! compiled 488 files in ..`. pip (20 to 26) prints `Collecting torch==2.4`, `  Downloading
 //! torch-2.4-cp311-….whl (541.2 MB)`, `  Using cached …`, `Installing collected packages: a, b`. An
-//! unknown line changes nothing: other versions cost the progress messages, not the build.
+//! unknown line is ignored, so other versions may lose progress messages but still build.
 
 use std::collections::BTreeMap;
 
 use crate::error::{Error, Output};
 use crate::progress::Phase;
 use crate::requirement::Requirement;
-use crate::tool::Ended;
+use crate::tool::ToolExit;
 use crate::version::PythonMinor;
 
-/// Reads the lines of one run of an installer.
+/// Parses the output of one installer run.
 #[derive(Debug, Default)]
 pub(crate) struct InstallerOutput {
     /// Sizes by package.
-    known: BTreeMap<String, u64>,
+    sizes: BTreeMap<String, u64>,
     total: u64,
     done: u64,
-    /// pip downloads one after the other: the next line means that the last one is complete.
+    /// The size of pip's current download. pip downloads sequentially, so its next line means that
+    /// the download is complete.
     current: Option<u64>,
 }
 
 impl InstallerOutput {
-    /// The phase that a line tells of.
-    pub(crate) fn line(&mut self, line: &str) -> Option<Phase> {
+    /// Returns the phase that a line indicates.
+    pub(crate) fn parse_line(&mut self, line: &str) -> Option<Phase> {
         let text = line.trim_start();
         let (word, rest) = text.split_once(' ')?;
         match word {
             "Resolved" => Some(Phase::Installing { packages: number(rest) }),
             "Downloading" => self.downloading(rest),
             "Downloaded" => {
-                let size = self.known.get(rest.trim()).copied();
+                let size = self.sizes.get(rest.trim()).copied();
                 self.done += size.unwrap_or(0);
                 Some(self.progress(rest.trim(), size))
             }
             "Collecting" | "Requirement" => {
-                self.complete();
+                self.finish_current_download();
                 Some(Phase::Resolving)
             }
             "Using" if rest.starts_with("cached") => {
-                self.complete();
+                self.finish_current_download();
                 None
             }
             "Prepared" => Some(Phase::Installing { packages: number(rest) }),
             "Installed" => Some(Phase::Compiling),
             "Installing" if rest.starts_with("collected packages:") => {
-                self.complete();
+                self.finish_current_download();
                 let count = rest.split(',').count();
                 Some(Phase::Installing { packages: u32::try_from(count).ok() })
             }
@@ -58,27 +59,27 @@ impl InstallerOutput {
     }
 
     fn downloading(&mut self, rest: &str) -> Option<Phase> {
-        let (what, size) = rest.rsplit_once('(')?;
+        let (subject, size) = rest.rsplit_once('(')?;
         let size = size_in_bytes(size.trim_end_matches(')'));
-        let what = what.trim();
+        let subject = subject.trim();
         // pip names the file, uv the package. Metadata is downloaded to resolve, not to install.
-        let file = what.rsplit('/').next().unwrap_or(what);
+        let file = subject.rsplit('/').next().unwrap_or(subject);
         if file.ends_with(".metadata") {
             return None;
         }
         let is_file = file.ends_with(".whl") || file.ends_with(".tar.gz") || file.ends_with(".zip");
         let package = if is_file { file.split('-').next().unwrap_or(file) } else { file };
-        self.complete();
+        self.finish_current_download();
         self.total += size.unwrap_or(0);
         if is_file {
             self.current = size;
         } else if let Some(size) = size {
-            self.known.insert(package.to_owned(), size);
+            self.sizes.insert(package.to_owned(), size);
         }
         Some(self.progress(package, size))
     }
 
-    fn complete(&mut self) {
+    fn finish_current_download(&mut self) {
         self.done += self.current.take().unwrap_or(0);
     }
 
@@ -112,19 +113,20 @@ fn size_in_bytes(text: &str) -> Option<u64> {
     Some(tenths * unit / 10)
 }
 
-/// What is needed to say why a tool failed.
+/// The information needed to explain why a tool failed.
 pub(crate) struct Failure<'a> {
-    /// What was being done.
+    /// The build step that failed.
     pub(crate) step: &'static str,
-    pub(crate) ended: Ended,
+    pub(crate) exit: ToolExit,
     pub(crate) requirements: &'a [Requirement],
     pub(crate) python: PythonMinor,
-    /// The store's folder, for the room that is left.
+    /// The store's directory, for reporting the free space.
     pub(crate) root: &'a std::path::Path,
 }
 
-const NO_SPACE: [&str; 3] = ["no space left on device", "os error 28", "disk quota exceeded"];
-const NO_NETWORK: [&str; 10] = [
+const NO_SPACE_PATTERNS: [&str; 3] =
+    ["no space left on device", "os error 28", "disk quota exceeded"];
+const NO_NETWORK_PATTERNS: [&str; 10] = [
     "error sending request",
     "failed to fetch",
     "dns error",
@@ -136,7 +138,7 @@ const NO_NETWORK: [&str; 10] = [
     "network is unreachable",
     "connection refused",
 ];
-const UNSATISFIABLE: [&str; 5] = [
+const UNSATISFIABLE_PATTERNS: [&str; 5] = [
     "no solution found",
     "resolutionimpossible",
     "no matching distribution found",
@@ -145,35 +147,35 @@ const UNSATISFIABLE: [&str; 5] = [
 ];
 
 impl Failure<'_> {
-    /// The cause, as far as the output tells it.
+    /// Classifies the failure by the tool's output.
     pub(crate) fn into_error(self) -> Error {
-        let output = shortened(self.ended.output.clone());
-        if output.mentions(&NO_SPACE) {
+        let output = truncate_lines(self.exit.output.clone());
+        if output.mentions(&NO_SPACE_PATTERNS) {
             return Error::NoSpace {
                 root: self.root.to_owned(),
                 available: muster_disk::FileSystem::of(self.root).map_or(0, |disk| disk.available),
                 output,
             };
         }
-        // pip reports an index that cannot be reached as a package without versions, so this first.
-        if output.mentions(&NO_NETWORK) {
+        // Check this first, because pip reports an unreachable index as a package without versions.
+        if output.mentions(&NO_NETWORK_PATTERNS) {
             return Error::NoNetwork { step: self.step, output };
         }
-        if output.mentions(&UNSATISFIABLE) {
+        if output.mentions(&UNSATISFIABLE_PATTERNS) {
             return Error::Unsatisfiable {
                 requirements: self.requirements.iter().map(ToString::to_string).collect(),
                 python: self.python,
                 output,
             };
         }
-        Error::Tool { step: self.step, status: self.ended.status_text(), output }
+        Error::Tool { step: self.step, status: self.exit.status_text(), output }
     }
 }
 
-/// Lines as they fit an event: a list of all versions that a package ever had does not.
-fn shortened(output: Output) -> Output {
-    const LONGEST: usize = 400;
-    let cut = |line: String| match line.char_indices().nth(LONGEST) {
+/// Truncates long lines, such as a list of all versions of a package, so that they fit in an event.
+fn truncate_lines(output: Output) -> Output {
+    const MAX_LINE_CHARS: usize = 400;
+    let cut = |line: String| match line.char_indices().nth(MAX_LINE_CHARS) {
         Some((at, _)) => format!("{} ...", &line[..at]),
         None => line,
     };

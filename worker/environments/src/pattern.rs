@@ -3,10 +3,10 @@
 //! ```text
 //! *            any characters but '/'                 ?      one character but '/'
 //! **           any characters                         **/    nothing, or any leading components
-//! {a,b}        a or b                                 {version}      a version number, kept
-//! {version<2.3}  {version>=2}                         a version number with a bound, kept
+//! {a,b}        a or b                                 {version}      a version number, captured
+//! {version<2.3}  {version>=2}                         a version number with a bound, captured
 //! ```
-//! A pattern without a tag part fits every tag and digest of the name. The name part is normalised
+//! A pattern without a tag part matches every tag and digest of the name. The name part is normalised
 //! as references are, so `docker.io/library/python` and `python` are one pattern. A version number
 //! is digits with dots between them; `{python}` and `{version}` differ only in their name.
 
@@ -20,35 +20,31 @@ use thiserror::Error;
 use crate::image::{ImageReference, short_name, split_tag};
 use crate::version::Version;
 
-/// What is wrong with a pattern.
+/// An error in an image pattern.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
-    /// Nothing between the quotes.
     #[error("the pattern is empty; write an image name such as \"pytorch/pytorch:*\"")]
     Empty,
-    /// Rules go by name and tag.
+    /// Rules match only names and tags.
     #[error("a pattern cannot hold a digest; write the name, it fits every digest")]
     Digest,
-    /// A brace without its partner.
+    /// An opening brace has no closing brace.
     #[error("the brace at character {at} is never closed")]
     Unclosed {
-        /// Counted from 1.
+        /// The position of the brace, starting at 1.
         at: usize,
     },
-    /// Braces with something else than alternatives or a version.
+    /// Braces contain neither alternatives nor a version capture.
     #[error(
         "{{{text}}} is neither a list of alternatives ({{a,b}}) nor a version ({{version}}, {{version<2.3}}, {{version>=2}})"
     )]
     Braces {
-        /// What stands between the braces.
+        /// The text between the braces.
         text: String,
     },
-    /// The same capture twice.
-    #[error("{{{name}}} stands twice in one pattern; give the second one another name")]
-    Twice {
-        /// The name of the capture.
-        name: String,
-    },
+    /// A capture name occurs twice.
+    #[error("{{{name}}} appears twice in one pattern; give the second one another name")]
+    DuplicateCapture { name: String },
     /// The alternatives multiply to more than 64 patterns.
     #[error("the alternatives make more than 64 patterns; write several patterns instead")]
     TooMany,
@@ -57,7 +53,7 @@ pub enum Error {
     Space,
 }
 
-/// The version numbers that a pattern picked out of an image reference, by name.
+/// The version numbers that a pattern captured from an image reference, by name.
 pub type Captures = BTreeMap<String, Version>;
 
 /// A compiled pattern.
@@ -70,7 +66,7 @@ pub struct ImagePattern {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Alternative {
     name: Vec<Token>,
-    /// `None`: every tag.
+    /// `None` matches every tag.
     tag: Option<Vec<Token>>,
 }
 
@@ -78,11 +74,11 @@ struct Alternative {
 enum Token {
     Literal(char),
     /// One character but '/'.
-    One,
+    AnyChar,
     /// Any run of characters but '/'.
-    Run,
+    Star,
     /// Any run of characters.
-    Deep,
+    DoubleStar,
     Version {
         name: String,
         bound: Option<Bound>,
@@ -109,8 +105,8 @@ impl ImagePattern {
             return Err(Error::Digest);
         }
         let mut alternatives = Vec::new();
-        for spelled in expand(trimmed)? {
-            let (name, tag) = split_tag(&spelled);
+        for alternative in expand(trimmed)? {
+            let (name, tag) = split_tag(&alternative);
             let name = short_name(name);
             let tag = tag.map(tokens).transpose()?;
             let mut names = vec![tokens(name)?];
@@ -125,19 +121,20 @@ impl ImagePattern {
         Ok(Self { text: trimmed.to_owned(), alternatives })
     }
 
-    /// The versions picked out if the image fits, `None` if it does not.
+    /// Returns the captured versions if the image matches.
     #[must_use]
     pub fn matches(&self, image: &ImageReference) -> Option<Captures> {
         self.alternatives.iter().find_map(|alternative| {
             let name: Vec<char> = image.name().chars().collect();
             let mut captures = Captures::new();
-            if !fits(&alternative.name, &name, &mut captures) {
+            if !matches_tokens(&alternative.name, &name, &mut captures) {
                 return None;
             }
             if let Some(tokens) = &alternative.tag {
-                // Only a digest: no tag, which `*` fits and a spelled-out tag does not.
+                // A reference with only a digest has an empty tag, which `*` matches and a literal
+                // does not.
                 let tag: Vec<char> = image.tag().unwrap_or("").chars().collect();
-                if !fits(tokens, &tag, &mut captures) {
+                if !matches_tokens(tokens, &tag, &mut captures) {
                     return None;
                 }
             }
@@ -145,7 +142,7 @@ impl ImagePattern {
         })
     }
 
-    /// The names of the versions that every match has.
+    /// Returns the names of the pattern's captures.
     #[must_use]
     pub fn captured(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self
@@ -169,13 +166,13 @@ impl fmt::Display for ImagePattern {
     }
 }
 
-/// Writes out `{a,b}`; leaves `{version}` alone.
+/// Expands `{a,b}` into separate patterns and leaves `{version}` unchanged.
 fn expand(text: &str) -> Result<Vec<String>, Error> {
-    let mut done = vec![String::new()];
+    let mut expanded = vec![String::new()];
     let mut chars = text.chars().enumerate();
     while let Some((at, c)) = chars.next() {
         if c != '{' {
-            done.iter_mut().for_each(|s| s.push(c));
+            expanded.iter_mut().for_each(|s| s.push(c));
             continue;
         }
         let mut inner = String::new();
@@ -190,18 +187,18 @@ fn expand(text: &str) -> Result<Vec<String>, Error> {
             if inner.contains('{') {
                 return Err(Error::Braces { text: inner });
             }
-            done = done
+            expanded = expanded
                 .iter()
                 .flat_map(|head| inner.split(',').map(move |choice| format!("{head}{choice}")))
                 .collect();
         } else {
-            done.iter_mut().for_each(|s| s.push_str(&format!("{{{inner}}}")));
+            expanded.iter_mut().for_each(|s| s.push_str(&format!("{{{inner}}}")));
         }
-        if done.len() > 64 {
+        if expanded.len() > 64 {
             return Err(Error::TooMany);
         }
     }
-    Ok(done)
+    Ok(expanded)
 }
 
 fn tokens(text: &str) -> Result<Vec<Token>, Error> {
@@ -209,9 +206,9 @@ fn tokens(text: &str) -> Result<Vec<Token>, Error> {
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         tokens.push(match c {
-            '?' => Token::One,
-            '*' if chars.next_if_eq(&'*').is_some() => Token::Deep,
-            '*' => Token::Run,
+            '?' => Token::AnyChar,
+            '*' if chars.next_if_eq(&'*').is_some() => Token::DoubleStar,
+            '*' => Token::Star,
             '{' => version_token(&mut chars)?,
             c => Token::Literal(c),
         });
@@ -223,18 +220,18 @@ fn version_token(chars: &mut Peekable<Chars<'_>>) -> Result<Token, Error> {
     let inner: String = chars.by_ref().take_while(|c| *c != '}').collect();
     let split = inner.find(['<', '>']).unwrap_or(inner.len());
     let (name, bound) = inner.split_at(split);
-    let wrong = || Error::Braces { text: inner.clone() };
+    let invalid = || Error::Braces { text: inner.clone() };
     if name.is_empty() || !name.chars().all(|c| c.is_ascii_lowercase()) {
-        return Err(wrong());
+        return Err(invalid());
     }
     let bound = if bound.is_empty() {
         None
     } else if let Some(version) = bound.strip_prefix(">=") {
-        Some(Bound::From(Version::parse(version).ok_or_else(wrong)?))
+        Some(Bound::From(Version::parse(version).ok_or_else(invalid)?))
     } else if let Some(version) = bound.strip_prefix('<') {
-        Some(Bound::Below(Version::parse(version).ok_or_else(wrong)?))
+        Some(Bound::Below(Version::parse(version).ok_or_else(invalid)?))
     } else {
-        return Err(wrong());
+        return Err(invalid());
     };
     Ok(Token::Version { name: name.to_owned(), bound })
 }
@@ -244,7 +241,7 @@ fn check_captures(name: &[Token], tag: Option<&[Token]>) -> Result<(), Error> {
     for token in name.iter().chain(tag.into_iter().flatten()) {
         if let Token::Version { name, .. } = token {
             if seen.contains(&name) {
-                return Err(Error::Twice { name: name.clone() });
+                return Err(Error::DuplicateCapture { name: name.clone() });
             }
             seen.push(name);
         }
@@ -252,20 +249,23 @@ fn check_captures(name: &[Token], tag: Option<&[Token]>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Backtracking match of the whole text. A version takes the whole number: 2 is no version in 2.12.
-fn fits(tokens: &[Token], text: &[char], captures: &mut Captures) -> bool {
+/// Matches the whole text with backtracking. A version token consumes a whole number, so it cannot
+/// match just the 2 of 2.12.
+fn matches_tokens(tokens: &[Token], text: &[char], captures: &mut Captures) -> bool {
     let Some((first, rest)) = tokens.split_first() else {
         return text.is_empty();
     };
     match first {
-        Token::Literal(c) => text.first() == Some(c) && fits(rest, &text[1..], captures),
-        Token::One => text.first().is_some_and(|c| *c != '/') && fits(rest, &text[1..], captures),
-        Token::Run | Token::Deep => {
+        Token::Literal(c) => text.first() == Some(c) && matches_tokens(rest, &text[1..], captures),
+        Token::AnyChar => {
+            text.first().is_some_and(|c| *c != '/') && matches_tokens(rest, &text[1..], captures)
+        }
+        Token::Star | Token::DoubleStar => {
             let reach = match first {
-                Token::Run => text.iter().take_while(|c| **c != '/').count(),
+                Token::Star => text.iter().take_while(|c| **c != '/').count(),
                 _ => text.len(),
             };
-            (0..=reach).any(|taken| fits(rest, &text[taken..], captures))
+            (0..=reach).any(|taken| matches_tokens(rest, &text[taken..], captures))
         }
         Token::Version { name, bound } => {
             let mut written: String =
@@ -274,13 +274,13 @@ fn fits(tokens: &[Token], text: &[char], captures: &mut Captures) -> bool {
             let Some(version) = Version::parse(&written) else {
                 return false;
             };
-            let within = match bound {
+            let is_in_bounds = match bound {
                 None => true,
                 Some(Bound::Below(limit)) => version < *limit,
                 Some(Bound::From(limit)) => version >= *limit,
             };
-            // ASCII only: bytes are characters.
-            if !within || !fits(rest, &text[written.len()..], captures) {
+            // The version is ASCII, so its length in bytes equals its length in characters.
+            if !is_in_bounds || !matches_tokens(rest, &text[written.len()..], captures) {
                 return false;
             }
             captures.insert(name.clone(), version);

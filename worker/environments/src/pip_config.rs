@@ -1,10 +1,10 @@
-//! The machine's pip configuration, for uv.
+//! Translates the machine's pip configuration for uv.
 //!
-//! Clusters point pip at their mirror with `PIP_INDEX_URL` or `/etc/pip.conf`; uv reads neither. What
-//! pip would use is read here as pip reads it (pip.pypa.io, "Configuration": system files, then the
-//! user's, then `PIP_CONFIG_FILE`, then the variables, the later one winning) and handed to uv in its
-//! own variables, which unlike options are not seen by everyone in the list of processes: index
-//! addresses hold passwords. What is configured for uv itself wins.
+//! Clusters point pip at their mirror with `PIP_INDEX_URL` or `/etc/pip.conf`, and uv reads
+//! neither. This module reads the settings in pip's order, where later ones win: system files, user
+//! files, `PIP_CONFIG_FILE`, then variables (pip.pypa.io, "Configuration"). It passes them to uv as
+//! variables, because index URLs can contain passwords and arguments are visible in the process
+//! list. Settings made for uv itself take precedence.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -19,8 +19,8 @@ pub(crate) struct PipConfig {
     options: BTreeMap<String, String>,
 }
 
-/// Options of pip that matter here; in files they stand in `[global]` or, stronger, `[install]`.
-const OPTIONS: [&str; 14] = [
+/// The relevant pip options. In files, the `[install]` section overrides `[global]`.
+const RELEVANT_OPTIONS: [&str; 14] = [
     "index-url",
     "extra-index-url",
     "no-index",
@@ -37,7 +37,7 @@ const OPTIONS: [&str; 14] = [
     "no-binary",
 ];
 
-/// Where Debian's and Red Hat's families keep the certificates that the machine believes.
+/// The system certificate bundles of the Debian and Red Hat families.
 const SYSTEM_CERTIFICATES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
@@ -46,12 +46,12 @@ impl PipConfig {
     pub(crate) fn read(machine: &Machine) -> Self {
         let mut options = BTreeMap::new();
         for file in files(machine) {
-            // Most of them are not there.
+            // Most of these files do not exist.
             if let Ok(text) = fs::read_to_string(&file) {
                 options.extend(read_ini(&text));
             }
         }
-        for option in OPTIONS {
+        for option in RELEVANT_OPTIONS {
             let variable = format!("PIP_{}", option.to_uppercase().replace('-', "_"));
             if let Some(value) = machine.text(&variable) {
                 options.insert(option.to_owned(), value.to_owned());
@@ -60,13 +60,13 @@ impl PipConfig {
         Self { options }
     }
 
-    /// Whether packages come from somewhere else than the public index, so that PyTorch's own index
-    /// is none of our business.
+    /// Returns whether pip is configured not to use the public index, in which case PyTorch's index
+    /// must not be used either.
     pub(crate) fn has_own_index(&self) -> bool {
         self.options.contains_key("index-url") || self.flag("no-index")
     }
 
-    /// The same in uv's variables, besides those that the machine sets for uv itself.
+    /// Returns the settings as uv variables, except those that the machine already sets.
     pub(crate) fn for_uv(&self, machine: &Machine) -> Variables {
         let mut variables = Variables::new();
         let mut set = |name: &str, value: String| {
@@ -77,8 +77,8 @@ impl PipConfig {
         let uv_has_index =
             ["UV_DEFAULT_INDEX", "UV_INDEX_URL"].iter().any(|name| machine.get(name).is_some());
         if !uv_has_index {
-            set("UV_DEFAULT_INDEX", self.one("index-url"));
-            let extra = self.many("extra-index-url");
+            set("UV_DEFAULT_INDEX", self.value("index-url"));
+            let extra = self.values("extra-index-url");
             if !extra.is_empty() {
                 // pip takes the best version of all indexes; uv would stop at the first that has
                 // the package.
@@ -86,14 +86,15 @@ impl PipConfig {
             }
             set("UV_INDEX", extra.join(" "));
         }
-        // pip passes over a folder that is not there; uv fails.
-        let links = self.many("find-links");
-        let links: Vec<String> = links.into_iter().filter(|link| reachable(link)).collect();
+        // pip skips a missing directory, but uv fails.
+        let links = self.values("find-links");
+        let links: Vec<String> = links.into_iter().filter(|link| is_usable_link(link)).collect();
         set("UV_FIND_LINKS", links.join(","));
-        // pip believes these, and the machine's own store; uv only its own list and SSL_CERT_FILE.
+        // pip trusts these bundles and the system store. By default, uv trusts only its built-in
+        // list and `SSL_CERT_FILE`.
         let certificates =
             ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"].iter().find_map(|n| machine.text(n));
-        let certificates = Some(self.one("cert"))
+        let certificates = Some(self.value("cert"))
             .filter(|file| !file.is_empty())
             .or(certificates.map(str::to_owned));
         match certificates {
@@ -103,17 +104,17 @@ impl PipConfig {
             }
             None => {}
         }
-        set("SSL_CLIENT_CERT", self.one("client-cert"));
-        set("UV_INSECURE_HOST", self.many("trusted-host").join(" "));
-        let timeout = [self.one("timeout"), self.one("default-timeout")];
+        set("SSL_CLIENT_CERT", self.value("client-cert"));
+        set("UV_INSECURE_HOST", self.values("trusted-host").join(" "));
+        let timeout = [self.value("timeout"), self.value("default-timeout")];
         let timeout = timeout.into_iter().find(|t| !t.is_empty());
         set("UV_HTTP_TIMEOUT", timeout.filter(|t| t.parse::<u32>().is_ok()).unwrap_or_default());
         for name in ["HTTPS_PROXY", "HTTP_PROXY"] {
             if machine.get(&name.to_lowercase()).is_none() {
-                set(name, self.one("proxy"));
+                set(name, self.value("proxy"));
             }
         }
-        set("UV_CONSTRAINT", self.many("constraint").join(" "));
+        set("UV_CONSTRAINT", self.values("constraint").join(" "));
         if self.flag("pre") {
             set("UV_PRERELEASE", "allow".to_owned());
         }
@@ -127,7 +128,7 @@ impl PipConfig {
             arguments.push("--no-index".into());
         }
         for option in ["only-binary", "no-binary"] {
-            let packages = self.one(option);
+            let packages = self.value(option);
             for package in packages.split([',', ' ']).filter(|package| !package.is_empty()) {
                 arguments.extend([format!("--{option}").into(), package.into()]);
             }
@@ -135,28 +136,28 @@ impl PipConfig {
         arguments
     }
 
-    fn one(&self, option: &str) -> String {
+    fn value(&self, option: &str) -> String {
         self.options.get(option).cloned().unwrap_or_default()
     }
 
-    fn many(&self, option: &str) -> Vec<String> {
+    fn values(&self, option: &str) -> Vec<String> {
         let value = self.options.get(option).map_or("", String::as_str);
         value.split_whitespace().map(str::to_owned).collect()
     }
 
     fn flag(&self, option: &str) -> bool {
-        let value = self.one(option).to_lowercase();
+        let value = self.value(option).to_lowercase();
         matches!(value.as_str(), "1" | "true" | "yes" | "on")
     }
 }
 
-/// Whether a place to find packages in is an address, or a folder or page that is there.
-fn reachable(link: &str) -> bool {
+/// Returns whether a `find-links` entry is a URL or an existing path.
+fn is_usable_link(link: &str) -> bool {
     let path = link.strip_prefix("file://").unwrap_or(link);
     path.contains("://") || Path::new(path).exists()
 }
 
-/// The files of pip, the weakest first.
+/// Returns pip's configuration files, lowest priority first.
 fn files(machine: &Machine) -> Vec<PathBuf> {
     let chosen = machine.get("PIP_CONFIG_FILE");
     if chosen == Some(OsStr::new("/dev/null")) {
@@ -164,23 +165,23 @@ fn files(machine: &Machine) -> Vec<PathBuf> {
     }
     let mut files = Vec::new();
     let system = machine.get("XDG_CONFIG_DIRS").unwrap_or(OsStr::new("/etc/xdg"));
-    // The first folder of the list is the strongest.
+    // The first directory in the list has the highest priority.
     let folders: Vec<PathBuf> = std::env::split_paths(system).collect();
     files.extend(folders.iter().rev().map(|folder| folder.join("pip/pip.conf")));
     files.push(PathBuf::from("/etc/pip.conf"));
-    // A file that is named takes the place of the user's.
+    // An existing `PIP_CONFIG_FILE` replaces the user's files.
     if !chosen.is_some_and(|file| Path::new(file).exists()) {
         files.extend(machine.home().map(|home| home.join(".pip/pip.conf")));
         files.extend(
-            machine.folder("XDG_CONFIG_HOME", ".config").map(|one| one.join("pip/pip.conf")),
+            machine.folder("XDG_CONFIG_HOME", ".config").map(|folder| folder.join("pip/pip.conf")),
         );
     }
     files.extend(chosen.map(PathBuf::from));
     files
 }
 
-/// The options of an INI file as Python's configparser reads it: `name = value` or `name: value`, and
-/// indented lines that go on.
+/// Parses an INI file like Python's configparser: `name = value` or `name: value`, with indented
+/// continuation lines.
 fn read_ini(text: &str) -> BTreeMap<String, String> {
     let mut sections: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     let mut section = String::new();
@@ -209,7 +210,7 @@ fn read_ini(text: &str) -> BTreeMap<String, String> {
     }
     let mut options = sections.remove("global").unwrap_or_default();
     options.extend(sections.remove("install").unwrap_or_default());
-    options.retain(|name, _| OPTIONS.contains(&name.as_str()));
+    options.retain(|name, _| RELEVANT_OPTIONS.contains(&name.as_str()));
     options
 }
 

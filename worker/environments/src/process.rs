@@ -1,5 +1,5 @@
-//! Who a process is. A pid alone is not enough: it is given out again. The start time (field 22 of
-//! `/proc/PID/stat`, see proc(5)) tells two processes with one pid apart.
+//! Process identity. Pids are reused, so a process is identified by its pid and its start time
+//! (field 22 of `/proc/PID/stat`, see proc(5)).
 
 use std::fmt;
 use std::fs;
@@ -7,7 +7,7 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 
-/// A process of this machine, now or before.
+/// Identifies a running or exited process on this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProcessId {
     pid: u32,
@@ -16,7 +16,7 @@ pub struct ProcessId {
 }
 
 impl ProcessId {
-    /// The process that has this pid now; `None` if there is none, or only its zombie.
+    /// Returns the process that has this pid now, or `None` if there is none or it is a zombie.
     #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -35,17 +35,15 @@ impl ProcessId {
     #[must_use]
     pub fn current() -> Self {
         let pid = std::process::id();
-        // Without /proc the pid must do.
+        // Without /proc, the pid alone identifies the process.
         Self::of(pid).unwrap_or(Self { pid, start: 0 })
     }
 
-    /// Its pid.
     #[must_use]
     pub fn pid(self) -> u32 {
         self.pid
     }
 
-    /// Whether it still runs.
     #[must_use]
     pub fn is_alive(self) -> bool {
         Self::of(self.pid) == Some(self)
@@ -57,12 +55,12 @@ impl ProcessId {
             return;
         }
         if let Some(group) = i32::try_from(self.pid).ok().and_then(Pid::from_raw) {
-            // It may have ended by itself in the meantime, which is just as good.
+            // The process may have exited meanwhile, which is fine.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
 
-    /// `PID-START`, the form of file names.
+    /// Formats the id as `PID-START` for use as a file name.
     pub(crate) fn file_name(self) -> String {
         format!("{}-{}", self.pid, self.start)
     }

@@ -1,5 +1,5 @@
-//! What a build tells its caller while it runs. A new kind of phase is told at once; news within a phase
-//! at most every 200 ms, so that a caller may do something as slow as a network message with each.
+//! Progress reports of a build. A new kind of phase is reported immediately. Updates within a phase
+//! are reported at most every 200 ms, so the callback may be as slow as a network message.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,21 +7,20 @@ use std::time::{Duration, Instant};
 
 use muster_disk::{human_size, usage};
 
-/// How often a caller hears of something that goes on.
-pub(crate) const TICK: Duration = Duration::from_millis(200);
+/// The interval between reports within a phase.
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A measurement of the folder may take this share of the time at most: one part in this many.
-const MEASURING_SHARE: u32 = 20;
+/// After measuring the directory's size, wait this many times as long as the measurement took.
+const MEASUREMENT_BACKOFF_FACTOR: u32 = 20;
 
-/// One message of a build.
+/// A progress report of a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// What is going on.
     pub phase: Phase,
     /// Time since `ensure` was called.
     pub elapsed: Duration,
-    /// Bytes of the environment on disk so far. Downloads lie in the tool's cache first and do not
-    /// count; see [`Phase::Downloading`] for those.
+    /// The environment's current size on disk in bytes. Downloads go to the tool's cache first and
+    /// are not included; see [`Phase::Downloading`].
     pub bytes_on_disk: u64,
 }
 
@@ -37,9 +36,9 @@ pub enum Phase {
     FetchingUv,
     /// A Python of this version or range is fetched, once per machine.
     FetchingPython(String),
-    /// The empty environment is made.
+    /// The empty environment is being created.
     Creating,
-    /// The versions to install are worked out.
+    /// The versions to install are being resolved.
     Resolving,
     /// Packages are downloaded.
     Downloading {
@@ -59,16 +58,16 @@ pub enum Phase {
     },
     /// Their bytecode is compiled, on all cores.
     Compiling,
-    /// The environment is tried out.
+    /// The environment is being verified.
     Checking {
         /// The module that is imported; empty before the first.
         module: String,
     },
-    /// Everything is forced to disk.
+    /// The environment is being flushed to disk.
     Syncing,
     /// The environment is ready.
     Done,
-    /// Something worth knowing happened; the build goes on.
+    /// A message for the user. The build continues.
     Notice(String),
 }
 
@@ -108,13 +107,13 @@ impl fmt::Display for Phase {
     }
 }
 
-/// The caller's callback with what it needs to be called rightly.
+/// Calls the progress callback with rate limiting.
 pub(crate) struct Reporter<'a> {
     callback: &'a mut dyn FnMut(Progress),
     start: Instant,
-    /// The phase that goes on, told or not, and when the last message was sent.
+    /// The current phase, which may not have been reported yet, and the time of the last report.
     current: Option<(Phase, Instant)>,
-    /// The folder whose size is told.
+    /// The directory whose size is reported.
     folder: Option<PathBuf>,
     bytes: u64,
     measured: Option<(Instant, Duration)>,
@@ -132,7 +131,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// From now on the messages tell the size of this folder.
+    /// Includes the size of this directory in all further reports.
     pub(crate) fn watch(&mut self, folder: &Path) {
         self.folder = Some(folder.to_owned());
         self.bytes = 0;
@@ -143,39 +142,41 @@ impl<'a> Reporter<'a> {
         self.start.elapsed()
     }
 
-    /// Tells a phase, unless the same kind was told a moment ago: then the next tick tells it.
+    /// Reports a phase. If the same kind of phase was just reported, defers it to the next tick.
     pub(crate) fn phase(&mut self, phase: Phase) {
         let now = Instant::now();
         if matches!(phase, Phase::Notice(_)) {
             // A notice does not end the phase that it interrupts.
-            self.tell(phase, now);
+            self.report(phase, now);
             return;
         }
         let at = match &self.current {
-            Some((current, at)) if current.same_kind(&phase) && now.duration_since(*at) < TICK => {
+            Some((current, at))
+                if current.same_kind(&phase) && now.duration_since(*at) < PROGRESS_INTERVAL =>
+            {
                 *at
             }
             _ => {
-                self.tell(phase.clone(), now);
+                self.report(phase.clone(), now);
                 now
             }
         };
         self.current = Some((phase, at));
     }
 
-    /// Tells the present phase again if its time has come.
+    /// Reports the current phase again if the interval has passed.
     pub(crate) fn tick(&mut self) {
         let now = Instant::now();
         if let Some((phase, at)) = &mut self.current
-            && now.duration_since(*at) >= TICK
+            && now.duration_since(*at) >= PROGRESS_INTERVAL
         {
             *at = now;
             let phase = phase.clone();
-            self.tell(phase, now);
+            self.report(phase, now);
         }
     }
 
-    fn tell(&mut self, phase: Phase, now: Instant) {
+    fn report(&mut self, phase: Phase, now: Instant) {
         self.measure(now);
         (self.callback)(Progress {
             phase,
@@ -186,8 +187,9 @@ impl<'a> Reporter<'a> {
 
     fn measure(&mut self, now: Instant) {
         let Some(folder) = &self.folder else { return };
-        let due =
-            self.measured.is_none_or(|(at, took)| now.duration_since(at) >= took * MEASURING_SHARE);
+        let due = self
+            .measured
+            .is_none_or(|(at, took)| now.duration_since(at) >= took * MEASUREMENT_BACKOFF_FACTOR);
         if due {
             self.bytes = usage(folder);
             self.measured = Some((now, now.elapsed()));
@@ -201,8 +203,8 @@ mod tests {
 
     #[test]
     fn a_new_kind_of_phase_is_told_at_once_and_more_of_the_same_is_not() {
-        let mut told = Vec::new();
-        let mut callback = |progress: Progress| told.push(progress.phase);
+        let mut reported = Vec::new();
+        let mut callback = |progress: Progress| reported.push(progress.phase);
         let mut reporter = Reporter::new(&mut callback);
         reporter.phase(Phase::Resolving);
         reporter.phase(Phase::Resolving);
@@ -212,23 +214,23 @@ mod tests {
         reporter.tick();
         reporter.phase(Phase::Installing { packages: Some(2) });
         reporter.phase(Phase::Done);
-        let told: Vec<String> = told.iter().map(ToString::to_string).collect();
-        assert_eq!(told, ["resolving", "a", "b", "installing 2 packages", "ready"]);
+        let reported: Vec<String> = reported.iter().map(ToString::to_string).collect();
+        assert_eq!(reported, ["resolving", "a", "b", "installing 2 packages", "ready"]);
     }
 
     #[test]
     fn a_tick_tells_what_goes_on_now_and_not_what_was_told_last() {
-        let mut told = Vec::new();
-        let mut callback = |progress: Progress| told.push(progress.phase.to_string());
+        let mut reported = Vec::new();
+        let mut callback = |progress: Progress| reported.push(progress.phase.to_string());
         let mut reporter = Reporter::new(&mut callback);
         for module in ["pip", "torch"] {
             reporter.phase(Phase::Checking { module: module.to_owned() });
         }
         let (_, at) = reporter.current.as_mut().expect("a phase");
-        *at -= TICK;
+        *at -= PROGRESS_INTERVAL;
         reporter.tick();
         reporter.tick();
-        assert_eq!(told, ["checking: import pip", "checking: import torch"]);
+        assert_eq!(reported, ["checking: import pip", "checking: import torch"]);
     }
 
     #[test]

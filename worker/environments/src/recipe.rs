@@ -1,8 +1,8 @@
-//! The recipe of an environment, as far as its content depends on it, and the key made of it.
+//! The recipe, which determines an environment's contents, and the key derived from it.
 //!
-//! Two specs with one recipe share one environment, whatever image or job they come from. The
-//! versions that a resolver will choose are not part of it: an unpinned `torch` stays what it was when
-//! the environment was built, as a pulled `latest` image does.
+//! Specs with the same recipe share one environment, whichever image or job they come from.
+//! Resolved versions are not part of the recipe: an unpinned `torch` keeps the version from when
+//! the environment was built, like a pulled `latest` image.
 
 use std::fmt;
 
@@ -14,11 +14,11 @@ use crate::requirement::Requirement;
 use crate::spec::Gpu;
 use crate::version::Version;
 
-/// Raised when environments of one recipe are built in another way, so that old ones are not taken for
-/// new ones.
-const FORMAT: u32 = 1;
+/// Increment this when the same recipe is built differently, so that old environments are not
+/// reused.
+const FORMAT_VERSION: u32 = 1;
 
-/// Packages of the PyTorch project, which has builds of them for each kind of machine.
+/// Packages that install PyTorch, which has separate builds for each kind of machine.
 const TORCH_FAMILY: [&str; 11] = [
     "accelerate",
     "deepspeed",
@@ -33,8 +33,8 @@ const TORCH_FAMILY: [&str; 11] = [
     "torchvision",
 ];
 
-/// Packages by which an environment is known, the most telling first.
-const WELL_KNOWN: [&str; 14] = [
+/// Packages that an environment is named after, in order of preference.
+const WELL_KNOWN_PACKAGES: [&str; 14] = [
     "torch",
     "tensorflow",
     "jax",
@@ -51,7 +51,8 @@ const WELL_KNOWN: [&str; 14] = [
     "numpy",
 ];
 
-/// Everything that makes one environment differ from another.
+/// Everything that distinguishes one environment from another. Its JSON is hashed into the key, so
+/// the names and order of the fields must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recipe {
     format: u32,
@@ -73,28 +74,29 @@ pub enum TorchBackend {
     Cpu,
     /// PyTorch's builds for the CUDA versions that this driver can run.
     Cuda {
-        /// The oldest driver that can run the same ones.
+        /// The oldest driver that supports the same CUDA versions.
         driver: String,
     },
-    /// PyTorch's builds for one CUDA version, which the machine's GPUs need.
+    /// PyTorch's builds for the specific CUDA version that the machine's GPUs need.
     Build(String),
-    /// What the machine's own `UV_TORCH_BACKEND` says.
+    /// The backend named by the machine's `UV_TORCH_BACKEND`.
     Named(String),
 }
 
-/// The first Linux drivers that run each family of CUDA versions, 13, 12 and 11 (CUDA Toolkit Release Notes,
-/// table 2; uv's `crates/uv-torch/src/backend.rs` goes by the same).
+/// The oldest Linux drivers that support CUDA 13, 12 and 11 (CUDA Toolkit Release Notes, table 2;
+/// uv's `crates/uv-torch/src/backend.rs` uses the same values).
 const CUDA_FAMILIES: [&str; 3] = ["580", "525.60.13", "450.80.02"];
 
 impl TorchBackend {
-    /// The build that suits a machine. Drivers that can run the same builds are one to it: an update of the
-    /// driver builds no environment anew, and machines with different ones agree on the key.
-    pub(crate) fn suiting(gpu: &Gpu, requirements: &[Requirement]) -> Self {
+    /// Selects the backend for a machine. Drivers that support the same builds give the same
+    /// result, so a driver update causes no rebuild and machines with different drivers agree on
+    /// the key.
+    pub(crate) fn for_machine(gpu: &Gpu, requirements: &[Requirement]) -> Self {
         let older = |version: &str, than| Version::parse(version) < Version::parse(than);
-        let torch = requirements.iter().find(|one| one.name() == "torch");
+        let torch = requirements.iter().find(|requirement| requirement.name() == "torch");
         match gpu {
             Gpu::None => Self::Cpu,
-            // Builds of an older torch all have code for old GPUs.
+            // All builds of torch before 2.6 support old GPUs.
             Gpu::Cuda { driver, is_before_turing: true }
                 if !older(&driver.to_string(), CUDA_FAMILIES[1])
                     && !torch.and_then(|torch| torch.pinned()).is_some_and(|v| older(v, "2.6")) =>
@@ -102,8 +104,9 @@ impl TorchBackend {
                 Self::Build("cu126".to_owned())
             }
             Gpu::Cuda { driver, .. } => {
-                let runs = |first: &&&str| Version::parse(first).is_some_and(|v| *driver >= v);
-                let family = CUDA_FAMILIES.iter().find(runs);
+                let is_supported =
+                    |first: &&&str| Version::parse(first).is_some_and(|v| *driver >= v);
+                let family = CUDA_FAMILIES.iter().find(is_supported);
                 let driver = family.map_or_else(|| driver.to_string(), |&first| first.to_owned());
                 Self::Cuda { driver }
             }
@@ -129,7 +132,7 @@ impl Recipe {
         torch: TorchBackend,
     ) -> Self {
         Self {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             requirements: requirements.iter().map(ToString::to_string).collect(),
             python: format!("{}-{}", interpreter.implementation, interpreter.minor()),
             platform: interpreter.platform.clone(),
@@ -157,25 +160,25 @@ impl Recipe {
         EnvironmentKey(text)
     }
 
-    /// The environment's name: what it is known by, its Python, and the short key.
+    /// Returns the environment's name: its main package, its Python version and the short key.
     #[must_use]
     pub fn name(&self) -> String {
         let python = self.python.rsplit('-').next().unwrap_or_default();
         let python = python.replace('.', "");
-        format!("{}-py{python}-{}", self.known_by(), self.key().short())
+        format!("{}-py{python}-{}", self.main_package_label(), self.key().short())
     }
 
-    fn known_by(&self) -> String {
+    fn main_package_label(&self) -> String {
         let parsed: Vec<Requirement> = self
             .requirements
             .iter()
             .filter_map(|text| Requirement::parse_template(text).ok())
             .collect();
-        let telling = WELL_KNOWN
+        let main_package = WELL_KNOWN_PACKAGES
             .iter()
             .find_map(|name| parsed.iter().find(|r| r.name() == *name))
             .or_else(|| parsed.iter().find(|r| r.name() != "pip"));
-        let Some(requirement) = telling else {
+        let Some(requirement) = main_package else {
             return "plain".to_owned();
         };
         let mut name: String = requirement.name().chars().take(40).collect();
@@ -199,7 +202,7 @@ pub(crate) fn needs_torch(requirements: &[Requirement]) -> bool {
 pub struct EnvironmentKey(String);
 
 impl EnvironmentKey {
-    /// A key of which only the short form is known, as from a folder's name.
+    /// Creates a key from its short form, as found in a directory name.
     pub(crate) fn from_short(text: &str) -> Option<Self> {
         let digits = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
         (text.len() == 12 && text.bytes().all(digits)).then(|| Self(text.to_owned()))
@@ -249,7 +252,7 @@ mod tests {
 
     #[test]
     fn the_driver_decides_which_builds_of_torch_suit_a_machine() {
-        assert_eq!(TorchBackend::suiting(&Gpu::None, &[]), TorchBackend::Cpu);
+        assert_eq!(TorchBackend::for_machine(&Gpu::None, &[]), TorchBackend::Cpu);
         for (driver, first) in [
             ("650.1", "580"),
             ("580.65.06", "580"),
@@ -260,28 +263,28 @@ mod tests {
             ("525.60.11", "450.80.02"),
             ("470.256.02", "450.80.02"),
             ("450.80.02", "450.80.02"),
-            // Too old to be one of a family: uv decides.
+            // This driver is older than every known family, so uv decides.
             ("440.33.01", "440.33.1"),
         ] {
             let driver = Version::parse(driver).expect("a version");
             let gpu = Gpu::Cuda { driver, is_before_turing: false };
-            let suiting = TorchBackend::suiting(&gpu, &[]);
-            assert_eq!(suiting, TorchBackend::Cuda { driver: first.to_owned() });
+            let for_machine = TorchBackend::for_machine(&gpu, &[]);
+            assert_eq!(for_machine, TorchBackend::Cuda { driver: first.to_owned() });
         }
     }
 
     #[test]
     fn old_gpus_get_builds_with_code_for_them() {
-        let suiting = |driver, torch| {
+        let for_machine = |driver, torch| {
             let driver = Version::parse(driver).expect("a version");
             let torch = Requirement::parse(torch).expect("a package");
-            TorchBackend::suiting(&Gpu::Cuda { driver, is_before_turing: true }, &[torch])
+            TorchBackend::for_machine(&Gpu::Cuda { driver, is_before_turing: true }, &[torch])
         };
         let newest = |driver: &str| TorchBackend::Cuda { driver: driver.to_owned() };
-        assert_eq!(suiting("580.65", "torch"), TorchBackend::Build("cu126".to_owned()));
-        assert_eq!(suiting("580.65", "torch==2.9.1"), TorchBackend::Build("cu126".to_owned()));
-        assert_eq!(suiting("580.65", "torch==2.4.1"), newest("580"));
-        assert_eq!(suiting("470.82", "torch"), newest("450.80.02"));
+        assert_eq!(for_machine("580.65", "torch"), TorchBackend::Build("cu126".to_owned()));
+        assert_eq!(for_machine("580.65", "torch==2.9.1"), TorchBackend::Build("cu126".to_owned()));
+        assert_eq!(for_machine("580.65", "torch==2.4.1"), newest("580"));
+        assert_eq!(for_machine("470.82", "torch"), newest("450.80.02"));
     }
 
     #[test]

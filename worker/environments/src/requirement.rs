@@ -1,12 +1,12 @@
-//! Python package requirements: what `pip install` takes on a line, as far as environments allow it.
+//! Python package requirements: the subset of `pip install` arguments that environments allow.
 //!
-//! The grammar is that of the packaging guide's dependency specifiers (PEP 508) with names compared
-//! as PEP 503 says. Options such as `--index-url`, local paths and editable installs are refused:
-//! requirements come from manifests and end up on a tool's command line. `-r` is read here ([`mod@file`]).
+//! The grammar is PEP 508, with names normalized as in PEP 503. Options such as `--index-url`,
+//! local paths and editable installs are rejected, because requirements come from manifests and are
+//! passed to a tool. `-r` is handled in [`mod@file`].
 //!
-//! In an image map a version may hold a placeholder, `torch=={version}`, that the image's tag fills.
-//! A clause whose placeholder has no value is left out, so that `latest` means unpinned; `==` with
-//! fewer than three numbers fits all their patch releases, as a tag such as `2.4` does.
+//! In an image map, a version may be a placeholder that the image's tag fills: `torch=={version}`.
+//! A clause whose placeholder has no value is omitted, so `latest` means unpinned. `==` with fewer
+//! than three components matches all patch releases, like the tag `2.4`.
 
 mod file;
 
@@ -17,83 +17,53 @@ use thiserror::Error;
 
 use crate::pattern::Captures;
 
-/// What is wrong with a requirement.
+/// An error in a requirement.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
-    /// Nothing there.
     #[error("a package name is missing")]
     Empty,
-    /// Looks like an option of pip.
+    /// The text looks like a pip option.
     #[error("{text:?} is an option of pip; only packages can be named here")]
-    Option {
-        /// The text as written.
-        text: String,
-    },
-    /// A file of requirements. On the index there are packages of such names, and whoever made them would be let in.
+    Option { text: String },
+    /// The text is the name of a requirements file. It is rejected because the index has packages
+    /// with such names, which would be installed by accident.
     #[error("{text:?} is the name of a file; write \"-r {text}\" to install what it lists")]
-    File {
-        /// The text as written.
-        text: String,
-    },
-    /// A file that should list packages.
-    #[error("{file} cannot be read: {why}")]
-    Unread {
-        /// The file as written.
-        file: String,
-        /// Why.
-        why: String,
-    },
-    /// What is wrong in a file.
+    File { text: String },
+    /// A requirements file cannot be read.
+    #[error("{file} cannot be read: {reason}")]
+    Unreadable { file: String, reason: String },
+    /// An error in a line of a requirements file.
     #[error("{file}, line {line}: {source}")]
     Line {
-        /// The file.
         file: String,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The mistake.
         source: Box<Error>,
     },
-    /// Not a package name.
-    #[error("{text:?} is no package name; write for instance \"scikit-learn\" or \"pandas==2.2\"")]
-    Name {
-        /// The text as written.
-        text: String,
-    },
-    /// The brackets after the name.
-    #[error("{text:?}: the extras must be names in brackets, such as \"jax[cuda12]\"")]
-    Extras {
-        /// The text as written.
-        text: String,
-    },
-    /// A version clause.
+    /// The package name is invalid.
     #[error(
-        "{clause:?} in {text:?} is no version; write an operator (==, >=, <=, <, >, !=, ~=, ===) and a version number"
+        "{text:?} is not a package name; write for instance \"scikit-learn\" or \"pandas==2.2\""
     )]
-    Version {
-        /// The part that cannot be read.
-        clause: String,
-        /// The text as written.
-        text: String,
-    },
-    /// `name @ url` where none may be.
+    Name { text: String },
+    /// The extras are invalid.
+    #[error("{text:?}: the extras must be names in brackets, such as \"jax[cuda12]\"")]
+    Extras { text: String },
+    /// A version clause is invalid.
+    #[error(
+        "{clause:?} in {text:?} is not a version constraint; write an operator (==, >=, <=, <, >, !=, ~=, ===) and a version number"
+    )]
+    Version { clause: String, text: String },
+    /// A direct `name @ url` reference is invalid or not allowed here.
     #[error(
         "{text:?}: a direct address is allowed only in the image map, as \"name @ https://...\""
     )]
-    Address {
-        /// The text as written.
-        text: String,
-    },
-    /// A placeholder that nothing fills.
-    #[error("{{{name}}} in {text:?} stands in no image pattern of this rule")]
-    Placeholder {
-        /// The placeholder's name.
-        name: String,
-        /// The text as written.
-        text: String,
-    },
+    Address { text: String },
+    /// No image pattern captures the placeholder.
+    #[error("{{{name}}} in {text:?} does not appear in any image pattern of this rule")]
+    Placeholder { name: String, text: String },
 }
 
-/// A package with what is demanded of its version.
+/// A package with its extras, version constraints and environment marker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Requirement {
     name: String,
@@ -118,8 +88,8 @@ struct Clause {
 /// Longest first, so that `==` is not read as the start of `===`.
 const OPERATORS: [&str; 8] = ["===", "==", ">=", "<=", "!=", "~=", "<", ">"];
 
-/// How the names of files with requirements end.
-const FILES: [&str; 5] = [".txt", ".in", ".toml", ".yaml", ".yml"];
+/// The extensions of requirements files.
+const FILE_EXTENSIONS: [&str; 5] = [".txt", ".in", ".toml", ".yaml", ".yml"];
 
 impl Requirement {
     /// Reads a requirement of a manifest: names, extras, versions and markers.
@@ -143,7 +113,7 @@ impl Requirement {
         if text.starts_with('-') {
             return Err(Error::Option { text: text.into() });
         }
-        if FILES.iter().any(|end| text.to_ascii_lowercase().ends_with(end)) {
+        if FILE_EXTENSIONS.iter().any(|end| text.to_ascii_lowercase().ends_with(end)) {
             return Err(Error::File { text: text.into() });
         }
         let (body, marker) = match text.split_once(';') {
@@ -154,10 +124,11 @@ impl Requirement {
             .find(|c: char| !(c.is_ascii_alphanumeric() || "-_.".contains(c)))
             .unwrap_or(body.len());
         let (name, rest) = body.split_at(end);
-        let edge = |b: u8| b.is_ascii_alphanumeric();
-        let good = name.bytes().next().is_some_and(edge) && name.bytes().last().is_some_and(edge);
+        let is_alphanumeric = |b: u8| b.is_ascii_alphanumeric();
+        let is_valid = name.bytes().next().is_some_and(is_alphanumeric)
+            && name.bytes().last().is_some_and(is_alphanumeric);
         // One line is one requirement: a line break would smuggle in a second one.
-        if !good || text.contains(['\n', '\r', '\0']) {
+        if !is_valid || text.contains(['\n', '\r', '\0']) {
             return Err(Error::Name { text: text.into() });
         }
         let (extras, rest) = extras(rest.trim(), text)?;
@@ -169,7 +140,7 @@ impl Requirement {
             None => Source::Registry(clauses(rest, text)?),
         };
         Ok(Self {
-            name: normal_name(name),
+            name: normalize_name(name),
             extras,
             version,
             marker: marker.filter(|m| !m.is_empty()),
@@ -182,7 +153,7 @@ impl Requirement {
         &self.name
     }
 
-    /// The version if it is pinned with `==` to one.
+    /// Returns the version if it is pinned with `==`.
     #[must_use]
     pub fn pinned(&self) -> Option<&str> {
         match &self.version {
@@ -194,7 +165,7 @@ impl Requirement {
         }
     }
 
-    /// Whether it is wanted only on some machines or Pythons.
+    /// Returns whether an environment marker limits it to some machines or Python versions.
     #[must_use]
     pub fn has_marker(&self) -> bool {
         self.marker.is_some()
@@ -209,7 +180,7 @@ impl Requirement {
         }
     }
 
-    /// Puts the versions of a tag in the placeholders.
+    /// Replaces the placeholders with the versions captured from a tag.
     #[must_use]
     pub fn fill(&self, captures: &Captures) -> Self {
         let version = match &self.version {
@@ -241,7 +212,7 @@ impl Clause {
 }
 
 impl fmt::Display for Requirement {
-    /// The canonical form: equal requirements read equal.
+    /// Writes the canonical form, which is the same for equal requirements.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)?;
         if !self.extras.is_empty() {
@@ -264,8 +235,8 @@ impl fmt::Display for Requirement {
     }
 }
 
-/// A package's name as PEP 503 compares it.
-fn normal_name(name: &str) -> String {
+/// Normalizes a package name as in PEP 503.
+fn normalize_name(name: &str) -> String {
     let mut normal = String::with_capacity(name.len());
     for c in name.chars() {
         if "-_.".contains(c) {
@@ -283,15 +254,15 @@ fn extras<'a>(rest: &'a str, text: &str) -> Result<(BTreeSet<String>, &'a str), 
     let Some(inside) = rest.strip_prefix('[') else {
         return Ok((BTreeSet::new(), rest));
     };
-    let wrong = || Error::Extras { text: text.into() };
-    let (list, rest) = inside.split_once(']').ok_or_else(wrong)?;
+    let invalid = || Error::Extras { text: text.into() };
+    let (list, rest) = inside.split_once(']').ok_or_else(invalid)?;
     let mut extras = BTreeSet::new();
     for extra in list.split(',').map(str::trim) {
-        let good = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        if extra.is_empty() || !extra.chars().all(good) {
-            return Err(wrong());
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        if extra.is_empty() || !extra.chars().all(is_valid) {
+            return Err(invalid());
         }
-        extras.insert(normal_name(extra));
+        extras.insert(normalize_name(extra));
     }
     Ok((extras, rest.trim()))
 }
@@ -303,21 +274,21 @@ fn clauses(rest: &str, text: &str) -> Result<BTreeSet<Clause>, Error> {
     rest.split(',')
         .map(|part| {
             let part = part.trim();
-            let wrong = || Error::Version { clause: part.into(), text: text.into() };
+            let invalid = || Error::Version { clause: part.into(), text: text.into() };
             let operator = OPERATORS
                 .into_iter()
                 .find(|operator| part.starts_with(operator))
-                .ok_or_else(wrong)?;
+                .ok_or_else(invalid)?;
             let version = part[operator.len()..].trim();
-            let plain = |c: char| c.is_ascii_alphanumeric() || ".*+!_-".contains(c);
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".*+!_-".contains(c);
             let placeholder = version
                 .strip_prefix('{')
                 .and_then(|v| v.strip_suffix('}'))
                 .is_some_and(|v| !v.is_empty() && v.chars().all(|c| c.is_ascii_lowercase()));
             let number = version.starts_with(|c: char| c.is_ascii_alphanumeric())
-                && version.chars().all(plain);
+                && version.chars().all(is_allowed);
             if !placeholder && !number {
-                return Err(wrong());
+                return Err(invalid());
             }
             Ok(Clause { operator, version: version.to_owned() })
         })
@@ -341,9 +312,9 @@ fn split_list(text: &str) -> Vec<String> {
             }
             let item = std::mem::take(&mut current);
             let item = item.trim();
-            let goes_on = item.starts_with(['<', '>', '=', '!', '~']);
+            let is_continuation = item.starts_with(['<', '>', '=', '!', '~']);
             match items.last_mut() {
-                Some(previous) if goes_on => {
+                Some(previous) if is_continuation => {
                     previous.push(',');
                     previous.push_str(item);
                 }

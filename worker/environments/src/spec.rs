@@ -1,23 +1,23 @@
-//! What an image becomes: the wish, before it meets a machine.
+//! The machine-independent description of the environment for an image.
 
 use std::collections::BTreeMap;
 
 use crate::requirement::Requirement;
 use crate::version::{PythonWish, Version};
 
-/// A virtual environment to have. What is built depends on the machine too: see `Recipe`.
+/// A requested virtual environment. The build also depends on the machine: see `Recipe`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnvironmentSpec {
-    /// The Python asked for; `None` takes the machine's `python3`.
+    /// The requested Python version. `None` uses the machine's `python3`.
     pub python: Option<PythonWish>,
-    /// Whether another version will not do, where one version is asked for.
+    /// Whether an exact `python` version is mandatory instead of preferred.
     pub needs_python: bool,
     /// The packages to install. pip itself is always there.
     pub packages: Vec<Requirement>,
-    /// The packages to install instead on a machine with a usable GPU; `None`: the same ones.
+    /// Replaces `packages` on a machine with a usable GPU, if set.
     pub gpu_packages: Option<Vec<Requirement>>,
-    /// Modules that must import before the environment counts as built; empty: the well-known ones
-    /// among the packages.
+    /// The modules that must import before the environment counts as built. If empty, the
+    /// well-known modules of the packages are imported.
     pub check: Vec<String>,
     /// Variables for the processes of the environment, besides its own.
     pub variables: BTreeMap<String, String>,
@@ -29,10 +29,7 @@ pub enum Target {
     /// The agent's own environment, with nothing added.
     None,
     /// The machine's programs, with these variables added.
-    Host {
-        /// Variables of the rule.
-        variables: BTreeMap<String, String>,
-    },
+    Host { variables: BTreeMap<String, String> },
     /// A cached virtual environment.
     Environment(EnvironmentSpec),
 }
@@ -42,13 +39,13 @@ pub enum Target {
 pub struct Resolution {
     /// What the container runs in.
     pub target: Target,
-    /// Where this comes from, for people: "rule \"pytorch\" (built in)".
+    /// A description of what selected the target, such as `rule "pytorch" (built in)`.
     pub origin: String,
-    /// A sentence for a Warning event, where the image could not be mapped.
+    /// The message of a Warning event if the image could not be mapped.
     pub warning: Option<String>,
 }
 
-/// What the machine can do for the environment's packages.
+/// The machine's GPU support, which determines the packages to install.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Gpu {
     /// No usable GPU: packages come without GPU libraries where there is a choice.
@@ -64,7 +61,7 @@ pub enum Gpu {
 }
 
 impl EnvironmentSpec {
-    /// The packages for a machine, pip among them, sorted and without doubles.
+    /// Returns the packages for a machine, including pip, sorted and without duplicates.
     #[must_use]
     pub fn packages_for(&self, gpu: &Gpu) -> Vec<Requirement> {
         let chosen = match (gpu, &self.gpu_packages) {
@@ -81,7 +78,8 @@ impl EnvironmentSpec {
         packages
     }
 
-    /// Adds packages; one that is there already is replaced, so that a job can pin it otherwise.
+    /// Adds packages, replacing existing ones of the same name so that a job can pin another
+    /// version.
     pub fn add_packages(&mut self, added: &[Requirement]) {
         let lists = std::iter::once(&mut self.packages).chain(self.gpu_packages.as_mut());
         for list in lists {

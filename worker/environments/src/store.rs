@@ -1,15 +1,15 @@
-//! The store: environments in one folder of one machine, built once and shared by everyone.
+//! The environment store: a local directory of environments that are built once and shared.
 //!
 //! ```text
-//! ROOT/torch-2.4.1-py311-0123456789ab/   an environment; complete.json in it says that it is whole
+//! ROOT/torch-2.4.1-py311-0123456789ab/   an environment; complete.json marks it as complete
 //! ROOT/.state/0123456789ab/              its locks, its users, when it was used last
 //! ROOT/.tools/uv                         uv, where the machine has none
 //! ROOT/.tools/python/                    Pythons that the machine lacks
 //! ROOT/.cache/uv                         uv's cache, where the user's is on another disk
-//! ROOT/.trash/                           what is being deleted
+//! ROOT/.trash/                           files that are being deleted
 //! ```
-//! Any number of processes may use one store. It must lie on a local disk: the locks are flock(2), which
-//! network file systems imitate, and ranks that start together would read torch over the network.
+//! Any number of processes may use one store. It must be on a local disk, because network file
+//! systems only emulate flock(2), and ranks that start together would read torch over the network.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,14 +18,14 @@ use std::time::SystemTime;
 use muster_disk::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
-use crate::build::{Build, Ground, UvSetup};
+use crate::build::{Build, StoreContext, UvSetup};
 use crate::cancel::Cancel;
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::interpreter::{Choice, Interpreters};
+use crate::interpreter::{InterpreterFinder, SelectedPython};
 use crate::lock::BuildLock;
 use crate::machine::Machine;
-use crate::marker::{Marker, looks_whole};
+use crate::marker::{Marker, looks_intact};
 use crate::pip_config::PipConfig;
 use crate::progress::{Phase, Progress, Reporter};
 use crate::python_download;
@@ -33,48 +33,46 @@ use crate::recipe::{Recipe, TorchBackend, needs_torch};
 use crate::requirement::Requirement;
 use crate::spec::{EnvironmentSpec, Gpu};
 use crate::torch_index;
-use crate::usage::State;
-use crate::uv::{Finder, Uv};
+use crate::usage::EnvironmentState;
+use crate::uv::{Uv, UvFinder};
 use crate::version::PythonWish;
 
-/// A folder of environments.
+/// A directory of environments.
 #[derive(Debug)]
 pub struct EnvironmentStore {
     root: PathBuf,
     machine: Machine,
-    interpreters: Interpreters,
+    interpreters: InterpreterFinder,
 }
 
 /// What a build depends on besides its spec.
 #[derive(Debug, Clone, Default)]
 pub struct BuildContext {
-    /// What the machine has.
     pub gpu: Gpu,
-    /// Ends the call early.
     pub cancel: Cancel,
 }
 
-/// What a failed build leaves for those who waited for it.
+/// The record of a failed build, for the callers that waited for it.
 #[derive(Debug, Serialize, Deserialize)]
 struct FailedBuild {
     pid: u32,
-    /// Nanoseconds after 1970.
+    /// Nanoseconds since the Unix epoch.
     at: u128,
     message: String,
     transient: bool,
 }
 
-/// Everything that one call of `ensure` works with.
-struct Call<'a> {
-    ground: Ground<'a>,
+/// The state of one call of `ensure`.
+struct EnsureCall<'a> {
+    store_context: StoreContext<'a>,
     spec: &'a EnvironmentSpec,
     context: &'a BuildContext,
-    choice: Choice,
+    choice: SelectedPython,
     requirements: Vec<Requirement>,
 }
 
 impl EnvironmentStore {
-    /// Opens a store with the variables of this process; the folder is made if it is not there.
+    /// Opens a store with the variables of this process, creating its directory if necessary.
     pub fn open(root: &Path) -> Result<Self, Error> {
         Self::open_on(root, Machine::from_process())
     }
@@ -83,14 +81,14 @@ impl EnvironmentStore {
     pub fn open_on(root: &Path, machine: Machine) -> Result<Self, Error> {
         let state = root.join(".state");
         fs::create_dir_all(&state).map_err(Error::io("create", &state))?;
-        // Environments hold their path: it must not depend on where this process stands.
+        // Environments contain their own path, so it must not depend on the working directory.
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
-        let interpreters = Interpreters::new(python_download::folder(&root));
+        let interpreters = InterpreterFinder::new(python_download::folder(&root));
         Ok(Self { root, machine, interpreters })
     }
 
-    /// Where a user's store lies if nobody says otherwise: `$XDG_DATA_HOME/muster/environments`, or
-    /// under `~/.local/share`. `None` for a process without a home folder.
+    /// Returns the default location of a user's store: `muster/environments` under `$XDG_DATA_HOME`
+    /// or `~/.local/share`. Returns `None` without a home directory.
     #[must_use]
     pub fn default_root(machine: &Machine) -> Option<PathBuf> {
         let data = machine.folder("XDG_DATA_HOME", ".local/share")?;
@@ -103,8 +101,8 @@ impl EnvironmentStore {
         &self.root
     }
 
-    /// The environment of a spec: the one that is there, or else a new one. Blocks until it is ready,
-    /// also when another process builds it.
+    /// Returns the environment for a spec, building it if necessary. Blocks until it is ready, even
+    /// if another process is building it.
     pub fn ensure(
         &self,
         spec: &EnvironmentSpec,
@@ -114,16 +112,22 @@ impl EnvironmentStore {
         let mut reporter = Reporter::new(progress);
         let pip = PipConfig::read(&self.machine);
         let cancel = &context.cancel;
-        let ground = Ground { machine: &self.machine, pip: &pip, root: &self.root, cancel };
-        let choice = self.python(spec.python.as_ref(), &ground, &mut reporter)?;
+        let store_context =
+            StoreContext { machine: &self.machine, pip: &pip, root: &self.root, cancel };
+        let choice = self.python(spec.python.as_ref(), &store_context, &mut reporter)?;
         if let Some(PythonWish::Exactly(wanted)) = spec.python.filter(|_| spec.needs_python)
             && wanted != choice.interpreter.minor()
         {
             let found = choice.interpreter.version;
             return Err(Error::OtherPython { wanted, found });
         }
-        let call =
-            Call { ground, spec, context, requirements: spec.packages_for(&context.gpu), choice };
+        let call = EnsureCall {
+            store_context,
+            spec,
+            context,
+            requirements: spec.packages_for(&context.gpu),
+            choice,
+        };
         let mut environment = call.ensure(&mut reporter)?;
         if let Some(notice) = call.choice.notice
             && !environment.notices.contains(&notice)
@@ -134,33 +138,33 @@ impl EnvironmentStore {
         Ok(environment)
     }
 
-    /// The wanted Python if it is there or can be fetched, or else another.
+    /// Returns the requested Python, downloading it if necessary, or else a fallback.
     fn python(
         &self,
         wish: Option<&PythonWish>,
-        ground: &Ground<'_>,
+        store_context: &StoreContext<'_>,
         reporter: &mut Reporter<'_>,
-    ) -> Result<Choice, Error> {
-        let choose = || self.interpreters.choose(wish, ground.machine, ground.cancel);
+    ) -> Result<SelectedPython, Error> {
+        let choose = || self.interpreters.choose(wish, store_context.machine, store_context.cancel);
         let found = choose();
-        let other = match &found {
-            Ok(Choice { interpreter, notice: Some(_) }) => Some(interpreter),
+        let bootstrap = match &found {
+            Ok(SelectedPython { interpreter, notice: Some(_) }) => Some(interpreter),
             Err(Error::NoPython { .. }) => None,
             _ => return found,
         };
-        if !python_download::fetch(wish, other, ground, reporter)? {
+        if !python_download::fetch(wish, bootstrap, store_context, reporter)? {
             return found;
         }
-        self.interpreters.forget();
+        self.interpreters.clear_cache();
         choose()
     }
 }
 
-impl Call<'_> {
+impl EnsureCall<'_> {
     fn ensure(&self, reporter: &mut Reporter<'_>) -> Result<Environment, Error> {
         let candidates = self.torch_candidates();
         for torch in &candidates {
-            if let Some(environment) = self.ready(&self.recipe(torch))? {
+            if let Some(environment) = self.find_built(&self.recipe(torch))? {
                 return Ok(environment);
             }
         }
@@ -171,7 +175,7 @@ impl Call<'_> {
         let torch = self.choose_torch(candidates, uv.as_ref(), reporter)?;
         match self.build_or_wait(&torch, uv.as_ref(), reporter) {
             Err(Error::NoNetwork { .. }) if self.may_fall_back(&torch) => {
-                torch_index::remember(&self.state_folder(), false);
+                torch_index::cache_reachability(&self.state_folder(), false);
                 let notice = "PyTorch's own index is out of reach, the package index is used";
                 reporter.phase(Phase::Notice(notice.to_owned()));
                 self.build_or_wait(&TorchBackend::Index, uv.as_ref(), reporter)
@@ -185,26 +189,26 @@ impl Call<'_> {
     }
 
     fn state_folder(&self) -> PathBuf {
-        self.ground.root.join(".state")
+        self.store_context.root.join(".state")
     }
 
-    /// The sources of PyTorch's packages that will do, the best first.
+    /// Returns the acceptable sources of PyTorch's packages, best first.
     fn torch_candidates(&self) -> Vec<TorchBackend> {
         if !needs_torch(&self.requirements) {
             return vec![TorchBackend::Index];
         }
-        let machine = self.ground.machine;
+        let machine = self.store_context.machine;
         if let Some(named) = machine.text("UV_TORCH_BACKEND") {
             return vec![TorchBackend::Named(named.to_owned())];
         }
         let uv_index = ["UV_DEFAULT_INDEX", "UV_INDEX_URL"];
-        if self.ground.pip.has_own_index()
+        if self.store_context.pip.has_own_index()
             || uv_index.iter().any(|name| machine.get(name).is_some())
         {
-            // Whoever runs a mirror wants it to be used.
+            // A configured mirror takes precedence over PyTorch's index.
             return vec![TorchBackend::Index];
         }
-        vec![TorchBackend::suiting(&self.context.gpu, &self.requirements), TorchBackend::Index]
+        vec![TorchBackend::for_machine(&self.context.gpu, &self.requirements), TorchBackend::Index]
     }
 
     fn choose_torch(
@@ -217,7 +221,7 @@ impl Call<'_> {
             return Ok(TorchBackend::Index);
         };
         if candidates.len() > 1 {
-            let setup = UvSetup::new(uv, &self.choice.interpreter, &self.ground);
+            let setup = UvSetup::new(uv, &self.choice.interpreter, &self.store_context);
             if !torch_index::is_reachable(&setup, &self.state_folder(), reporter)? {
                 return Ok(TorchBackend::Index);
             }
@@ -229,15 +233,18 @@ impl Call<'_> {
         matches!(torch, TorchBackend::Cpu | TorchBackend::Cuda { .. } | TorchBackend::Build(_))
     }
 
-    /// uv, if it is there or can be fetched.
+    /// Returns uv if it is installed or can be fetched.
     fn uv(&self, reporter: &mut Reporter<'_>) -> Result<Option<Uv>, Error> {
-        let folder = self.ground.root.join(".tools");
-        let finder =
-            Finder { machine: self.ground.machine, cancel: self.ground.cancel, folder: &folder };
+        let folder = self.store_context.root.join(".tools");
+        let finder = UvFinder {
+            machine: self.store_context.machine,
+            cancel: self.store_context.cancel,
+            folder: &folder,
+        };
         if let Some(uv) = finder.find()? {
             return Ok(Some(uv));
         }
-        // Python alone makes a plain environment, in the time that a fetch would take.
+        // Python can create an environment with only pip as quickly as uv could be fetched.
         if self.requirements.iter().all(|r| r.to_string() == "pip") {
             return Ok(None);
         }
@@ -250,18 +257,18 @@ impl Call<'_> {
         }
     }
 
-    /// The environment of a recipe if it is whole.
-    fn ready(&self, recipe: &Recipe) -> Result<Option<Environment>, Error> {
+    /// Returns the environment for a recipe if it is already built and intact.
+    fn find_built(&self, recipe: &Recipe) -> Result<Option<Environment>, Error> {
         let key = recipe.key();
-        let folder = self.ground.root.join(recipe.name());
-        // Most calls find nothing or a whole one; both without a trace.
+        let folder = self.store_context.root.join(recipe.name());
+        // Check first, so that a miss creates no state directory.
         if !Marker::exists(&folder) {
             return Ok(None);
         }
-        let lease = State::of(self.ground.root, &key)?.lease()?;
+        let lease = EnvironmentState::of(self.store_context.root, &key)?.lease()?;
         let marker = Marker::read(&folder).filter(|marker| marker.key == key);
         Ok(marker
-            .filter(|_| looks_whole(&folder))
+            .filter(|_| looks_intact(&folder))
             .map(|marker| Environment::new(folder, marker, &self.spec.variables, lease)))
     }
 
@@ -272,13 +279,13 @@ impl Call<'_> {
         reporter: &mut Reporter<'_>,
     ) -> Result<Environment, Error> {
         let recipe = self.recipe(torch);
-        let state = State::of(self.ground.root, &recipe.key())?;
-        let asked = nanoseconds();
-        let lock = BuildLock::acquire(&state.build_lock(), self.ground.cancel, reporter)?;
-        if let Some(environment) = self.ready(&recipe)? {
+        let state = EnvironmentState::of(self.store_context.root, &recipe.key())?;
+        let requested_at = unix_nanos();
+        let lock = BuildLock::acquire(&state.build_lock(), self.store_context.cancel, reporter)?;
+        if let Some(environment) = self.find_built(&recipe)? {
             return Ok(environment);
         }
-        if let Some(failed) = FailedBuild::read(&state).filter(|failed| failed.at > asked) {
+        if let Some(failed) = FailedBuild::read(&state).filter(|failed| failed.at > requested_at) {
             return Err(Error::FailedElsewhere {
                 pid: failed.pid,
                 message: failed.message,
@@ -286,13 +293,13 @@ impl Call<'_> {
             });
         }
         let mut notices: Vec<String> = self.choice.notice.iter().cloned().collect();
-        if Marker::exists(&self.ground.root.join(recipe.name())) {
+        if Marker::exists(&self.store_context.root.join(recipe.name())) {
             let notice = "the environment was damaged and is built again".to_owned();
             reporter.phase(Phase::Notice(notice.clone()));
             notices.push(notice);
         }
         let build = Build {
-            ground: &self.ground,
+            store_context: &self.store_context,
             lock: &lock,
             recipe: &recipe,
             requirements: &self.requirements,
@@ -306,19 +313,21 @@ impl Call<'_> {
         let marker = match build.run(reporter) {
             Ok(marker) => marker,
             Err(error) => {
-                // Whoever waited may fall back as this call does: that is theirs to find out.
-                let other_way =
+                // Do not record a failure that has a fallback, so that waiting callers can fall
+                // back too.
+                let has_fallback =
                     self.may_fall_back(torch) && matches!(error, Error::NoNetwork { .. });
-                if !other_way {
+                if !has_fallback {
                     FailedBuild::write(&state, &error);
                 }
                 return Err(error);
             }
         };
-        // The lease comes before the lock goes: nobody can remove the environment in between.
+        // Take the lease before releasing the lock, so that the environment cannot be removed in
+        // between.
         let lease = state.lease()?;
         drop(lock);
-        let folder = self.ground.root.join(recipe.name());
+        let folder = self.store_context.root.join(recipe.name());
         let mut environment = Environment::new(folder, marker, &self.spec.variables, lease);
         environment.built_now = true;
         Ok(environment)
@@ -326,29 +335,29 @@ impl Call<'_> {
 }
 
 impl FailedBuild {
-    fn read(state: &State) -> Option<Self> {
+    fn read(state: &EnvironmentState) -> Option<Self> {
         serde_json::from_slice(&fs::read(state.failure()).ok()?).ok()
     }
 
-    fn write(state: &State, error: &Error) {
-        // A caller that gave up says nothing about the environment: the next one tries itself.
+    fn write(state: &EnvironmentState, error: &Error) {
+        // A cancellation is not a failure of the build, so the next caller should try again.
         if matches!(error, Error::Cancelled) {
             return;
         }
         let failed = Self {
             pid: std::process::id(),
-            at: nanoseconds(),
+            at: unix_nanos(),
             message: error.to_string(),
             transient: !error.is_permanent(),
         };
-        // Without the note, those who wait try themselves.
+        // If the failure cannot be recorded, the waiting callers try the build themselves.
         if let Ok(json) = serde_json::to_vec(&failed) {
             let _ = write_atomic(&state.failure(), &json, Durability::Synced);
         }
     }
 }
 
-fn nanoseconds() -> u128 {
+fn unix_nanos() -> u128 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(0, |d| d.as_nanos())
 }

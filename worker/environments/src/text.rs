@@ -1,8 +1,10 @@
-//! Text files as editors and shells save them. PowerShell's `pip freeze > requirements.txt` writes UTF-16.
+//! Decodes text files saved by editors and shells. For example, PowerShell's `pip freeze >
+//! requirements.txt` writes UTF-16.
 
 use std::io;
 
-/// The text of a file in UTF-8, or in UTF-16 with a byte order mark: without the mark, and with `\n` for every line end.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Removes the mark and converts all line endings
+/// to `\n`.
 pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, []) = bytes.as_chunks() else { return None };

@@ -1,5 +1,5 @@
-//! Running python, pip and uv: their output line by line, a time limit, and an end for the whole process
-//! group when the caller gives up.
+//! Runs python, pip and uv. Streams their output line by line, and kills the whole process group on
+//! a timeout or cancellation.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -16,45 +16,45 @@ use crate::error::{Error, Output};
 use crate::lock::BuildLock;
 use crate::machine::Variables;
 use crate::process::ProcessId;
-use crate::progress::TICK;
+use crate::progress::PROGRESS_INTERVAL;
 
-/// Lines kept for an error message.
-const TAIL: usize = 20;
+/// The number of output lines kept for an error message.
+const OUTPUT_TAIL_LINES: usize = 20;
 
-/// A longer line is cut: nobody reads it, and its writer may be mad.
-const LONGEST_LINE: u64 = 16 * 1024;
+/// Longer lines are split, to bound the memory that a tool's output can take.
+const MAX_LINE_BYTES: u64 = 16 * 1024;
 
 /// A program to run.
 pub(crate) struct Tool<'a> {
     pub(crate) program: &'a Path,
     pub(crate) arguments: Vec<OsString>,
     pub(crate) variables: &'a Variables,
-    /// The folder to run in. Not the caller's: uv and pip look for configuration there.
+    /// The working directory. It is not inherited, because uv and pip look for configuration there.
     pub(crate) folder: &'a Path,
     pub(crate) cancel: &'a Cancel,
-    /// The lock that the tool must hold as long as it lives.
+    /// A lock that the tool inherits and holds until it exits.
     pub(crate) lock: Option<&'a BuildLock>,
-    pub(crate) limit: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
 }
 
-/// What a tool's run brings to its observer.
+/// An event of a running tool.
 pub(crate) enum Event<'a> {
     /// A line of standard output or standard error.
     Line(&'a str),
-    /// Time has passed.
+    /// No output arrived within the progress interval.
     Tick,
 }
 
-/// How a tool ended.
+/// The result of running a tool.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct ToolExit {
     pub(crate) status: ExitStatus,
     pub(crate) timed_out: bool,
     /// The last lines.
     pub(crate) output: Output,
 }
 
-impl Ended {
+impl ToolExit {
     pub(crate) fn success(&self) -> bool {
         self.status.success() && !self.timed_out
     }
@@ -73,8 +73,8 @@ impl Ended {
 }
 
 impl Tool<'_> {
-    /// Runs the tool to its end. An exit status other than 0 is no error here.
-    pub(crate) fn run(self, observe: &mut dyn FnMut(Event<'_>)) -> Result<Ended, Error> {
+    /// Runs the tool to completion. A non-zero exit status is not an error here.
+    pub(crate) fn run(self, observe: &mut dyn FnMut(Event<'_>)) -> Result<ToolExit, Error> {
         self.cancel.check()?;
         let failed = |error| Error::io("run", self.program)(error);
         let (reader, writer) = io::pipe().map_err(failed)?;
@@ -93,40 +93,42 @@ impl Tool<'_> {
             .stderr(writer)
             .process_group(0);
         let mut child = command.spawn().map_err(failed)?;
-        // The command holds the pipe's writing ends: the reader would never see the end.
+        // The command holds the write ends of the pipe, which would keep the reader from seeing
+        // EOF.
         drop(command);
         let group = ProcessId::of(child.id());
         if let Some(lock) = self.lock {
-            lock.note_tool(group);
+            lock.record_tool(group);
         }
-        // Bounded: a tool that writes faster than it is read waits, as with any pipe.
+        // The channel is bounded, so a tool blocks if it writes faster than its output is read.
         let (sender, receiver) = sync_channel(64);
         thread::spawn(move || read_lines(reader, &sender));
-        let (output, timed_out) = self.follow(&receiver, group, observe);
+        let (output, timed_out) = self.forward_output(&receiver, group, observe);
         let status = child.wait().map_err(failed)?;
         if let Some(lock) = self.lock {
-            lock.note_tool(None);
+            lock.record_tool(None);
         }
         self.cancel.check()?;
-        Ok(Ended { status, timed_out, output })
+        Ok(ToolExit { status, timed_out, output })
     }
 
-    /// Passes the lines on until the last writer is gone.
-    fn follow(
+    /// Forwards the output until the pipe closes. Returns the last lines and whether the tool timed
+    /// out.
+    fn forward_output(
         &self,
         receiver: &Receiver<String>,
         group: Option<ProcessId>,
         observe: &mut dyn FnMut(Event<'_>),
     ) -> (Output, bool) {
         let start = Instant::now();
-        let mut tail = VecDeque::with_capacity(TAIL);
+        let mut tail = VecDeque::with_capacity(OUTPUT_TAIL_LINES);
         let mut timed_out = false;
         loop {
-            match receiver.recv_timeout(TICK) {
+            match receiver.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(line) => {
                     observe(Event::Line(&line));
                     if !line.trim().is_empty() {
-                        if tail.len() == TAIL {
+                        if tail.len() == OUTPUT_TAIL_LINES {
                             tail.pop_front();
                         }
                         tail.push_back(line);
@@ -135,9 +137,9 @@ impl Tool<'_> {
                 Err(RecvTimeoutError::Timeout) => observe(Event::Tick),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            let late = self.limit.is_some_and(|limit| start.elapsed() > limit);
-            timed_out |= late;
-            if (late || self.cancel.is_cancelled())
+            let is_overdue = self.timeout.is_some_and(|timeout| start.elapsed() > timeout);
+            timed_out |= is_overdue;
+            if (is_overdue || self.cancel.is_cancelled())
                 && let Some(group) = group
             {
                 group.kill_group();
@@ -152,7 +154,7 @@ fn read_lines(reader: impl Read, sender: &SyncSender<String>) {
     let mut line = Vec::new();
     loop {
         line.clear();
-        match reader.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut line) {
+        match reader.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut line) {
             Ok(0) | Err(_) => return,
             Ok(_) => {}
         }
@@ -171,57 +173,57 @@ mod tests {
     fn shell(
         script: &str,
         cancel: &Cancel,
-        limit: Option<Duration>,
-    ) -> (Result<Ended, Error>, Vec<String>) {
+        timeout: Option<Duration>,
+    ) -> (Result<ToolExit, Error>, Vec<String>) {
         let variables = Machine::from_process().for_tools();
         let mut lines = Vec::new();
-        let ended = Tool {
+        let exit = Tool {
             program: Path::new("/bin/sh"),
             arguments: vec!["-c".into(), script.into()],
             variables: &variables,
             folder: Path::new("/"),
             cancel,
             lock: None,
-            limit,
+            timeout,
         }
         .run(&mut |event| {
             if let Event::Line(line) = event {
                 lines.push(line.to_owned());
             }
         });
-        (ended, lines)
+        (exit, lines)
     }
 
     #[test]
     fn both_outputs_are_read_line_by_line_and_the_status_is_told() {
-        let (ended, lines) = shell("echo one; echo two >&2; pwd; exit 3", &Cancel::default(), None);
-        let ended = ended.expect("it ran");
+        let (exit, lines) = shell("echo one; echo two >&2; pwd; exit 3", &Cancel::default(), None);
+        let exit = exit.expect("it ran");
         assert_eq!(lines, ["one", "two", "/"]);
-        assert_eq!(ended.status_text(), "exit status 3");
-        assert_eq!(ended.output.0, lines);
+        assert_eq!(exit.status_text(), "exit status 3");
+        assert_eq!(exit.output.0, lines);
     }
 
     #[test]
     fn only_the_last_lines_are_kept() {
-        let (ended, lines) = shell("seq 1 100", &Cancel::default(), None);
+        let (exit, lines) = shell("seq 1 100", &Cancel::default(), None);
         assert_eq!(lines.len(), 100);
-        let tail = ended.expect("it ran").output.0;
-        assert_eq!((tail.len(), tail[0].as_str()), (TAIL, "81"));
+        let tail = exit.expect("it ran").output.0;
+        assert_eq!((tail.len(), tail[0].as_str()), (OUTPUT_TAIL_LINES, "81"));
     }
 
     #[test]
     fn a_tool_that_takes_too_long_is_killed_with_its_children() {
-        let limit = Some(Duration::from_millis(300));
-        let (ended, _) = shell("sleep 600 & sleep 600", &Cancel::default(), limit);
-        let ended = ended.expect("it ran");
-        assert!(!ended.success());
-        assert!(ended.timed_out);
+        let timeout = Some(Duration::from_millis(300));
+        let (exit, _) = shell("sleep 600 & sleep 600", &Cancel::default(), timeout);
+        let exit = exit.expect("it ran");
+        assert!(!exit.success());
+        assert!(exit.timed_out);
     }
 
     #[test]
     fn a_cancelled_tool_is_killed() {
         let cancel = Cancel::default();
-        let switch = cancel.clone();
+        let canceller = cancel.clone();
         let variables = Machine::from_process().for_tools();
         let result = Tool {
             program: Path::new("/bin/sh"),
@@ -230,11 +232,11 @@ mod tests {
             folder: Path::new("/"),
             cancel: &cancel,
             lock: None,
-            limit: None,
+            timeout: None,
         }
         .run(&mut |event| {
             if matches!(event, Event::Line("started")) {
-                switch.cancel();
+                canceller.cancel();
             }
         });
         assert!(matches!(result, Err(Error::Cancelled)), "{result:?}");
@@ -250,7 +252,7 @@ mod tests {
             folder: Path::new("/"),
             cancel: &Cancel::default(),
             lock: None,
-            limit: None,
+            timeout: None,
         }
         .run(&mut |_| {})
         .expect_err("no such program");

@@ -1,9 +1,9 @@
-//! Whether PyTorch's own package index can be reached from this machine.
+//! Checks whether PyTorch's own package index is reachable from this machine.
 //!
-//! It has builds without the CUDA libraries: 0.2 GB instead of 3 GB on a machine without GPU. Many
-//! clusters reach only their mirror, though, and nobody would configure this for Muster's sake, so it
-//! is tried, with a short time limit, and the answer is remembered for a while. uv knows where
-//! that index is; its address stands nowhere in this program.
+//! That index has builds without the CUDA libraries, which take 0.2 GB instead of 3 GB on a machine
+//! without a GPU. Many clusters can reach only their mirror, so the index is probed with a short
+//! timeout and the result is cached. uv knows the index's address, so it does not appear in this
+//! program.
 
 use std::fs;
 use std::path::Path;
@@ -17,37 +17,36 @@ use crate::error::Error;
 use crate::progress::{Phase, Reporter};
 use crate::tool::Tool;
 
-/// Longer than a connection takes, shorter than a user waits gladly. A wrong "no" costs disk, not
-/// correctness.
-const LIMIT: Duration = Duration::from_secs(8);
+/// The timeout of the probe. A false negative only costs disk space.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A network that was there stays there mostly.
-const TRUST_YES: Duration = Duration::from_secs(24 * 3600);
+/// A reachable index usually stays reachable.
+const REACHABLE_TTL: Duration = Duration::from_secs(24 * 3600);
 
-/// A network that was not there may have been out of order.
-const TRUST_NO: Duration = Duration::from_secs(3600);
+/// An unreachable index may be a temporary outage.
+const UNREACHABLE_TTL: Duration = Duration::from_secs(3600);
 
-const MEMORY: &str = "torch-index.json";
+const CACHE_FILE: &str = "torch-index.json";
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Answer {
+struct ProbeResult {
     reachable: bool,
-    /// Seconds after 1970.
+    /// Seconds since the Unix epoch.
     at: u64,
 }
 
-/// The remembered answer, or a new one.
+/// Returns the cached result, or probes the index.
 pub(crate) fn is_reachable(
     uv: &UvSetup<'_>,
     state: &Path,
     reporter: &mut Reporter<'_>,
 ) -> Result<bool, Error> {
-    if let Some(reachable) = recall(state, SystemTime::now()) {
+    if let Some(reachable) = cached_reachability(state, SystemTime::now()) {
         return Ok(reachable);
     }
     reporter.phase(Phase::Resolving);
-    let question = state.join("torch-index.in");
-    fs::write(&question, "torch\n").map_err(Error::io("write", &question))?;
+    let requirements_file = state.join("torch-index.in");
+    fs::write(&requirements_file, "torch\n").map_err(Error::io("write", &requirements_file))?;
     let mut variables = uv.variables.clone();
     for (name, value) in [("UV_HTTP_TIMEOUT", "5"), ("UV_HTTP_RETRIES", "0")] {
         variables.insert(name.into(), value.into());
@@ -57,39 +56,40 @@ pub(crate) fn is_reachable(
             .map(Into::into)
             .to_vec();
     arguments.push(uv.interpreter.program.clone().into());
-    arguments.push(question.into());
-    let ended = Tool {
+    arguments.push(requirements_file.into());
+    let exit = Tool {
         program: &uv.uv.program,
         arguments,
         variables: &variables,
         folder: state,
         cancel: uv.cancel,
         lock: None,
-        limit: Some(LIMIT),
+        timeout: Some(PROBE_TIMEOUT),
     }
     .run(&mut |_| reporter.tick())?;
-    tracing::debug!(reachable = ended.success(), output = %ended.output, "PyTorch's index");
-    remember(state, ended.success());
-    Ok(ended.success())
+    tracing::debug!(reachable = exit.success(), output = %exit.output, "PyTorch's index");
+    cache_reachability(state, exit.success());
+    Ok(exit.success())
 }
 
-/// Notes an answer, for the calls of the next hour or day.
-pub(crate) fn remember(state: &Path, reachable: bool) {
-    let answer = Answer { reachable, at: seconds(SystemTime::now()) };
-    // Forgotten answers are asked for again.
-    let json = serde_json::to_vec(&answer).unwrap_or_default();
-    let _ = write_atomic(&state.join(MEMORY), &json, Durability::Synced);
+/// Caches a result: for a day if the index is reachable, otherwise for an hour.
+pub(crate) fn cache_reachability(state: &Path, reachable: bool) {
+    let result = ProbeResult { reachable, at: unix_seconds(SystemTime::now()) };
+    // If this fails, the next call probes again.
+    let json = serde_json::to_vec(&result).unwrap_or_default();
+    let _ = write_atomic(&state.join(CACHE_FILE), &json, Durability::Synced);
 }
 
-fn recall(state: &Path, now: SystemTime) -> Option<bool> {
-    let answer: Answer = serde_json::from_slice(&fs::read(state.join(MEMORY)).ok()?).ok()?;
-    let trust = if answer.reachable { TRUST_YES } else { TRUST_NO };
-    // An answer from the future is one from a wrong clock.
-    let age = seconds(now).checked_sub(answer.at)?;
-    (age < trust.as_secs()).then_some(answer.reachable)
+fn cached_reachability(state: &Path, now: SystemTime) -> Option<bool> {
+    let result: ProbeResult =
+        serde_json::from_slice(&fs::read(state.join(CACHE_FILE)).ok()?).ok()?;
+    let ttl = if result.reachable { REACHABLE_TTL } else { UNREACHABLE_TTL };
+    // Ignore a result from the future, which means that the clock was wrong.
+    let age = unix_seconds(now).checked_sub(result.at)?;
+    (age < ttl.as_secs()).then_some(result.reachable)
 }
 
-fn seconds(time: SystemTime) -> u64 {
+fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
@@ -101,14 +101,17 @@ mod tests {
     fn a_yes_is_trusted_for_a_day_and_a_no_for_an_hour() {
         let state = tempfile::tempdir().expect("a temporary folder");
         let now = SystemTime::now();
-        assert_eq!(recall(state.path(), now), None);
-        for (answer, trusted) in [(true, 23 * 3600), (false, 3500)] {
-            remember(state.path(), answer);
-            assert_eq!(recall(state.path(), now + Duration::from_secs(trusted)), Some(answer));
+        assert_eq!(cached_reachability(state.path(), now), None);
+        for (result, trusted) in [(true, 23 * 3600), (false, 3500)] {
+            cache_reachability(state.path(), result);
+            assert_eq!(
+                cached_reachability(state.path(), now + Duration::from_secs(trusted)),
+                Some(result)
+            );
             let later = now + Duration::from_secs(trusted + 2 * 3600);
-            assert_eq!(recall(state.path(), later), None);
+            assert_eq!(cached_reachability(state.path(), later), None);
             let before = now - Duration::from_secs(3600);
-            assert_eq!(recall(state.path(), before), None);
+            assert_eq!(cached_reachability(state.path(), before), None);
         }
     }
 }

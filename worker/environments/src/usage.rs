@@ -1,10 +1,9 @@
-//! Who uses an environment, and when it was used last.
+//! Tracks which processes use an environment and when it was last used.
 //!
-//! Two things keep an environment from being pruned. A [`Lease`] is a shared flock that lives as long as
-//! the value does: it covers the time between `ensure` and the start of the processes. A user record
-//! names a process, which keeps the environment until it ends, also over a restart of the agent: the
-//! shim of a replica outlives it. Records of dead processes count for nothing and are cleared when
-//! somebody looks.
+//! Two things protect an environment from pruning. A [`Lease`] is a shared flock that covers the
+//! time between `ensure` and the start of the processes. A user record names a process and protects
+//! the environment until that process exits, even across a restart of the agent, which a replica's
+//! shim outlives. Records of dead processes are ignored, and removed when the users are listed.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
@@ -14,22 +13,22 @@ use crate::error::Error;
 use crate::process::ProcessId;
 use crate::recipe::EnvironmentKey;
 
-/// The folder of one key's locks and records, `.state/KEY`. It is outside of the environment, which may
-/// be moved away, and stays when the environment goes: see [`crate::lock`].
+/// The directory of one key's locks and records, `.state/KEY`. It is outside the environment and
+/// remains after the environment is removed: see [`crate::lock`].
 #[derive(Debug, Clone)]
-pub(crate) struct State {
+pub(crate) struct EnvironmentState {
     folder: PathBuf,
 }
 
-/// A shared hold on an environment.
+/// A shared lock that protects an environment from removal.
 #[derive(Debug)]
 pub(crate) struct Lease {
     file: File,
-    state: State,
+    state: EnvironmentState,
 }
 
-impl State {
-    /// The state of a key; its folder is made if it is not there.
+impl EnvironmentState {
+    /// Opens the state of a key, creating its directory if necessary.
     pub(crate) fn of(root: &Path, key: &EnvironmentKey) -> Result<Self, Error> {
         let folder = root.join(".state").join(key.short());
         let users = folder.join("users");
@@ -61,7 +60,7 @@ impl State {
         Ok(Lease { file, state: self.clone() })
     }
 
-    /// Takes the lock that keeps leases out, if there is no lease.
+    /// Takes the exclusive lock, which blocks new leases. Returns `None` if a lease exists.
     pub(crate) fn try_exclusive(&self) -> Result<Option<File>, Error> {
         let (path, file) = self.open_lock()?;
         match file.try_lock() {
@@ -71,7 +70,7 @@ impl State {
         }
     }
 
-    /// Notes a process that uses the environment until it ends, and answers the record's path.
+    /// Registers a process as a user until it exits, and returns the path of its record.
     pub(crate) fn add_user(&self, user: ProcessId) -> Result<PathBuf, Error> {
         let record = self.folder.join("users").join(user.file_name());
         File::create(&record).map_err(Error::io("write", &record))?;
@@ -79,7 +78,7 @@ impl State {
         Ok(record)
     }
 
-    /// The noted processes that still run. The records of the others are cleared.
+    /// Returns the registered processes that are still running, and removes the other records.
     pub(crate) fn users(&self) -> Vec<ProcessId> {
         let entries = fs::read_dir(self.folder.join("users"));
         let mut users: Vec<ProcessId> = entries
@@ -99,9 +98,9 @@ impl State {
         users
     }
 
-    /// Notes that the environment is used now.
+    /// Sets the time of the last use to now.
     pub(crate) fn touch(&self) {
-        // Only the order in which environments are pruned hangs on it.
+        // The time only affects the pruning order, so a failure is harmless.
         let _ = File::create(self.last_used_file());
     }
 
@@ -110,8 +109,8 @@ impl State {
         fs::metadata(self.last_used_file()).ok()?.modified().ok()
     }
 
-    /// Forgets the use of an environment that is gone.
-    pub(crate) fn forget(&self) {
+    /// Removes the last-use and failure records of a removed environment.
+    pub(crate) fn clear_history(&self) {
         let _ = fs::remove_file(self.last_used_file());
         let _ = fs::remove_file(self.failure());
     }
@@ -134,7 +133,7 @@ impl State {
 }
 
 impl Lease {
-    pub(crate) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &EnvironmentState {
         &self.state
     }
 }

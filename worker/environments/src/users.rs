@@ -1,8 +1,8 @@
-//! Processes that note themselves as users of an environment.
+//! Registration of processes as users of an environment.
 //!
-//! Whoever hands an environment out holds it (see [`crate::Environment`]) until the process that is to use it
-//! has noted itself; from then on it is that process that keeps the environment from being pruned, however the
-//! other ends. The note goes with the process: a record of one that is dead counts for nothing.
+//! The process that hands out an environment holds it (see [`crate::Environment`]) until the
+//! receiving process has registered. From then on, the registration protects the environment from
+//! pruning, however the first process ends. The record of a dead process is ignored.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,32 +12,33 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::marker::Marker;
 use crate::process::ProcessId;
-use crate::usage::State;
+use crate::usage::EnvironmentState;
 
-/// Where the users of an environment are noted. It can be written down and read by the process that is to be
-/// noted.
+/// The registry of an environment's users. It can be serialized and passed to the process that
+/// needs to register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Users {
     environment: PathBuf,
     state: PathBuf,
 }
 
-/// A process that is noted as a user. Dropped, the note is taken back.
+/// The registration of a process as a user. Dropping it removes the registration.
 #[derive(Debug)]
 pub struct User(Option<PathBuf>);
 
 impl Users {
-    pub(crate) fn of(environment: &Path, state: &State) -> Self {
+    pub(crate) fn of(environment: &Path, state: &EnvironmentState) -> Self {
         Self { environment: environment.to_owned(), state: state.folder().to_owned() }
     }
 
-    /// Notes a process. One that is not alive is not noted.
+    /// Registers a process. Does nothing if the process is not alive.
     ///
     /// # Errors
-    /// [`Error::Gone`] when the environment has been removed meanwhile, or the note cannot be written.
-    pub fn note(&self, pid: u32) -> Result<User, Error> {
-        let state = State::at(&self.state);
-        // A removal looks for users, and then removes, while no lease can be had.
+    /// Returns [`Error::Gone`] if the environment has been removed, or an I/O error if the record
+    /// cannot be written.
+    pub fn register(&self, pid: u32) -> Result<User, Error> {
+        let state = EnvironmentState::at(&self.state);
+        // The lease excludes a concurrent removal, which checks for users under the exclusive lock.
         let _lease = state.lease().map_err(|error| self.or_gone(error))?;
         if !Marker::exists(&self.environment) {
             return Err(Error::Gone { path: self.environment.clone() });
@@ -46,7 +47,8 @@ impl Users {
         Ok(User(record))
     }
 
-    /// A whole store that was removed is no other case than one environment.
+    /// Maps an error to [`Error::Gone`] if the environment is missing, as when the whole store was
+    /// removed.
     fn or_gone(&self, error: Error) -> Error {
         match self.environment.exists() {
             true => error,
@@ -58,7 +60,7 @@ impl Users {
 impl Drop for User {
     fn drop(&mut self) {
         if let Some(record) = &self.0 {
-            // A record that stays counts for nothing once its process is dead.
+            // A leftover record is ignored once its process is dead.
             let _ = fs::remove_file(record);
         }
     }

@@ -1,8 +1,8 @@
-//! Finding uv, or fetching it once.
+//! Finds uv, or fetches it once.
 //!
-//! In this order: `MUSTER_UV`, PATH, the copy in the store's own folder, and if there is none a fetch of
-//! that copy with pip. uv is one static program: what is kept is that file, moved into place when it
-//! is whole; the environment that pip needed for it goes again.
+//! The search order is `MUSTER_UV`, `PATH`, then the store's own copy, which is fetched with pip if
+//! it is missing. uv is a single static executable, so only that file is kept, and the temporary
+//! environment for pip is removed.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,19 +15,19 @@ use crate::interpreter::Interpreter;
 use crate::lock::BuildLock;
 use crate::machine::{Machine, is_program};
 use crate::progress::{Phase, Reporter};
-use crate::tool::{Ended, Event, Tool};
+use crate::tool::{Event, Tool, ToolExit};
 use crate::version::Version;
 
 /// The oldest uv whose options and variables are used here.
-const OLDEST: &str = "0.5";
+const MIN_VERSION: &str = "0.5";
 
 /// The first uv that takes `--torch-backend` with `pip install`.
-const WITH_TORCH_BACKEND: &str = "0.6.9";
+const MIN_TORCH_BACKEND_VERSION: &str = "0.6.9";
 
-const VERSION_LIMIT: Duration = Duration::from_secs(20);
-const FETCH_LIMIT: Duration = Duration::from_secs(300);
+const VERSION_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A uv that runs.
+/// A working uv program.
 #[derive(Debug, Clone)]
 pub(crate) struct Uv {
     pub(crate) program: PathBuf,
@@ -36,7 +36,7 @@ pub(crate) struct Uv {
 
 impl Uv {
     pub(crate) fn has_torch_backend(&self) -> bool {
-        Version::parse(WITH_TORCH_BACKEND).is_some_and(|first| self.version >= first)
+        Version::parse(MIN_TORCH_BACKEND_VERSION).is_some_and(|first| self.version >= first)
     }
 }
 
@@ -61,25 +61,25 @@ pub(crate) enum Unavailable {
     TooOld(Version),
 }
 
-/// What is needed to look for uv.
-pub(crate) struct Finder<'a> {
+/// Finds or fetches uv.
+pub(crate) struct UvFinder<'a> {
     pub(crate) machine: &'a Machine,
     pub(crate) cancel: &'a Cancel,
     /// The store's folder for tools, `.tools`.
     pub(crate) folder: &'a Path,
 }
 
-impl Finder<'_> {
-    /// The uv that is there, if one is. `Ok(None)` also where `MUSTER_UV=off` forbids it.
+impl UvFinder<'_> {
+    /// Returns an installed uv, or `None` if there is none or `MUSTER_UV` is `off`.
     pub(crate) fn find(&self) -> Result<Option<Uv>, Error> {
-        if let Some(chosen) = self.machine.get("MUSTER_UV") {
+        if let Some(configured) = self.machine.get("MUSTER_UV") {
             if self.is_off() {
                 return Ok(None);
             }
-            return self.chosen(Path::new(chosen)).map(Some);
+            return self.check_configured(Path::new(configured)).map(Some);
         }
-        let own = self.folder.join("uv");
-        for program in self.machine.programs("uv").into_iter().chain([own]) {
+        let store_copy = self.folder.join("uv");
+        for program in self.machine.programs("uv").into_iter().chain([store_copy]) {
             match self.check(&program) {
                 Ok(Ok(uv)) => return Ok(Some(uv)),
                 Ok(Err(problem)) => {
@@ -107,26 +107,27 @@ impl Finder<'_> {
         reporter.phase(Phase::FetchingUv);
         fs::create_dir_all(self.folder).map_err(Error::io("create", self.folder))?;
         let lock = BuildLock::acquire(&self.folder.join("lock"), self.cancel, reporter)?;
-        // Somebody else may have fetched it while this call waited.
+        // Another process may have fetched it while this call waited.
         if let Some(uv) = self.find()? {
             return Ok(Ok(uv));
         }
         reporter.phase(Phase::FetchingUv);
-        // One name for all: under the lock, what is left of a killed fetch is ours to clear.
+        // A fixed name is safe under the lock, and lets this call remove the leftovers of a killed
+        // fetch.
         let scratch = self.folder.join("fetch");
-        remove_if_there(&scratch)?;
+        remove_if_exists(&scratch)?;
         let fetched = self.fetch_into(&scratch, interpreter, &lock, reporter);
         let moved = match fetched {
             Ok(Ok(())) => fs::rename(scratch.join("bin/uv"), self.folder.join("uv"))
                 .map_err(Unavailable::Rename),
             Ok(Err(problem)) => Err(problem),
             Err(error) => {
-                // The first error is the one to tell.
-                let _ = remove_if_there(&scratch);
+                // Report the original error, not a failure of the cleanup.
+                let _ = remove_if_exists(&scratch);
                 return Err(error);
             }
         };
-        remove_if_there(&scratch)?;
+        remove_if_exists(&scratch)?;
         match moved {
             Ok(()) => self.check(&self.folder.join("uv")),
             Err(problem) => Ok(Err(problem)),
@@ -141,7 +142,7 @@ impl Finder<'_> {
         reporter: &mut Reporter<'_>,
     ) -> Result<Result<(), Unavailable>, Error> {
         let variables = self.machine.for_tools();
-        let mut run = |program: &Path, arguments: &[&OsStr]| -> Result<Ended, Error> {
+        let mut run = |program: &Path, arguments: &[&OsStr]| -> Result<ToolExit, Error> {
             Tool {
                 program,
                 arguments: arguments.iter().map(|a| (*a).to_owned()).collect(),
@@ -149,16 +150,16 @@ impl Finder<'_> {
                 folder: self.folder,
                 cancel: self.cancel,
                 lock: Some(lock),
-                limit: Some(FETCH_LIMIT),
+                timeout: Some(FETCH_TIMEOUT),
             }
             .run(&mut |_| reporter.tick())
         };
-        let made =
+        let created =
             run(&interpreter.program, &["-m".as_ref(), "venv".as_ref(), scratch.as_os_str()])?;
-        if !made.success() {
+        if !created.success() {
             return Ok(Err(Unavailable::CommandFailed {
                 command: "python -m venv",
-                output: made.output,
+                output: created.output,
             }));
         }
         let install = ["-m", "pip", "install", "--progress-bar", "off", "uv"];
@@ -176,7 +177,7 @@ impl Finder<'_> {
         self.machine.text("MUSTER_UV") == Some("off")
     }
 
-    fn chosen(&self, program: &Path) -> Result<Uv, Error> {
+    fn check_configured(&self, program: &Path) -> Result<Uv, Error> {
         let problem = match self.check(program) {
             Ok(Ok(uv)) => return Ok(uv),
             Ok(Err(problem)) => problem.to_string(),
@@ -186,21 +187,21 @@ impl Finder<'_> {
         Err(Error::BadUv { program: program.to_owned(), problem })
     }
 
-    /// Asks a program for its version. The inner error says what is wrong with it.
+    /// Checks a program's version. The inner error explains why the program is unusable.
     fn check(&self, program: &Path) -> Result<Result<Uv, Unavailable>, Error> {
         if !is_program(program) {
             return Ok(Err(Unavailable::NotAProgram));
         }
         let variables = self.machine.for_tools();
         let mut version = None;
-        let ended = Tool {
+        let exit = Tool {
             program,
             arguments: vec!["--version".into()],
             variables: &variables,
             folder: Path::new("/"),
             cancel: self.cancel,
             lock: None,
-            limit: Some(VERSION_LIMIT),
+            timeout: Some(VERSION_CHECK_TIMEOUT),
         }
         .run(&mut |event| {
             if let Event::Line(line) = event
@@ -209,20 +210,20 @@ impl Finder<'_> {
                 version = rest.split(' ').next().and_then(Version::parse);
             }
         })?;
-        if !ended.success() {
-            return Ok(Err(Unavailable::VersionCheckFailed(ended.status_text())));
+        if !exit.success() {
+            return Ok(Err(Unavailable::VersionCheckFailed(exit.status_text())));
         }
         let Some(version) = version else {
             return Ok(Err(Unavailable::NotUv));
         };
-        if Version::parse(OLDEST).is_some_and(|oldest| version < oldest) {
+        if Version::parse(MIN_VERSION).is_some_and(|oldest| version < oldest) {
             return Ok(Err(Unavailable::TooOld(version)));
         }
         Ok(Ok(Uv { program: program.to_owned(), version }))
     }
 }
 
-fn remove_if_there(folder: &Path) -> Result<(), Error> {
+fn remove_if_exists(folder: &Path) -> Result<(), Error> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(Error::io("remove", folder)(error))

@@ -28,13 +28,13 @@ impl Version {
         numbers.map(|numbers| Self { numbers })
     }
 
-    /// How many numbers it has.
+    /// Returns the number of components.
     #[must_use]
     pub fn components(&self) -> usize {
         self.numbers.len()
     }
 
-    /// The number at a place; zero where it is not written.
+    /// Returns the component at `index`, or zero if there is none.
     #[must_use]
     pub fn component(&self, index: usize) -> u32 {
         self.numbers.get(index).copied().unwrap_or(0)
@@ -110,16 +110,16 @@ impl fmt::Display for PythonMinor {
     }
 }
 
-/// Which Python an environment would like: one minor version, or a range of them.
+/// A constraint on the Python version: one minor version or a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PythonWish {
     /// `3.11`
     Exactly(PythonMinor),
     /// `>=3.9,<3.12`; either end may be open.
     Between {
-        /// The oldest that will do.
+        /// The inclusive lower bound.
         from: Option<PythonMinor>,
-        /// The first that will not do.
+        /// The exclusive upper bound.
         below: Option<PythonMinor>,
     },
 }
@@ -142,7 +142,7 @@ impl PythonWish {
         Some(Self::Between { from, below })
     }
 
-    /// Whether an interpreter of this minor version is what was asked for.
+    /// Returns whether a minor version satisfies the constraint.
     #[must_use]
     pub fn accepts(&self, minor: PythonMinor) -> bool {
         match *self {

@@ -2,8 +2,9 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::*;
 
-/// Writes a script by a process of its own: what other tests are just starting inherits what this one has open, and a file that
-/// somebody has open for writing cannot be executed.
+/// Writes a script from a child process. If this process opened the file, the children of
+/// concurrent tests could inherit the descriptor, and a file that is open for writing cannot be
+/// executed.
 fn write_script(path: &Path, text: &str) {
     let mut command = std::process::Command::new("sh");
     command
@@ -32,17 +33,17 @@ fn broken_shim(folder: &Path, name: &str) {
     write_script(&path, "#!/bin/sh\necho 'command not found' >&2\nexit 127\n");
 }
 
-fn choose(home: &Path, wish: Option<&str>) -> Result<Choice, Error> {
+fn choose(home: &Path, wish: Option<&str>) -> Result<SelectedPython, Error> {
     let machine = Machine::from_variables([
         ("PATH", home.join("bin").as_os_str()),
         ("HOME", home.as_os_str()),
         ("PYENV_ROOT", home.join("pyenv").as_os_str()),
     ]);
     let wish = wish.map(|wish| PythonWish::parse(wish).expect("a wish"));
-    Interpreters::default().choose(wish.as_ref(), &machine, &Cancel::default())
+    InterpreterFinder::default().choose(wish.as_ref(), &machine, &Cancel::default())
 }
 
-fn version(choice: &Choice) -> &str {
+fn version(choice: &SelectedPython) -> &str {
     &choice.interpreter.version
 }
 
@@ -92,8 +93,9 @@ fn no_python_at_all_says_where_was_looked_and_what_to_do() {
     let home = tempfile::tempdir().expect("a temporary folder");
     let machine =
         Machine::from_variables([("PATH", ""), ("HOME", &home.path().display().to_string())]);
-    let error =
-        Interpreters::default().choose(None, &machine, &Cancel::default()).expect_err("no Python");
+    let error = InterpreterFinder::default()
+        .choose(None, &machine, &Cancel::default())
+        .expect_err("no Python");
     let text = error.to_string();
     assert!(text.contains("PATH is empty"), "{text}");
     assert!(text.contains("apt install python3"), "{text}");
@@ -102,7 +104,7 @@ fn no_python_at_all_says_where_was_looked_and_what_to_do() {
 #[test]
 fn the_real_python_of_this_machine_answers_the_probe() {
     let machine = Machine::from_process();
-    let choice = Interpreters::default()
+    let choice = InterpreterFinder::default()
         .choose(None, &machine, &Cancel::default())
         .expect("tests need a Python");
     assert!(is_program(&choice.interpreter.program));

@@ -1,6 +1,5 @@
-//! The file format of the image map. Reading it finds every mistake, each with its place, and leaves
-//! nothing unread: a key that is not known is a mistake too, because a rule that silently lacks
-//! what its author wrote is worse than no rule.
+//! Parses the image map file. The parser reports every mistake with its position. Unknown keys are
+//! mistakes too, because a rule that silently ignores a setting is worse than no rule.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,39 +17,31 @@ use crate::version::PythonWish;
 const RULE_KEYS: [&str; 8] =
     ["name", "image", "python", "packages", "gpuPackages", "variables", "check", "host"];
 
-/// Why a file cannot be used.
+/// An error from loading an image map.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// It cannot be read at all.
+    /// The file cannot be read.
     #[error("the image map {} cannot be read: {source}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        source: std::io::Error,
-    },
-    /// It can be read, but not understood.
+    Read { path: PathBuf, source: std::io::Error },
+    /// The file's contents are invalid.
     #[error(transparent)]
     Mistakes(#[from] Mistakes),
 }
 
-/// Everything that is wrong with a file, in the order of the file.
+/// All mistakes in a file, in file order.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub struct Mistakes {
-    /// The file's name.
     pub file: String,
-    /// At least one.
+    /// Never empty.
     pub mistakes: Vec<Mistake>,
 }
 
-/// One thing that is wrong.
+/// One mistake in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mistake {
-    /// Where.
-    pub place: Place,
-    /// Where, as a path: `rules[2].packages[0]`.
+    pub position: Place,
+    /// The path of the value, such as `rules[2].packages[0]`.
     pub path: String,
-    /// A sentence.
     pub problem: String,
 }
 
@@ -58,7 +49,7 @@ impl fmt::Display for Mistakes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, mistake) in self.mistakes.iter().enumerate() {
             let line_break = if index > 0 { "\n" } else { "" };
-            write!(f, "{line_break}{}:{}: ", self.file, mistake.place)?;
+            write!(f, "{line_break}{}:{}: ", self.file, mistake.position)?;
             if !mistake.path.is_empty() {
                 write!(f, "{}: ", mistake.path)?;
             }
@@ -72,15 +63,15 @@ pub(super) fn parse(text: &str, origin: Origin) -> Result<Vec<Rule>, Vec<Mistake
     let mut reader = Reader { origin, mistakes: Vec::new(), names: BTreeMap::new() };
     let rules = match Node::parse(text) {
         Ok(root) => reader.document(&root),
-        Err((place, problem)) => {
-            reader.wrong(place, "", problem);
+        Err((position, problem)) => {
+            reader.report(position, "", problem);
             Vec::new()
         }
     };
     if reader.mistakes.is_empty() {
         Ok(rules)
     } else {
-        reader.mistakes.sort_by_key(|mistake| mistake.place);
+        reader.mistakes.sort_by_key(|mistake| mistake.position);
         Err(reader.mistakes)
     }
 }
@@ -88,16 +79,16 @@ pub(super) fn parse(text: &str, origin: Origin) -> Result<Vec<Rule>, Vec<Mistake
 struct Reader {
     origin: Origin,
     mistakes: Vec<Mistake>,
-    /// Rule names and the lines they stand in.
+    /// The line of each rule name.
     names: BTreeMap<String, u64>,
 }
 
-/// The entries of a rule by key. A key stands once: the YAML reader refuses a second one.
+/// The entries of a rule by key. The YAML parser rejects duplicate keys.
 type Fields<'a> = BTreeMap<&'a str, &'a Node>;
 
 impl Reader {
-    fn wrong(&mut self, place: Place, path: &str, problem: impl Into<String>) {
-        self.mistakes.push(Mistake { place, path: path.to_owned(), problem: problem.into() });
+    fn report(&mut self, position: Place, path: &str, problem: impl Into<String>) {
+        self.mistakes.push(Mistake { position, path: path.to_owned(), problem: problem.into() });
     }
 
     fn document(&mut self, root: &Node) -> Vec<Rule> {
@@ -108,7 +99,7 @@ impl Reader {
             _ => {
                 let problem =
                     format!("the file must be a mapping with rules:, not {}", root.kind());
-                self.wrong(root.place, "", problem);
+                self.report(root.position, "", problem);
                 return Vec::new();
             }
         };
@@ -120,38 +111,40 @@ impl Reader {
         for (index, node) in self.list(rules, "rules").iter().enumerate() {
             let path = format!("rules[{index}]");
             match &node.value {
-                Value::Map(entries) => parsed.extend(self.rule(node.place, entries, &path)),
+                Value::Map(entries) => parsed.extend(self.rule(node.position, entries, &path)),
                 _ => {
                     let problem = format!("a rule must be a mapping, not {}", node.kind());
-                    self.wrong(node.place, &path, problem);
+                    self.report(node.position, &path, problem);
                 }
             }
         }
         parsed
     }
 
-    fn rule(&mut self, place: Place, entries: &[(Key, Node)], path: &str) -> Option<Rule> {
+    fn rule(&mut self, position: Place, entries: &[(Key, Node)], path: &str) -> Option<Rule> {
         let before = self.mistakes.len();
         let fields = self.fields(entries, path, &RULE_KEYS);
-        let at = |key: &str| format!("{path}.{key}");
-        let name = fields.get("name").and_then(|n| self.name(n, &at("name")));
-        let patterns =
-            fields.get("image").map(|node| self.patterns(node, &at("image"))).unwrap_or_default();
+        let path_of = |key: &str| format!("{path}.{key}");
+        let name = fields.get("name").and_then(|n| self.name(n, &path_of("name")));
+        let patterns = fields
+            .get("image")
+            .map(|node| self.patterns(node, &path_of("image")))
+            .unwrap_or_default();
         if !fields.contains_key("name") && !fields.contains_key("image") {
             let problem = "a rule needs image: (a pattern, or a list of them) or name:";
-            self.wrong(place, path, problem);
+            self.report(position, path, problem);
         }
         let variables = fields
             .get("variables")
-            .map(|node| self.variables(node, &at("variables")))
+            .map(|node| self.variables(node, &path_of("variables")))
             .unwrap_or_default();
-        let host = fields.get("host").is_some_and(|node| self.boolean(node, &at("host")));
+        let host = fields.get("host").is_some_and(|node| self.boolean(node, &path_of("host")));
         let outcome = if host {
             for key in ["python", "packages", "gpuPackages", "check"] {
                 if let Some(node) = fields.get(key) {
                     let problem =
-                        "host: true means that no environment is made; take one of the two away";
-                    self.wrong(node.place, &at(key), problem);
+                        "host: true means that no environment is made; remove one of the two";
+                    self.report(node.position, &path_of(key), problem);
                 }
             }
             Outcome::Host
@@ -159,13 +152,13 @@ impl Reader {
             if !["packages", "gpuPackages", "python"].iter().any(|k| fields.contains_key(k)) {
                 let problem = "the rule does not say what the image becomes: write packages: (a list, \
                                [] for plain Python), python: or host: true";
-                self.wrong(place, path, problem);
+                self.report(position, path, problem);
             }
             Outcome::Environment(self.template(&fields, path, &patterns))
         };
         let origin = match &self.origin {
             Origin::BuiltIn => Origin::BuiltIn,
-            Origin::File { name, .. } => Origin::File { name: name.clone(), line: place.line },
+            Origin::File { name, .. } => Origin::File { name: name.clone(), line: position.line },
         };
         (self.mistakes.len() == before).then_some(Rule {
             name,
@@ -182,7 +175,7 @@ impl Reader {
             let node = fields.get(key)?;
             Some(self.packages(node, &format!("{path}.{key}"), &captured))
         };
-        let plain = packages("packages");
+        let default_packages = packages("packages");
         let gpu_packages = packages("gpuPackages");
         let python = fields
             .get("python")
@@ -191,26 +184,26 @@ impl Reader {
             Some(node) => self.modules(node, &format!("{path}.check")),
             None => Vec::new(),
         };
-        Template { python, packages: plain.unwrap_or_default(), gpu_packages, check }
+        Template { python, packages: default_packages.unwrap_or_default(), gpu_packages, check }
     }
 
     fn name(&mut self, node: &Node, path: &str) -> Option<String> {
         let name = self.scalar(node, path)?.to_owned();
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c);
-        if name.is_empty() || !name.chars().all(plain) {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c);
+        if name.is_empty() || !name.chars().all(is_allowed) {
             let problem = "a name is lower-case letters, digits, dashes and dots";
-            self.wrong(node.place, path, problem);
+            self.report(node.position, path, problem);
             return None;
         }
         if name == "host" || name == "none" {
             let problem =
                 format!("{name:?} has a meaning of its own as an environment; choose another name");
-            self.wrong(node.place, path, problem);
+            self.report(node.position, path, problem);
             return None;
         }
-        if let Some(line) = self.names.insert(name.clone(), node.place.line) {
-            let problem = format!("the name {name:?} stands in line {line} already");
-            self.wrong(node.place, path, problem);
+        if let Some(line) = self.names.insert(name.clone(), node.position.line) {
+            let problem = format!("the name {name:?} is already used in line {line}");
+            self.report(node.position, path, problem);
         }
         Some(name)
     }
@@ -223,11 +216,11 @@ impl Reader {
             };
             match ImagePattern::parse(&text) {
                 Ok(pattern) => patterns.push(pattern),
-                Err(error) => self.wrong(item.place, &path, error.to_string()),
+                Err(error) => self.report(item.position, &path, error.to_string()),
             }
         }
         if patterns.is_empty() && matches!(node.value, Value::List(_) | Value::Null) {
-            self.wrong(node.place, path, "at least one pattern is needed");
+            self.report(node.position, path, "at least one pattern is needed");
         }
         patterns
     }
@@ -247,12 +240,12 @@ impl Reader {
                                 name: name.to_owned(),
                                 text: text.clone(),
                             };
-                            self.wrong(item.place, &path, error.to_string());
+                            self.report(item.position, &path, error.to_string());
                         }
                     }
                     packages.push(requirement);
                 }
-                Err(error) => self.wrong(item.place, &path, error.to_string()),
+                Err(error) => self.report(item.position, &path, error.to_string()),
             }
         }
         packages
@@ -264,16 +257,16 @@ impl Reader {
             if captured.contains(&name) {
                 return Some(PythonTemplate::Captured(name.to_owned()));
             }
-            let problem = format!("{text} stands in no image pattern of this rule");
-            self.wrong(node.place, path, problem);
+            let problem = format!("{text} does not appear in any image pattern of this rule");
+            self.report(node.position, path, problem);
             return None;
         }
         let wish = PythonWish::parse(&text);
         if wish.is_none() {
             let problem = format!(
-                "{text:?} is no Python version; write for instance \"3.11\" or \">=3.9,<3.12\""
+                "{text:?} is not a Python version; write for instance \"3.11\" or \">=3.9,<3.12\""
             );
-            self.wrong(node.place, path, problem);
+            self.report(node.position, path, problem);
         }
         wish.map(PythonTemplate::Wish)
     }
@@ -284,16 +277,17 @@ impl Reader {
             let Some(text) = self.scalar(item, &path).map(str::to_owned) else {
                 continue;
             };
-            let word = |w: &str| {
+            let is_identifier = |w: &str| {
                 !w.is_empty()
                     && !w.starts_with(|c: char| c.is_ascii_digit())
                     && w.chars().all(|c| c.is_alphanumeric() || c == '_')
             };
-            if text.split('.').all(word) {
+            if text.split('.').all(is_identifier) {
                 modules.push(text);
             } else {
-                let problem = format!("{text:?} is no module; write what stands after import");
-                self.wrong(item.place, &path, problem);
+                let problem =
+                    format!("{text:?} is not a module name; write it as in an import statement");
+                self.report(item.position, &path, problem);
             }
         }
         modules
@@ -303,14 +297,14 @@ impl Reader {
         let Value::Map(entries) = &node.value else {
             let problem =
                 format!("variables must be a mapping of names to values, not {}", node.kind());
-            self.wrong(node.place, path, problem);
+            self.report(node.position, path, problem);
             return BTreeMap::new();
         };
         let mut variables = BTreeMap::new();
         for (key, value) in entries {
             let path = format!("{path}.{}", key.name);
             if key.name.is_empty() || key.name.contains(['=', '\0']) {
-                self.wrong(key.place, &path, "a variable's name holds no '='");
+                self.report(key.position, &path, "a variable's name holds no '='");
             }
             if let Some(text) = self.scalar(value, &path).map(str::to_owned) {
                 variables.insert(key.name.clone(), text);
@@ -324,7 +318,7 @@ impl Reader {
             Some("true") => true,
             Some("false") | None => false,
             Some(other) => {
-                self.wrong(node.place, path, format!("write true or false, not {other:?}"));
+                self.report(node.position, path, format!("write true or false, not {other:?}"));
                 false
             }
         }
@@ -334,8 +328,8 @@ impl Reader {
         if let Value::Scalar(text) = &node.value {
             return Some(text);
         }
-        let problem = format!("a single value must stand here, not {}", node.kind());
-        self.wrong(node.place, path, problem);
+        let problem = format!("expected a single value, not {}", node.kind());
+        self.report(node.position, path, problem);
         None
     }
 
@@ -344,8 +338,8 @@ impl Reader {
             Value::List(items) => items,
             Value::Null => &[],
             _ => {
-                let problem = format!("a list must stand here, not {}", node.kind());
-                self.wrong(node.place, path, problem);
+                let problem = format!("expected a list, not {}", node.kind());
+                self.report(node.position, path, problem);
                 &[]
             }
         }
@@ -364,13 +358,13 @@ impl Reader {
             };
             let dot = if path.is_empty() { "" } else { "." };
             let path = format!("{path}{dot}{}", key.name);
-            self.wrong(key.place, &path, format!("unknown key {:?}; {hint}", key.name));
+            self.report(key.position, &path, format!("unknown key {:?}; {hint}", key.name));
         }
         fields
     }
 }
 
-/// A value that may stand alone or in a list.
+/// Returns the items of a list, or a single value as one item, each with its path.
 fn one_or_many<'a>(node: &'a Node, path: &str) -> Vec<(&'a Node, String)> {
     match &node.value {
         Value::List(items) => items

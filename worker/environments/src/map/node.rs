@@ -1,18 +1,16 @@
-//! A YAML document as a tree whose nodes know where they stand, so that every mistake in a file can be
-//! reported at once and with its line. Scalars keep the text as written: `python: 3.10` must not
-//! become the number 3.1.
+//! A YAML tree whose nodes record their position, so that all mistakes in a file can be reported
+//! together with their lines. Scalars keep their original text: `python: 3.10` must not become the
+//! number 3.1.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{Location, Spanned};
 
-/// A place in the file, counted from 1.
+/// A position in the file. Lines and columns start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// The line.
     pub line: u64,
-    /// The column.
     pub column: u64,
 }
 
@@ -22,14 +20,12 @@ impl fmt::Display for Place {
     }
 }
 
-/// A node with its place.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
-    pub(crate) place: Place,
+    pub(crate) position: Place,
     pub(crate) value: Value,
 }
 
-/// What a node holds.
 #[derive(Debug, Clone)]
 pub(crate) enum Value {
     Null,
@@ -39,20 +35,20 @@ pub(crate) enum Value {
     Map(Vec<(Key, Node)>),
 }
 
-/// A key with its place.
+/// A mapping key.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
-    pub(crate) place: Place,
+    pub(crate) position: Place,
     pub(crate) name: String,
 }
 
 impl Node {
-    /// Reads a document. The error is one sentence with the place of a syntax error.
+    /// Parses a document. The error holds the position and description of a syntax error.
     pub(crate) fn parse(text: &str) -> Result<Self, (Place, String)> {
         let root: Spanned<Raw> = serde_saphyr::from_str(text).map_err(|error| {
-            let place = error.location().map_or(Place { line: 1, column: 1 }, place);
+            let position = error.location().map_or(Place { line: 1, column: 1 }, position);
             let error = error.without_snippet().to_string();
-            (place, error.lines().next().unwrap_or("unreadable").to_owned())
+            (position, error.lines().next().unwrap_or("unreadable").to_owned())
         })?;
         Ok(node(root, text))
     }
@@ -68,7 +64,7 @@ impl Node {
     }
 }
 
-fn place(location: Location) -> Place {
+fn position(location: Location) -> Place {
     Place { line: location.line(), column: location.column() }
 }
 
@@ -76,34 +72,34 @@ fn node(raw: Spanned<Raw>, text: &str) -> Node {
     let value = match raw.value {
         Raw::Null => Value::Null,
         Raw::Text(text) => Value::Scalar(text),
-        // Numbers and booleans cannot come from quotes or blocks: the span is the text itself. An
-        // alias points elsewhere, so the definition is what counts.
-        Raw::Typed(shown) => {
+        // Numbers and booleans are never quoted, so the span is their exact text. For an alias, use
+        // the span of the definition.
+        Raw::Typed(formatted) => {
             let span = raw.defined.span();
             let written = span.byte_offset().zip(span.byte_len()).and_then(|(from, len)| {
                 let from = usize::try_from(from).ok()?;
                 text.get(from..from + usize::try_from(len).ok()?)
             });
-            Value::Scalar(written.map_or(shown, |w| w.trim().to_owned()))
+            Value::Scalar(written.map_or(formatted, |w| w.trim().to_owned()))
         }
         Raw::List(items) => Value::List(items.into_iter().map(|item| node(item, text)).collect()),
         Raw::Map(entries) => Value::Map(
             entries
                 .into_iter()
                 .map(|(key, value)| {
-                    let key = Key { place: place(key.referenced), name: key.value };
+                    let key = Key { position: position(key.referenced), name: key.value };
                     (key, node(value, text))
                 })
                 .collect(),
         ),
     };
-    Node { place: place(raw.referenced), value }
+    Node { position: position(raw.referenced), value }
 }
 
 enum Raw {
     Null,
     Text(String),
-    /// A number or boolean, as this program would print it.
+    /// A number or boolean, formatted by Rust.
     Typed(String),
     List(Vec<Spanned<Raw>>),
     Map(Vec<(Spanned<String>, Spanned<Raw>)>),
@@ -206,15 +202,16 @@ mod tests {
         };
         let places: Vec<String> = entries
             .iter()
-            .map(|(key, value)| format!("{} {} {}", key.name, key.place, value.place))
+            .map(|(key, value)| format!("{} {} {}", key.name, key.position, value.position))
             .collect();
         assert_eq!(places, ["a 1:1 1:4", "b 2:1 3:3"]);
     }
 
     #[test]
     fn a_syntax_error_has_a_place() {
-        let (place, message) = Node::parse("a: 1\nb: [1, 2\nc: 3\n").expect_err("a lost bracket");
-        assert!(place.line >= 2, "{place} {message}");
+        let (position, message) =
+            Node::parse("a: 1\nb: [1, 2\nc: 3\n").expect_err("a lost bracket");
+        assert!(position.line >= 2, "{position} {message}");
         assert!(!message.contains('\n'), "{message}");
     }
 }

@@ -1,11 +1,11 @@
-//! "Did you mean": the nearest of the names that would have been right.
+//! "Did you mean" suggestions for misspelled names.
 
-/// The candidate that differs from `wrong` in at most a third of its letters, if there is one.
+/// Returns the closest candidate that differs from `input` in at most a third of its letters.
 pub(crate) fn nearest<'a>(
-    wrong: &str,
+    input: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    let lower = wrong.to_lowercase();
+    let lower = input.to_lowercase();
     candidates
         .into_iter()
         .map(|candidate| (distance(&lower, &candidate.to_lowercase()), candidate))
@@ -14,8 +14,8 @@ pub(crate) fn nearest<'a>(
         .map(|(_, candidate)| candidate)
 }
 
-/// The edits that make one word of the other: a letter added, taken, replaced, or swapped with its
-/// neighbour (optimal string alignment).
+/// Returns the optimal string alignment distance: the number of insertions, deletions,
+/// substitutions and swaps of adjacent letters.
 fn distance(a: &str, b: &str) -> usize {
     let a: Vec<char> = a.chars().collect();
     let b: Vec<char> = b.chars().collect();
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn a_slip_of_the_keyboard_finds_its_word_and_another_word_does_not() {
         let keys = ["image", "packages", "gpuPackages", "host"];
-        for (wrong, right) in [
+        for (input, right) in [
             ("package", Some("packages")),
             ("imgae", Some("image")),
             ("Images", Some("image")),
@@ -50,7 +50,7 @@ mod tests {
             ("hots", Some("host")),
             ("volumes", None),
         ] {
-            assert_eq!(nearest(wrong, keys), right, "{wrong}");
+            assert_eq!(nearest(input, keys), right, "{input}");
         }
     }
 

@@ -4,9 +4,13 @@ use std::process::ExitStatus;
 
 use super::*;
 
-fn told(lines: &str) -> Vec<String> {
+fn phases(lines: &str) -> Vec<String> {
     let mut output = InstallerOutput::default();
-    lines.lines().filter_map(|line| output.line(line)).map(|phase| phase.to_string()).collect()
+    lines
+        .lines()
+        .filter_map(|line| output.parse_line(line))
+        .map(|phase| phase.to_string())
+        .collect()
 }
 
 #[test]
@@ -22,7 +26,7 @@ Installed 3 packages in 14ms
 Bytecode compiled 488 files in 714ms
  + numpy==2.4.6";
     assert_eq!(
-        told(lines),
+        phases(lines),
         [
             "installing 3 packages",
             "downloading numpy (16 MB), 0 B of 16 MB done",
@@ -46,7 +50,7 @@ Collecting six
 Installing collected packages: six, numpy
 Successfully installed numpy-2.4.6 six-1.17.0";
     assert_eq!(
-        told(lines),
+        phases(lines),
         [
             "resolving",
             "downloading numpy (16 MB), 0 B of 16 MB done",
@@ -78,7 +82,7 @@ fn causes_of_failure_are_told_apart() {
     let cause = |lines: &str| {
         let failure = Failure {
             step: "installing the packages",
-            ended: Ended {
+            exit: ToolExit {
                 status: ExitStatus::from_raw(1 << 8),
                 timed_out: false,
                 output: Output(lines.lines().map(str::to_owned).collect()),

@@ -65,7 +65,7 @@ fn a_bad_pattern_says_what_is_wrong_with_it() {
         ("a:{version=2}", braces("version=2")),
         ("a:{version>2}", braces("version>2")),
         ("a:{version<}", braces("version<")),
-        ("a:{x}-{x}", Error::Twice { name: "x".into() }),
+        ("a:{x}-{x}", Error::DuplicateCapture { name: "x".into() }),
         ("{a,b}{a,b}{a,b}{a,b}{a,b}{a,b}{a,b}", Error::TooMany),
     ] {
         assert_eq!(ImagePattern::parse(pattern), Err(error), "{pattern}");

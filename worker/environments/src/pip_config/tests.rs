@@ -8,7 +8,7 @@ fn machine(pip_conf: &str, variables: &[(&str, &str)]) -> (tempfile::TempDir, Ma
     fs::write(folder.join("pip.conf"), pip_conf).expect("a file");
     let mut all = vec![
         ("HOME".to_owned(), home.path().display().to_string()),
-        // Not what this machine has in /etc/xdg.
+        // Ignore this machine's /etc/xdg.
         ("XDG_CONFIG_DIRS".to_owned(), "/nonexistent".to_owned()),
     ];
     all.extend(variables.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));

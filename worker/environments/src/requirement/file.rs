@@ -1,6 +1,7 @@
-//! `-r FILE` in a list of requirements: the packages that a file names, as pip reads it.
+//! Expands `-r FILE` in a list of requirements, reading the file as pip does.
 //!
-//! Other options are refused as in the list itself: where packages come from is for the machine's configuration of pip to say.
+//! Other options are rejected, as in the list itself: only the machine's pip configuration decides
+//! where packages come from.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -8,55 +9,55 @@ use std::path::{Path, PathBuf};
 
 use super::{Error, Requirement, split_list};
 
-/// No list of packages is larger.
-const MAX_BYTES: u64 = 1 << 20;
+/// At most this much of a requirements file is read.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Files may name files, so many levels deep.
-const LEVELS: u32 = 8;
+/// The nesting limit for files that include other files.
+const MAX_INCLUDE_DEPTH: u32 = 8;
 
 impl Requirement {
-    /// Reads a list as an annotation holds it: separated by commas or line breaks, where a comma before an operator goes on
-    /// with the same package (`pandas>=2,<3`), and `-r FILE` stands for what the file lists. `directory` is where relative
-    /// files are.
+    /// Parses the list in an annotation. Items are separated by commas or line breaks, but a comma
+    /// before an operator continues the same requirement (`pandas>=2,<3`). `-r FILE` is replaced by
+    /// the file's contents, with relative paths resolved against `directory`.
     pub fn parse_list(text: &str, directory: Option<&Path>) -> Result<Vec<Self>, Vec<Error>> {
         let mut list = List::default();
         for item in split_list(text) {
-            list.take(&item, directory, LEVELS);
+            list.add_item(&item, directory, MAX_INCLUDE_DEPTH);
         }
-        if list.bad.is_empty() { Ok(list.good) } else { Err(list.bad) }
+        if list.errors.is_empty() { Ok(list.requirements) } else { Err(list.errors) }
     }
 }
 
 #[derive(Default)]
 struct List {
-    good: Vec<Requirement>,
-    bad: Vec<Error>,
+    requirements: Vec<Requirement>,
+    errors: Vec<Error>,
 }
 
 impl List {
-    fn take(&mut self, item: &str, directory: Option<&Path>, levels: u32) {
+    fn add_item(&mut self, item: &str, directory: Option<&Path>, remaining_depth: u32) {
         match (file_of(item), Requirement::parse(item)) {
-            (Some(file), _) => self.read(file, directory, levels),
-            (None, Ok(requirement)) => self.good.push(requirement),
-            (None, Err(error)) => self.bad.push(error),
+            (Some(file), _) => self.read(file, directory, remaining_depth),
+            (None, Ok(requirement)) => self.requirements.push(requirement),
+            (None, Err(error)) => self.errors.push(error),
         }
     }
 
-    fn read(&mut self, file: &str, directory: Option<&Path>, levels: u32) {
-        let unread = |why: String| Error::Unread { file: file.to_owned(), why };
-        let Some(path) = place(file, directory) else {
-            let why = "nobody knows in which directory it is; write the whole path";
-            return self.bad.push(unread(why.to_owned()));
+    fn read(&mut self, file: &str, directory: Option<&Path>, remaining_depth: u32) {
+        let unreadable = |reason: String| Error::Unreadable { file: file.to_owned(), reason };
+        let Some(path) = resolve_path(file, directory) else {
+            let reason = "its relative path cannot be resolved; use an absolute path";
+            return self.errors.push(unreadable(reason.to_owned()));
         };
-        let Some(levels) = levels.checked_sub(1) else {
-            return self.bad.push(unread("too many files name each other".to_owned()));
+        let Some(remaining_depth) = remaining_depth.checked_sub(1) else {
+            return self.errors.push(unreadable("-r is nested too deeply".to_owned()));
         };
-        match content(&path) {
+        match read_text(&path) {
             Ok(text) => {
                 for (line, item) in items(&text) {
-                    let before = self.bad.len();
-                    self.take(&item, path.parent(), levels);
-                    for error in &mut self.bad[before..] {
+                    let before = self.errors.len();
+                    self.add_item(&item, path.parent(), remaining_depth);
+                    for error in &mut self.errors[before..] {
                         if !matches!(error, Error::Line { .. }) {
                             let source = Box::new(error.clone());
                             *error = Error::Line { file: path.display().to_string(), line, source };
@@ -64,7 +65,7 @@ impl List {
                     }
                 }
             }
-            Err(error) => self.bad.push(unread(error.to_string())),
+            Err(error) => self.errors.push(unreadable(error.to_string())),
         }
     }
 }
@@ -75,35 +76,36 @@ fn file_of(item: &str) -> Option<&str> {
     long.or_else(|| item.strip_prefix("-r")).map(str::trim).filter(|file| !file.is_empty())
 }
 
-fn place(file: &str, directory: Option<&Path>) -> Option<PathBuf> {
+fn resolve_path(file: &str, directory: Option<&Path>) -> Option<PathBuf> {
     let file = Path::new(file);
     if file.is_absolute() { Some(file.to_owned()) } else { Some(directory?.join(file)) }
 }
 
-fn content(path: &Path) -> std::io::Result<String> {
+fn read_text(path: &Path) -> std::io::Result<String> {
     // A pipe would block.
     if !std::fs::metadata(path)?.is_file() {
-        return Err(std::io::Error::other("it is no file"));
+        return Err(std::io::Error::other("it is not a regular file"));
     }
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     crate::decode_text(bytes)
 }
 
-/// The lines of a file without comments, each with its number. A backslash at the end goes on with the next one.
+/// Returns a file's lines with their numbers, without comments. A trailing backslash continues a
+/// line.
 fn items(text: &str) -> Vec<(usize, String)> {
     let mut items = Vec::new();
-    let mut begun: Option<(usize, String)> = None;
+    let mut continued: Option<(usize, String)> = None;
     for (index, line) in text.lines().enumerate() {
         let line = line.split_once(" #").map_or(line, |(line, _)| line).trim();
         let line = if line.starts_with('#') { "" } else { line };
-        let (number, before) = begun.take().unwrap_or((index + 1, String::new()));
+        let (number, before) = continued.take().unwrap_or((index + 1, String::new()));
         match line.strip_suffix('\\') {
-            Some(start) => begun = Some((number, before + start)),
+            Some(start) => continued = Some((number, before + start)),
             None => items.push((number, before + line)),
         }
     }
-    items.extend(begun);
+    items.extend(continued);
     items.retain(|(_, item)| !item.trim().is_empty());
     items
 }
@@ -132,13 +134,13 @@ mod tests {
         assert_eq!(shown("six, --requirement=more/dev.txt"), ["six", listed[1]]);
 
         write("bad.txt", "six\n--index-url x\n-e .\nother.txt\n-r bad.txt\n");
-        let wrong = read("-r bad.txt, -r none.txt, requirements.txt").expect_err("all are wrong");
+        let errors = read("-r bad.txt, -r none.txt, requirements.txt").expect_err("all are wrong");
         let of = |line: usize| {
-            wrong.iter().filter(|e| matches!(e, Error::Line { line: l, .. } if *l == line)).count()
+            errors.iter().filter(|e| matches!(e, Error::Line { line: l, .. } if *l == line)).count()
         };
-        assert_eq!((of(2) > 0, of(3) > 0, of(4) > 0), (true, true, true), "{wrong:#?}");
-        assert!(wrong[wrong.len() - 2].to_string().starts_with("none.txt cannot be read: "));
-        assert!(wrong[wrong.len() - 1].to_string().contains("write \"-r requirements.txt\""));
+        assert_eq!((of(2) > 0, of(3) > 0, of(4) > 0), (true, true, true), "{errors:#?}");
+        assert!(errors[errors.len() - 2].to_string().starts_with("none.txt cannot be read: "));
+        assert!(errors[errors.len() - 1].to_string().contains("write \"-r requirements.txt\""));
         assert!(Requirement::parse_list("-r requirements.txt", None).is_err());
     }
 }

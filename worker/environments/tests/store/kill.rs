@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use muster_tests::is_long_run;
 
-use crate::support::{OtherProcess, Site, python};
+use crate::support::{OtherProcess, TestStore, python};
 
 const PACKAGES: &str = "six, iniconfig, packaging, pygments";
 
-/// Where to kill, every second one always: at the first line that starts with this, or at the end of all lines.
-const MOMENTS: [&str; 6] = [
+/// The output lines at which a builder is killed. Short runs use every second entry.
+const KILL_POINTS: [&str; 6] = [
     "PHASE installing",
     "PHASE creating",
     "PHASE writing to disk",
@@ -20,7 +20,8 @@ const MOMENTS: [&str; 6] = [
     "PHASE checking",
 ];
 
-/// Reads lines until one starts with `moment`, then kills. Says whether it came so far.
+/// Reads lines until one starts with `moment`, then kills the process. Returns whether that line
+/// was seen.
 fn kill_at(process: &mut OtherProcess, moment: &str) -> bool {
     let mut seen = false;
     while let Some(line) = process.line() {
@@ -36,20 +37,20 @@ fn kill_at(process: &mut OtherProcess, moment: &str) -> bool {
 
 #[test]
 fn a_build_killed_in_any_phase_is_done_again_and_never_half_used() {
-    let Some(site) = Site::new() else { return };
+    let Some(fixture) = TestStore::new() else { return };
     let all = is_long_run("builds are killed in half of their phases only");
-    for moment in MOMENTS.into_iter().step_by(if all { 1 } else { 2 }) {
-        let mut process = site.process(PACKAGES);
+    for moment in KILL_POINTS.into_iter().step_by(if all { 1 } else { 2 }) {
+        let mut process = fixture.process(PACKAGES);
         let seen = kill_at(&mut process, moment);
-        // "installing" is told when uv says so; it may be over too soon to be seen.
+        // The "installing" phase depends on uv's output and may be too short to be reported.
         assert!(seen || moment == "PHASE installing", "{moment} was never told");
-        // What is listed works; what is not listed is not there for anyone.
-        for stored in site.store.list().expect("a list") {
+        // Every listed environment must work.
+        for stored in fixture.store.list().expect("a list") {
             assert_eq!(python(&stored.path, "import six, pygments; print(1)"), "1");
         }
         let before = Instant::now();
-        let environment = site.ensure(PACKAGES).expect("the next caller builds it");
-        // The last phase is over as soon as a mark is written, which may be before the kill.
+        let environment = fixture.ensure(PACKAGES).expect("the next caller builds it");
+        // The last phase ends when the marker is written, which may happen before the kill.
         let may_be_whole = moment == "PHASE writing to disk" && !environment.built_now;
         assert!(may_be_whole || environment.built_now == (moment != "READY"), "{moment}");
         assert_eq!(
@@ -58,24 +59,24 @@ fn a_build_killed_in_any_phase_is_done_again_and_never_half_used() {
         );
         assert!(before.elapsed() < Duration::from_secs(120), "{moment}");
         drop(environment);
-        site.store.prune(muster_environments::PruneRule::AllUnused, false).expect("a prune");
-        assert_eq!(folders(&site), Vec::<PathBuf>::new(), "{moment}");
+        fixture.store.prune(muster_environments::PruneRule::AllUnused, false).expect("a prune");
+        assert_eq!(folders(&fixture), Vec::<PathBuf>::new(), "{moment}");
     }
 }
 
 #[test]
 fn those_who_wait_take_over_when_their_builder_is_killed() {
-    let Some(site) = Site::new() else { return };
-    let mut builder = site.process(PACKAGES);
-    let waiting: Vec<OtherProcess> = (0..3).map(|_| site.process(PACKAGES)).collect();
+    let Some(fixture) = TestStore::new() else { return };
+    let mut builder = fixture.process(PACKAGES);
+    let waiting: Vec<OtherProcess> = (0..3).map(|_| fixture.process(PACKAGES)).collect();
     kill_at(&mut builder, "PHASE resolving");
     let lines: Vec<Vec<String>> = waiting.into_iter().map(|p| p.finish()).collect();
     let ends: Vec<&String> = lines.iter().filter_map(|lines| lines.last()).collect();
     assert!(ends.iter().all(|end| end.starts_with("READY ")), "{lines:?}");
-    // One of them built it, or the killed one had been waiting for one of them.
+    // Exactly one waiting process built the environment.
     let builders = ends.iter().filter(|end| end.starts_with("READY true")).count();
     assert_eq!(builders, 1, "{ends:?}");
-    assert_eq!(site.store.list().expect("a list").len(), 1);
+    assert_eq!(fixture.store.list().expect("a list").len(), 1);
 }
 
 #[test]
@@ -83,11 +84,11 @@ fn a_loop_of_kills_at_short_intervals_ends_with_a_whole_environment() {
     if !is_long_run("builds are killed again and again") {
         return;
     }
-    let Some(site) = Site::new() else { return };
+    let Some(fixture) = TestStore::new() else { return };
     let mut kills = 0;
-    // Later and later in the life of the process, until one survives.
+    // Kill each process later than the previous one, until one finishes.
     for lines in (1_usize..).step_by(2) {
-        let mut process = site.process(PACKAGES);
+        let mut process = fixture.process(PACKAGES);
         let mut last = None;
         for _ in 0..lines {
             match process.line() {
@@ -100,33 +101,33 @@ fn a_loop_of_kills_at_short_intervals_ends_with_a_whole_environment() {
             break;
         }
         kills += 1;
-        for stored in site.store.list().expect("a list") {
+        for stored in fixture.store.list().expect("a list") {
             assert_eq!(python(&stored.path, "import six, pygments; print(1)"), "1");
         }
         assert!(kills < 200, "it never gets ready");
     }
     assert!(kills >= 3, "{kills}");
-    let environment = site.ensure(PACKAGES).expect("an environment");
+    let environment = fixture.ensure(PACKAGES).expect("an environment");
     assert_eq!(python(&environment.path, "import six, pygments; print(1)"), "1");
 }
 
 #[test]
 fn what_killed_processes_left_is_cleared_by_a_prune() {
-    let Some(site) = Site::new() else { return };
-    let mut process = site.process(PACKAGES);
+    let Some(fixture) = TestStore::new() else { return };
+    let mut process = fixture.process(PACKAGES);
     kill_at(&mut process, "PHASE checking");
-    assert_eq!(folders(&site).len(), 1, "a folder without a marker");
+    assert_eq!(folders(&fixture).len(), 1, "a folder without a marker");
     let rule = muster_environments::PruneRule::AllUnused;
-    let dry = site.store.prune(rule, true).expect("a dry run");
-    assert_eq!((dry.leftovers.len(), folders(&site).len()), (1, 1), "{dry:?}");
-    // The last tool of the killed process may still run, and is ended.
-    assert_eq!(site.store.prune(rule, false).expect("a prune").leftovers.len(), 1);
-    assert_eq!(folders(&site), Vec::<PathBuf>::new());
+    let dry = fixture.store.prune(rule, true).expect("a dry run");
+    assert_eq!((dry.leftovers.len(), folders(&fixture).len()), (1, 1), "{dry:?}");
+    // The prune kills the builder's last tool if it is still running.
+    assert_eq!(fixture.store.prune(rule, false).expect("a prune").leftovers.len(), 1);
+    assert_eq!(folders(&fixture), Vec::<PathBuf>::new());
 }
 
 /// The folders of environments, whole or not.
-fn folders(site: &Site) -> Vec<PathBuf> {
-    fs::read_dir(site.root())
+fn folders(fixture: &TestStore) -> Vec<PathBuf> {
+    fs::read_dir(fixture.root())
         .expect("the root")
         .flatten()
         .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))

@@ -1,4 +1,4 @@
-//! Layers: what a job installs for itself.
+//! Writable layers, which hold the packages that a job installs for itself.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,9 +8,9 @@ use std::process::Command;
 
 use muster_environments::{Layer, Machine};
 
-use crate::support::{Site, python};
+use crate::support::{TestStore, python};
 
-/// Runs a program as a container with this layer finds it.
+/// Runs a program with the layer's `PATH` and variables.
 fn run(layer: &Layer, program: &str, arguments: &[&str]) -> String {
     run_with(layer, layer.variables.clone(), program, arguments)
 }
@@ -56,8 +56,8 @@ fn index() -> Vec<(OsString, OsString)> {
 
 #[test]
 fn what_is_installed_in_a_layer_stays_out_of_the_environment() {
-    let Some(site) = Site::new() else { return };
-    let base = site.ensure("six==1.16.0, pygments").expect("an environment");
+    let Some(fixture) = TestStore::new() else { return };
+    let base = fixture.ensure("six==1.16.0, pygments").expect("an environment");
     let folder = tempfile::tempdir().expect("a temporary folder");
     let layer = base.layer(&folder.path().join("layer")).expect("a layer");
     let seen = |script: &str| python(&layer.path, script);
@@ -65,13 +65,13 @@ fn what_is_installed_in_a_layer_stays_out_of_the_environment() {
     assert_eq!(seen("import sys; print(sys.prefix)"), layer.path.display().to_string());
     assert_eq!(seen("import six; print(six.__version__)"), "1.16.0");
 
-    // pip takes what is below as installed, and puts the rest in the layer.
+    // pip treats the base environment's packages as installed and puts the rest in the layer.
     let text = run(&layer, "pip", &["install", "six", "iniconfig"]);
     assert!(text.contains("Requirement already satisfied: six"), "{text}");
     let origin = seen("import iniconfig; print(iniconfig.__file__)");
     assert!(origin.starts_with(&layer.path.display().to_string()), "{origin}");
 
-    // Another version hides the one below, which stays what it was.
+    // Another version shadows the one in the base environment, which is unchanged.
     run(&layer, "python", &["-m", "pip", "install", "six==1.17.0"]);
     assert_eq!(seen("import six; print(six.__version__)"), "1.17.0");
     assert_eq!(python(&base.path, "import six; print(six.__version__)"), "1.16.0");
@@ -85,9 +85,9 @@ fn what_is_installed_in_a_layer_stays_out_of_the_environment() {
 
 #[test]
 fn a_layer_may_lie_anywhere_and_its_pip_still_installs_into_it() {
-    // Python and pip alone, and a package of our own: nothing of this asks an index.
-    let site = Site::on(Machine::from_variables(crate::support::this_machine()));
-    let base = site.ensure("").expect("an environment");
+    // This test uses only Python, pip and a local wheel, so it needs no index.
+    let fixture = TestStore::on(Machine::from_variables(crate::support::this_machine()));
+    let base = fixture.ensure("").expect("an environment");
     let before = base.path.join("lib");
     let count = || crate::support::files_below(&before);
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -108,8 +108,8 @@ fn a_layer_may_lie_anywhere_and_its_pip_still_installs_into_it() {
 
 #[test]
 fn scripts_of_the_environment_run_with_the_layers_python() {
-    let site = Site::on(Machine::from_variables(crate::support::this_machine()));
-    let base = site.ensure("").expect("an environment");
+    let fixture = TestStore::on(Machine::from_variables(crate::support::this_machine()));
+    let base = fixture.ensure("").expect("an environment");
     let folder = tempfile::tempdir().expect("a temporary folder");
     fs::write(base.path.join("lib/libnear.so"), "").expect("room");
     let layers: Vec<Layer> = std::thread::scope(|scope| {
@@ -124,13 +124,13 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
         assert!(layer.path.join("lib/libnear.so").exists(), "libraries lie beside their Python");
         let packages = format!("{}/", layer.path.display());
         let debug = ["debug", "--no-color"];
-        let told = run(layer, "pip", &debug);
-        assert!(told.contains(&format!("sys.executable: {packages}bin/python")), "{told}");
+        let output = run(layer, "pip", &debug);
+        assert!(output.contains(&format!("sys.executable: {packages}bin/python")), "{output}");
         // A program may start another with little more than PATH.
         let bare = BTreeMap::new();
-        let told = run_with(layer, bare, "pip", &debug);
-        assert!(told.contains(&format!("sys.executable: {packages}bin/python")), "{told}");
-        // To activate what is active changes nothing.
+        let output = run_with(layer, bare, "pip", &debug);
+        assert!(output.contains(&format!("sys.executable: {packages}bin/python")), "{output}");
+        // Activating the layer again changes nothing.
         let activated = ". \"$VIRTUAL_ENV/bin/activate\" && command -v pip";
         let pip = run(layer, "sh", &["-c", activated]);
         assert_eq!(pip.trim(), layer.bin[1].join("pip").display().to_string());
@@ -142,8 +142,8 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
 
 #[test]
 fn a_layer_is_made_in_milliseconds_and_takes_next_to_nothing() {
-    let Some(site) = Site::new() else { return };
-    let base = site.ensure("six").expect("an environment");
+    let Some(fixture) = TestStore::new() else { return };
+    let base = fixture.ensure("six").expect("an environment");
     let folder = tempfile::tempdir().expect("a temporary folder");
     let layer = base.layer(&folder.path().join("layer")).expect("a layer");
     let (files, bytes) = crate::support::files_below(&layer.path);

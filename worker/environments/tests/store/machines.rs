@@ -1,4 +1,4 @@
-//! Machines that lack something: the sentences that their users read.
+//! The error messages on machines that lack Python, venv or a working uv.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,10 +6,11 @@ use std::path::Path;
 
 use muster_environments::{BuildContext, EnvironmentSpec, Error, Machine, Phase, PythonWish};
 
-use crate::support::Site;
+use crate::support::TestStore;
 
-/// Writes a program by a process of its own: what other tests are just starting inherits what this one has open, and a file that
-/// somebody has open for writing cannot be executed.
+/// Writes a script from a child process. If this process opened the file, the children of
+/// concurrent tests could inherit the descriptor, and a file that is open for writing cannot be
+/// executed.
 fn program(folder: &Path, name: &str, script: &str) {
     let path = folder.join(name);
     let mut command = std::process::Command::new("sh");
@@ -29,8 +30,8 @@ const WITHOUT_VENV: &str = "#!/bin/sh\necho 'MUSTER {\"program\": \"/usr/bin/pyt
 fn a_machine_without_python_says_what_to_install() {
     let home = tempfile::tempdir().expect("a temporary folder");
     let variables = [("PATH", ""), ("HOME", home.path().to_str().expect("text"))];
-    let site = Site::on(Machine::from_variables(variables));
-    let error = site.ensure("six").expect_err("no Python");
+    let fixture = TestStore::on(Machine::from_variables(variables));
+    let error = fixture.ensure("six").expect_err("no Python");
     assert!(matches!(error, Error::NoPython { .. }), "{error}");
     assert_eq!(
         error.to_string(),
@@ -49,8 +50,8 @@ fn a_python_without_venv_says_what_to_install() {
         vec![("PATH", folder), ("HOME", folder)],
         vec![("PATH", folder), ("HOME", folder), ("MUSTER_UV", "off")],
     ] {
-        let site = Site::on(Machine::from_variables(variables));
-        let error = site.ensure("six").expect_err("no venv");
+        let fixture = TestStore::on(Machine::from_variables(variables));
+        let error = fixture.ensure("six").expect_err("no venv");
         assert!(matches!(error, Error::NoVenv { .. }), "{error}");
         assert!(error.to_string().contains("apt install python3-venv"), "{error}");
     }
@@ -61,13 +62,13 @@ fn a_python_that_must_be_another_one_is_not_replaced() {
     let home = tempfile::tempdir().expect("a temporary folder");
     program(home.path(), "python3", WITHOUT_VENV);
     let folder = home.path().to_str().expect("text");
-    let site = Site::on(Machine::from_variables([("PATH", folder), ("HOME", folder)]));
+    let fixture = TestStore::on(Machine::from_variables([("PATH", folder), ("HOME", folder)]));
     let spec = EnvironmentSpec {
         python: PythonWish::parse("3.99"),
         needs_python: true,
         ..EnvironmentSpec::default()
     };
-    let error = site.store.ensure(&spec, &BuildContext::default(), &mut |_| {});
+    let error = fixture.store.ensure(&spec, &BuildContext::default(), &mut |_| {});
     let error = error.expect_err("there is no Python 3.99");
     assert!(error.is_permanent(), "{error}");
     assert!(error.to_string().starts_with("Python 3.99 is not on this machine"), "{error}");
@@ -83,13 +84,13 @@ fn a_muster_uv_that_is_no_uv_is_refused() {
         ("old", "its version is 0.1.2"),
         ("other", "does not answer"),
         ("broken", "exit status 3"),
-        ("missing", "it is no program"),
+        ("missing", "it is not a program"),
     ] {
         let program = home.path().join(name);
         let mut variables = crate::support::this_machine();
         variables.insert("MUSTER_UV".into(), program.clone().into());
-        let site = Site::on(Machine::from_variables(variables));
-        let error = site.ensure("six").expect_err("no uv");
+        let fixture = TestStore::on(Machine::from_variables(variables));
+        let error = fixture.ensure("six").expect_err("no uv");
         assert!(matches!(error, Error::BadUv { .. }), "{error}");
         let text = error.to_string();
         assert!(text.contains(problem), "{text}");
@@ -130,24 +131,24 @@ fn a_missing_python_is_fetched_once_and_a_failure_is_remembered() {
     let home = mirror.path().to_str().expect("text");
     let empty = format!("{home}/empty");
     let builds = format!("{home}/builds.json");
-    let site = |downloads| {
+    let fixture = |downloads| {
         let nowhere = ["HOME", "PYENV_ROOT", "UV_PYTHON_INSTALL_DIR"].map(|name| (name, &*empty));
         let uv = [
             ("PATH", ""),
             ("UV_PYTHON_DOWNLOADS", downloads),
             ("UV_PYTHON_DOWNLOADS_JSON_URL", &*builds),
         ];
-        Site::with(&[nowhere, uv].concat())
+        TestStore::with(&[nowhere, uv].concat())
     };
-    let Some(forbidden) = site("never") else { return };
+    let Some(forbidden) = fixture("never") else { return };
     assert!(matches!(forbidden.ensure(""), Err(Error::NoPython { .. })));
-    let site = site("automatic").expect("there is a uv");
+    let fixture = fixture("automatic").expect("there is a uv");
     for (wanted, exists) in [(version.trim(), true), ("3.99", false)] {
         let spec =
             EnvironmentSpec { python: PythonWish::parse(wanted), ..EnvironmentSpec::default() };
         let mut fetches = [false; 2];
         for fetches in &mut fetches {
-            let built = site.store.ensure(&spec, &BuildContext::default(), &mut |progress| {
+            let built = fixture.store.ensure(&spec, &BuildContext::default(), &mut |progress| {
                 *fetches |= progress.phase == Phase::FetchingPython(wanted.into());
             });
             assert_eq!(built.expect("an environment").notices.is_empty(), exists);

@@ -2,14 +2,15 @@
 
 use muster_environments::{BuildContext, EnvironmentStore, Error, Machine, Phase};
 
-use crate::support::{Site, order, python, spec};
+use crate::support::{TestStore, build_request, python, spec};
 
-/// The second process of the other tests; without an order, a test that a process can build at all.
+/// The entry point of the other tests' child processes. When run directly, it checks that a child
+/// process can build.
 #[test]
 fn a_process_builds_what_it_is_told_to() {
-    let Some((root, packages)) = order() else {
-        let Some(site) = Site::new() else { return };
-        let lines = site.process("six").finish();
+    let Some((root, packages)) = build_request() else {
+        let Some(fixture) = TestStore::new() else { return };
+        let lines = fixture.process("six").finish();
         let last = lines.last().expect("lines");
         assert!(last.starts_with("READY true "), "{lines:?}");
         assert!(lines.iter().any(|line| line == "PHASE creating"), "{lines:?}");
@@ -27,8 +28,8 @@ fn a_process_builds_what_it_is_told_to() {
 
 #[test]
 fn one_of_many_processes_builds_and_the_others_wait_for_it() {
-    let Some(site) = Site::new() else { return };
-    let processes: Vec<_> = (0..5).map(|_| site.process("six, iniconfig, attrs")).collect();
+    let Some(fixture) = TestStore::new() else { return };
+    let processes: Vec<_> = (0..5).map(|_| fixture.process("six, iniconfig, attrs")).collect();
     let pids: Vec<String> = processes.iter().map(|p| p.child.id().to_string()).collect();
     let lines: Vec<Vec<String>> = processes.into_iter().map(|p| p.finish()).collect();
     let ends: Vec<&String> = lines.iter().filter_map(|lines| lines.last()).collect();
@@ -48,12 +49,12 @@ fn one_of_many_processes_builds_and_the_others_wait_for_it() {
 
 #[test]
 fn one_of_many_threads_builds_and_all_get_the_same() {
-    let Some(site) = Site::new() else { return };
+    let Some(fixture) = TestStore::new() else { return };
     let built: Vec<(bool, std::path::PathBuf)> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..4)
             .map(|_| {
                 scope.spawn(|| {
-                    let environment = site.ensure("six, packaging").expect("an environment");
+                    let environment = fixture.ensure("six, packaging").expect("an environment");
                     (environment.built_now, environment.path)
                 })
             })
@@ -67,27 +68,27 @@ fn one_of_many_threads_builds_and_all_get_the_same() {
 
 #[test]
 fn different_environments_are_built_side_by_side() {
-    let Some(site) = Site::new() else { return };
+    let Some(fixture) = TestStore::new() else { return };
     std::thread::scope(|scope| {
         for packages in ["six", "iniconfig", "packaging"] {
-            let site = &site;
+            let fixture = &fixture;
             scope.spawn(move || {
-                let (built, told) = site.ensure_told(packages);
+                let (built, reports) = fixture.ensure_with_reports(packages);
                 assert!(built.expect("an environment").built_now);
-                let waited = told.iter().any(|p| matches!(p.phase, Phase::Waiting { .. }));
-                assert!(!waited, "{told:?}");
+                let waited = reports.iter().any(|p| matches!(p.phase, Phase::Waiting { .. }));
+                assert!(!waited, "{reports:?}");
             });
         }
     });
-    assert_eq!(site.store.list().expect("a list").len(), 3);
+    assert_eq!(fixture.store.list().expect("a list").len(), 3);
 }
 
 #[test]
 fn those_who_waited_for_a_build_that_failed_get_its_error() {
-    let Some(site) = Site::new() else { return };
+    let Some(fixture) = TestStore::new() else { return };
     let errors: Vec<Error> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..4)
-            .map(|_| scope.spawn(|| site.ensure("six==99").expect_err("no such version")))
+            .map(|_| scope.spawn(|| fixture.ensure("six==99").expect_err("no such version")))
             .collect();
         threads.into_iter().map(|t| t.join().expect("no panic")).collect()
     });
@@ -102,7 +103,7 @@ fn those_who_waited_for_a_build_that_failed_get_its_error() {
         }
     }
     assert!(tried >= 1, "{errors:?}");
-    // Those who come later try themselves: the index may have the version now.
-    let later = site.ensure("six==99").expect_err("still no such version");
+    // A later call tries again, because the index may have the version by now.
+    let later = fixture.ensure("six==99").expect_err("still no such version");
     assert!(matches!(later, Error::Unsatisfiable { .. }), "{later}");
 }

@@ -13,17 +13,18 @@ use muster_environments::{
 };
 use muster_tests::skip;
 
-/// Tells a copy of this program what to build: `ROOT PACKAGES`.
-const ORDER: &str = "MUSTER_TEST_ORDER";
+/// The variable that tells a child process what to build: `ROOT PACKAGES`.
+const BUILD_REQUEST_VARIABLE: &str = "MUSTER_TEST_ORDER";
 
-/// A store in a folder of its own, which goes with it.
-pub(crate) struct Site {
+/// A store in a temporary directory.
+pub(crate) struct TestStore {
     folder: tempfile::TempDir,
     pub(crate) store: EnvironmentStore,
 }
 
-impl Site {
-    /// A store with this machine's variables and these ones. `None` is told on stderr: no package index.
+impl TestStore {
+    /// Creates a store with this machine's variables and the given ones. Returns `None` and skips
+    /// the test if there is no package index.
     pub(crate) fn with(variables: &[(&str, &str)]) -> Option<Self> {
         let uv = uv()?;
         let mut all = this_machine();
@@ -50,26 +51,26 @@ impl Site {
         self.store.ensure(&spec(packages), &BuildContext::default(), &mut |_| {})
     }
 
-    /// Builds and keeps the messages.
-    pub(crate) fn ensure_told(
+    /// Builds an environment and collects the progress reports.
+    pub(crate) fn ensure_with_reports(
         &self,
         packages: &str,
     ) -> (Result<Environment, Error>, Vec<Progress>) {
-        let mut told = Vec::new();
+        let mut reports = Vec::new();
         let context = BuildContext::default();
         let result =
-            self.store.ensure(&spec(packages), &context, &mut |progress| told.push(progress));
-        (result, told)
+            self.store.ensure(&spec(packages), &context, &mut |progress| reports.push(progress));
+        (result, reports)
     }
 
     /// Another process that ensures the same packages in the same store.
     pub(crate) fn process(&self, packages: &str) -> OtherProcess {
-        let order = format!("{} {packages}", self.root().display());
+        let build_request = format!("{} {packages}", self.root().display());
         let mut child = Command::new(std::env::current_exe().expect("this program"))
             .args(["--exact", "processes::a_process_builds_what_it_is_told_to", "--nocapture"])
             .envs(this_machine())
             .env("MUSTER_UV", uv().expect("a site has uv"))
-            .env(ORDER, order)
+            .env(BUILD_REQUEST_VARIABLE, build_request)
             .stdout(Stdio::piped())
             .spawn()
             .expect("this program runs");
@@ -78,14 +79,15 @@ impl Site {
     }
 }
 
-/// What this copy of the program was told to build.
-pub(crate) fn order() -> Option<(PathBuf, String)> {
-    let order = std::env::var(ORDER).ok()?;
-    let (root, packages) = order.split_once(' ').expect("a root and packages");
+/// Returns the store and packages that the parent process asked this one to build.
+pub(crate) fn build_request() -> Option<(PathBuf, String)> {
+    let build_request = std::env::var(BUILD_REQUEST_VARIABLE).ok()?;
+    let (root, packages) = build_request.split_once(' ').expect("a root and packages");
     Some((root.into(), packages.to_owned()))
 }
 
-/// A copy of this program at work. It prints a line for each phase and `READY` or `FAILED` at the end.
+/// A child process that builds an environment. It prints a line for each phase, and `READY` or
+/// `FAILED` at the end.
 pub(crate) struct OtherProcess {
     pub(crate) child: Child,
     output: BufReader<ChildStdout>,
@@ -106,7 +108,7 @@ impl OtherProcess {
         }
     }
 
-    /// All lines to the end, and the end itself.
+    /// Reads the remaining lines and waits for the process to exit.
     pub(crate) fn finish(mut self) -> Vec<String> {
         let lines: Vec<String> = std::iter::from_fn(|| self.line()).collect();
         self.child.wait().expect("our child");
@@ -172,7 +174,7 @@ pub(crate) fn uv() -> Option<PathBuf> {
         let machine = Machine::from_variables(this_machine());
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("store-with-uv");
         let store = EnvironmentStore::open_on(&root, machine).expect("a store");
-        // Not there already, and not what a run before this one removed: the index is asked.
+        // Building an environment checks that the index is reachable, and fetches uv if necessary.
         let built = store.ensure(&spec("iniconfig"), &BuildContext::default(), &mut |_| {});
         match built {
             Ok(_) => Some(which_uv(&root)),
