@@ -1,4 +1,4 @@
-//! Builds the environment of an image by hand and tells what happens:
+//! Builds the environment of an image and prints the progress:
 //! `cargo run -p muster-environments --example ensure -- pytorch/pytorch [PACKAGES]`.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,9 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use muster_disk::human_size;
-use muster_environments::{BuildContext, EnvironmentStore, ImageMap, Machine, Target, Wishes};
+use muster_environments::{
+    BuildContext, EnvironmentRequest, EnvironmentStore, ImageMap, Machine, Target,
+};
 use muster_model::annotations::PACKAGES;
 
 fn main() -> ExitCode {
@@ -21,11 +23,11 @@ fn main() -> ExitCode {
 
 fn run() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
-    let image = arguments.next().ok_or("say which image")?;
+    let image = arguments.next().ok_or("usage: ensure IMAGE [PACKAGES]")?;
     let annotations: BTreeMap<String, String> =
         arguments.next().map(|packages| (PACKAGES.to_owned(), packages)).into_iter().collect();
-    let wishes = Wishes::from_annotations(&annotations, None)?;
-    let resolution = ImageMap::builtin().resolve(&image, &wishes)?;
+    let request = EnvironmentRequest::from_annotations(&annotations, None)?;
+    let resolution = ImageMap::builtin().resolve(&image, &request)?;
     println!("{}", resolution.origin);
     if let Some(warning) = resolution.warning {
         println!("warning: {warning}");
@@ -37,13 +39,13 @@ fn run() -> Result<(), Box<dyn Error>> {
     let machine = Machine::from_process();
     let root = EnvironmentStore::default_root(&machine).ok_or("there is no home folder")?;
     let store = EnvironmentStore::open_on(&root, machine)?;
-    let mut told = String::new();
+    let mut last_phase = String::new();
     let environment = store.ensure(&spec, &BuildContext::default(), &mut |progress| {
         let text = progress.phase.to_string();
-        if text != told {
+        if text != last_phase {
             let seconds = progress.elapsed.as_secs_f32();
             println!("{seconds:7.2} s  {:>8}  {text}", human_size(progress.bytes_on_disk));
-            told = text;
+            last_phase = text;
         }
     })?;
     println!(

@@ -54,8 +54,8 @@ impl<'a> UvSetup<'a> {
 }
 
 /// Returns a uv cache inside the store if the user has no home directory or the default cache is on
-/// another file system, such as NFS. uv links files from its cache, which requires a single file
-/// system.
+/// another file system, such as NFS. uv links files from its cache, which requires a single
+/// file system.
 fn store_local_cache(machine: &Machine, root: &Path) -> Option<PathBuf> {
     if machine.get("UV_CACHE_DIR").is_some() {
         return None;

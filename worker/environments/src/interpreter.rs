@@ -17,7 +17,7 @@ use crate::cancel::Cancel;
 use crate::error::Error;
 use crate::machine::{Machine, is_program};
 use crate::tool::{Event, Tool};
-use crate::version::{PythonMinor, PythonWish, Version};
+use crate::version::{PythonConstraint, PythonMinor, Version};
 
 /// A working Python interpreter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,11 +88,11 @@ impl InterpreterFinder {
     /// Selects an interpreter for the version constraint.
     pub(crate) fn choose(
         &self,
-        wish: Option<&PythonWish>,
+        constraint: Option<&PythonConstraint>,
         machine: &Machine,
         cancel: &Cancel,
     ) -> Result<SelectedPython, Error> {
-        let key = wish.map_or_else(String::new, ToString::to_string);
+        let key = constraint.map_or_else(String::new, ToString::to_string);
         {
             let cache = self.cache.lock();
             if let Some((at, choice)) = cache.get(&key)
@@ -103,7 +103,7 @@ impl InterpreterFinder {
             }
         }
         let search = Search { machine, cancel, download_folder: self.download_folder.clone() };
-        let choice = search.choose(wish)?;
+        let choice = search.choose(constraint)?;
         let mut cache = self.cache.lock();
         cache.insert(key, (Instant::now(), choice.clone()));
         Ok(choice)
@@ -117,9 +117,10 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn choose(&self, wish: Option<&PythonWish>) -> Result<SelectedPython, Error> {
+    fn choose(&self, constraint: Option<&PythonConstraint>) -> Result<SelectedPython, Error> {
         let accepts = |minor: PythonMinor| {
-            minor >= PythonMinor::OLDEST && wish.is_none_or(|wish| wish.accepts(minor))
+            minor >= PythonMinor::OLDEST
+                && constraint.is_none_or(|constraint| constraint.accepts(minor))
         };
         let default = self.default_python()?;
         if let Some(interpreter) = default.clone().filter(|found| accepts(found.minor())) {
@@ -132,10 +133,10 @@ impl Search<'_> {
             Some(default) => Some(default),
             None => self.find_versioned(&|minor| minor >= PythonMinor::OLDEST)?,
         };
-        match (usable, wish) {
-            (Some(interpreter), Some(wish)) => Ok(SelectedPython {
+        match (usable, constraint) {
+            (Some(interpreter), Some(constraint)) => Ok(SelectedPython {
                 notice: Some(format!(
-                    "Python {wish} is wanted but not on this machine; {} ({}) is used instead",
+                    "Python {constraint} is wanted but not on this machine; {} ({}) is used instead",
                     interpreter.version,
                     interpreter.program.display()
                 )),

@@ -17,7 +17,7 @@ use crate::usage::EnvironmentState;
 
 /// A stored environment, as listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredEnvironment {
     /// The name of its folder.
     pub name: String,
     pub path: PathBuf,
@@ -39,7 +39,7 @@ pub struct Stored {
     pub held: bool,
 }
 
-impl Stored {
+impl StoredEnvironment {
     /// Returns whether it is leased or has users, which prevents its removal.
     #[must_use]
     pub fn in_use(&self) -> bool {
@@ -60,16 +60,16 @@ pub enum PruneRule {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Pruned {
     /// Removed environments.
-    pub removed: Vec<Stored>,
+    pub removed: Vec<StoredEnvironment>,
     /// Environments that match the rule but are in use.
-    pub in_use: Vec<Stored>,
+    pub in_use: Vec<StoredEnvironment>,
     /// The removed directories of interrupted builds and deletions.
     pub leftovers: Vec<PathBuf>,
 }
 
 impl EnvironmentStore {
     /// Returns the complete environments, most recently used first.
-    pub fn list(&self) -> Result<Vec<Stored>, Error> {
+    pub fn list(&self) -> Result<Vec<StoredEnvironment>, Error> {
         let mut stored = Vec::new();
         for path in self.folders()? {
             if let Some(marker) = Marker::read(&path) {
@@ -109,8 +109,8 @@ impl EnvironmentStore {
     }
 
     /// Removes one environment, identified by its name, its key or a prefix of its key.
-    pub fn remove(&self, name_or_key: &str) -> Result<Stored, Error> {
-        let mut candidates: Vec<Stored> = self
+    pub fn remove(&self, name_or_key: &str) -> Result<StoredEnvironment, Error> {
+        let mut candidates: Vec<StoredEnvironment> = self
             .list()?
             .into_iter()
             .filter(|stored| {
@@ -133,12 +133,12 @@ impl EnvironmentStore {
         Ok(stored)
     }
 
-    fn describe(&self, path: PathBuf, marker: Marker) -> Result<Stored, Error> {
+    fn describe(&self, path: PathBuf, marker: Marker) -> Result<StoredEnvironment, Error> {
         let state = EnvironmentState::of(self.root(), &marker.key)?;
         let created = marker.created();
         let held = state.try_exclusive()?.is_none();
         let name = path.file_name().unwrap_or_default();
-        Ok(Stored {
+        Ok(StoredEnvironment {
             name: name.to_string_lossy().into_owned(),
             python_version: marker.interpreter.version,
             requirements: marker.recipe.requirements().to_vec(),

@@ -1,8 +1,8 @@
-//! L2: images as cached virtual environments of the process runtime.
+//! L2: cached virtual environments that replace images in the process runtime.
 //!
-//! The process runtime has no images. [`ImageMap`] says which environment stands for a container's image
-//! and [`EnvironmentStore`] builds it, once per machine, and hands it out. Everything here blocks; a
-//! caller with an event loop runs it on a thread. `docs/images.md` is the page for users.
+//! The process runtime does not run images. [`ImageMap`] maps a container's image to an
+//! environment, and [`EnvironmentStore`] builds that environment once per machine. All functions
+//! block, so async callers must use a thread. The user documentation is in `docs/images.md`.
 
 mod build;
 mod cancel;
@@ -41,10 +41,12 @@ pub use environment::Environment;
 pub use error::{Error, Output};
 pub use image::ImageReference;
 pub use interpreter::Interpreter;
-pub use inventory::{PruneRule, Pruned, Stored};
+pub use inventory::{PruneRule, Pruned, StoredEnvironment};
 pub use layer::Layer;
 pub use machine::{Machine, Variables};
-pub use map::{AnnotationError, Error as MapError, ImageMap, Mistake, Mistakes, Place, Wishes};
+pub use map::{
+    AnnotationError, EnvironmentRequest, Error as MapError, ImageMap, Mistake, Mistakes, Position,
+};
 pub use pattern::{Captures, Error as PatternError, ImagePattern};
 pub use process::ProcessId;
 pub use progress::{Phase, Progress};
@@ -54,4 +56,4 @@ pub use spec::{EnvironmentSpec, Gpu, Resolution, Target};
 pub use store::{BuildContext, EnvironmentStore};
 pub use text::decode_text;
 pub use users::{User, Users};
-pub use version::{PythonMinor, PythonWish, Version};
+pub use version::{PythonConstraint, PythonMinor, Version};

@@ -62,8 +62,8 @@ impl BuildLock {
         Ok(is_held && Holder::read(&open(path)?).is_none_or(|holder| holder.builder.is_alive()))
     }
 
-    /// Takes the lock unless a live builder holds it. Kills the tools that a dead builder left
-    /// running.
+    /// Takes the lock unless a live builder holds it. Kills the tools that a dead builder
+    /// left running.
     pub(crate) fn take_over(path: &Path) -> Result<Option<Self>, Error> {
         let deadline = Instant::now() + ORPHAN_EXIT_TIMEOUT;
         loop {

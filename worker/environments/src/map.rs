@@ -1,6 +1,6 @@
-//! The image map: an ordered list of rules, the user's before the built-in ones; the first rule with a
-//! pattern that fits the image decides. Annotations of the pod template come on top:
-//! `muster.dev/packages` adds packages, `muster.dev/environment` names another environment.
+//! The image map, an ordered list of rules with the user's rules before the built-in ones. The
+//! first rule that matches an image applies. Annotations of the pod template modify the result:
+//! `muster.dev/packages` adds packages, and `muster.dev/environment` selects another environment.
 
 mod annotations;
 mod file;
@@ -13,15 +13,15 @@ use std::path::Path;
 use muster_model::JobOrigin;
 use muster_model::annotations::{ENVIRONMENT, EnvironmentChoice, PACKAGES};
 
-pub use annotations::{Error as AnnotationError, Wishes};
+pub use annotations::{EnvironmentRequest, Error as AnnotationError};
 pub use file::{Error, Mistake, Mistakes};
-pub use node::Place;
+pub use node::Position;
 
 use crate::image::ImageReference;
 use crate::pattern::{Captures, ImagePattern};
 use crate::requirement::Requirement;
 use crate::spec::{EnvironmentSpec, Resolution, Target};
-use crate::version::{PythonMinor, PythonWish};
+use crate::version::{PythonConstraint, PythonMinor};
 
 const BUILTIN: &str = include_str!("map/builtin.yaml");
 
@@ -31,7 +31,6 @@ pub struct ImageMap {
     rules: Vec<Rule>,
 }
 
-/// A rule of the map.
 #[derive(Debug, Clone)]
 struct Rule {
     name: Option<String>,
@@ -53,7 +52,7 @@ enum Outcome {
     Environment(Template),
 }
 
-/// An environment whose versions still wait for the image's tag.
+/// An environment whose version placeholders are filled from the image's tag.
 #[derive(Debug, Clone, Default)]
 struct Template {
     python: Option<PythonTemplate>,
@@ -64,13 +63,13 @@ struct Template {
 
 #[derive(Debug, Clone)]
 enum PythonTemplate {
-    Wish(PythonWish),
+    Constraint(PythonConstraint),
     /// The version that the pattern captured under this name.
     Captured(String),
 }
 
 impl ImageMap {
-    /// The built-in rules alone.
+    /// Returns a map with only the built-in rules.
     #[must_use]
     pub fn builtin() -> Self {
         let rules = file::parse(BUILTIN, Origin::BuiltIn)
@@ -78,8 +77,8 @@ impl ImageMap {
         Self { rules }
     }
 
-    /// The rules of a file's text, followed by the built-in ones. `name` is the file's name for
-    /// messages.
+    /// Parses the user's rules and appends the built-in ones. `name` is the file name to show in
+    /// error messages.
     pub fn parse(text: &str, name: &str) -> Result<Self, Mistakes> {
         let origin = Origin::File { name: name.to_owned(), line: 0 };
         let mut rules = file::parse(text, origin)
@@ -88,7 +87,7 @@ impl ImageMap {
         Ok(Self { rules })
     }
 
-    /// The rules of a file, followed by the built-in ones.
+    /// Reads the user's rules from a file and appends the built-in ones.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text = std::fs::read(path)
             .and_then(crate::decode_text)
@@ -96,7 +95,7 @@ impl ImageMap {
         Ok(Self::parse(&text, &path.display().to_string())?)
     }
 
-    /// The names that `muster.dev/environment` can take, without doubles, in the order of the rules.
+    /// Returns the distinct rule names that `muster.dev/environment` accepts, in rule order.
     #[must_use]
     pub fn names(&self) -> Vec<&str> {
         let mut names: Vec<&str> = Vec::new();
@@ -108,10 +107,14 @@ impl ImageMap {
         names
     }
 
-    /// What a container with this image and these wishes runs in.
-    pub fn resolve(&self, image: &str, wishes: &Wishes) -> Result<Resolution, AnnotationError> {
-        let mut resolution = match &wishes.environment {
-            None => self.by_image(&ImageReference::parse(image), wishes.origin),
+    /// Determines the environment of a container from its image and its pod's annotations.
+    pub fn resolve(
+        &self,
+        image: &str,
+        request: &EnvironmentRequest,
+    ) -> Result<Resolution, AnnotationError> {
+        let mut resolution = match &request.environment {
+            None => self.resolve_by_image(&ImageReference::parse(image), request.origin),
             Some(EnvironmentChoice::Host) => Resolution {
                 target: Target::Host { variables: BTreeMap::new() },
                 origin: format!("annotation {ENVIRONMENT}: host"),
@@ -122,19 +125,21 @@ impl ImageMap {
                 origin: format!("annotation {ENVIRONMENT}: none"),
                 warning: None,
             },
-            Some(EnvironmentChoice::Rule(name)) => self.by_name(name)?,
+            Some(EnvironmentChoice::Rule(name)) => self.resolve_by_name(name)?,
         };
         if let Target::Environment(spec) = &mut resolution.target {
-            spec.needs_python = wishes.needs_image;
+            spec.needs_python = request.needs_image;
         }
-        let without_environment = wishes
+        let without_environment = request
             .environment
             .as_ref()
             .filter(|choice| !matches!(choice, EnvironmentChoice::Rule(_)));
-        if wishes.packages.is_empty() || (wishes.are_optional && without_environment.is_some()) {
+        if request.packages.is_empty()
+            || (request.packages_are_optional && without_environment.is_some())
+        {
             return Ok(resolution);
         }
-        if wishes.needs_image && !wishes.are_optional && resolution.warning.is_some() {
+        if request.needs_image && !request.packages_are_optional && resolution.warning.is_some() {
             return Err(AnnotationError::PackagesForImage { image: image.to_owned() });
         }
         if let Some(choice) = without_environment {
@@ -149,18 +154,19 @@ impl ImageMap {
             }
             Target::None => EnvironmentSpec::default(),
         };
-        spec.add_packages(&wishes.packages);
+        spec.add_packages(&request.packages);
         resolution.target = Target::Environment(spec);
         resolution.origin = format!("{} with {PACKAGES}", resolution.origin);
-        if !wishes.are_optional {
-            // A plain environment with what the job asked for is no guess any more.
+        if !request.packages_are_optional {
+            // The job named its packages explicitly, so the warning about an unmapped image does
+            // not apply.
             resolution.warning = None;
         }
         Ok(resolution)
     }
 
-    fn by_image(&self, image: &ImageReference, origin: JobOrigin) -> Resolution {
-        let hit = self.rules.iter().find_map(|rule| {
+    fn resolve_by_image(&self, image: &ImageReference, origin: JobOrigin) -> Resolution {
+        let matched = self.rules.iter().find_map(|rule| {
             let captures = rule.patterns.iter().find_map(|p| p.matches(image))?;
             Some(rule.resolve(&captures))
         });
@@ -173,7 +179,7 @@ impl ImageMap {
                 "name packages to install with --packages, or leave out --image".to_owned()
             }
         };
-        hit.unwrap_or_else(|| Resolution {
+        matched.unwrap_or_else(|| Resolution {
             target: Target::Host { variables: BTreeMap::new() },
             origin: "no rule fits the image".to_owned(),
             warning: Some(format!(
@@ -184,10 +190,10 @@ impl ImageMap {
         })
     }
 
-    fn by_name(&self, name: &str) -> Result<Resolution, AnnotationError> {
+    fn resolve_by_name(&self, name: &str) -> Result<Resolution, AnnotationError> {
         let rule = self.rules.iter().find(|r| r.name.as_deref() == Some(name));
         match rule {
-            // No image, no tag: the environment comes with the newest versions.
+            // There is no tag to capture versions from, so the packages stay unpinned.
             Some(rule) => Ok(rule.resolve(&Captures::new())),
             None => Err(AnnotationError::UnknownEnvironment {
                 name: name.to_owned(),
@@ -227,9 +233,9 @@ impl Template {
         let fill = |list: &Vec<Requirement>| list.iter().map(|r| r.fill(captures)).collect();
         EnvironmentSpec {
             python: self.python.as_ref().and_then(|python| match python {
-                PythonTemplate::Wish(wish) => Some(*wish),
+                PythonTemplate::Constraint(constraint) => Some(*constraint),
                 PythonTemplate::Captured(name) => {
-                    captures.get(name).and_then(PythonMinor::of).map(PythonWish::Exactly)
+                    captures.get(name).and_then(PythonMinor::of).map(PythonConstraint::Exactly)
                 }
             }),
             needs_python: false,

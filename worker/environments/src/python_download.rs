@@ -14,7 +14,7 @@ use crate::lock::BuildLock;
 use crate::progress::{Phase, Reporter};
 use crate::tool::Tool;
 use crate::uv::{Unavailable, UvFinder};
-use crate::version::{PythonMinor, PythonWish};
+use crate::version::{PythonConstraint, PythonMinor};
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait after a failure before trying the same version again.
@@ -25,17 +25,17 @@ pub(crate) fn folder(root: &Path) -> PathBuf {
     root.join(".tools/python")
 }
 
-/// Returns whether the download succeeded. `bootstrap` is an existing interpreter that can fetch
-/// uv.
+/// Returns whether the download succeeded. `bootstrap` is an existing interpreter that can
+/// fetch uv.
 pub(crate) fn fetch(
-    wish: Option<&PythonWish>,
+    constraint: Option<&PythonConstraint>,
     bootstrap: Option<&Interpreter>,
     store_context: &StoreContext<'_>,
     reporter: &mut Reporter<'_>,
 ) -> Result<bool, Error> {
-    let is_too_old = match wish {
-        Some(PythonWish::Exactly(minor)) => *minor < PythonMinor::OLDEST,
-        Some(PythonWish::Between { below: Some(below), .. }) => *below <= PythonMinor::OLDEST,
+    let is_too_old = match constraint {
+        Some(PythonConstraint::Exactly(minor)) => *minor < PythonMinor::OLDEST,
+        Some(PythonConstraint::Between { below: Some(below), .. }) => *below <= PythonMinor::OLDEST,
         _ => false,
     };
     if is_too_old
@@ -46,7 +46,7 @@ pub(crate) fn fetch(
     {
         return Ok(false);
     }
-    let wanted = wish.map_or_else(|| "3".to_owned(), ToString::to_string);
+    let wanted = constraint.map_or_else(|| "3".to_owned(), ToString::to_string);
     let folder = folder(store_context.root);
     let failure = folder.join(format!(".failed-{wanted}"));
     let has_failed = || {

@@ -14,8 +14,8 @@ use crate::requirement::Requirement;
 use crate::spec::Gpu;
 use crate::version::Version;
 
-/// Increment this when the same recipe is built differently, so that old environments are not
-/// reused.
+/// Increment this when the same recipe is built differently, so that old environments are
+/// not reused.
 const FORMAT_VERSION: u32 = 1;
 
 /// Packages that install PyTorch, which has separate builds for each kind of machine.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::requirement::Requirement;
-use crate::version::{PythonWish, Version};
+use crate::version::{PythonConstraint, Version};
 
 /// A requested virtual environment. The build also depends on the machine: see `Recipe`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnvironmentSpec {
     /// The requested Python version. `None` uses the machine's `python3`.
-    pub python: Option<PythonWish>,
+    pub python: Option<PythonConstraint>,
     /// Whether an exact `python` version is mandatory instead of preferred.
     pub needs_python: bool,
     /// The packages to install. pip itself is always there.
@@ -78,8 +78,8 @@ impl EnvironmentSpec {
         packages
     }
 
-    /// Adds packages, replacing existing ones of the same name so that a job can pin another
-    /// version.
+    /// Adds packages, replacing existing ones of the same name so that a job can pin
+    /// another version.
     pub fn add_packages(&mut self, added: &[Requirement]) {
         let lists = std::iter::once(&mut self.packages).chain(self.gpu_packages.as_mut());
         for list in lists {

@@ -35,7 +35,7 @@ use crate::spec::{EnvironmentSpec, Gpu};
 use crate::torch_index;
 use crate::usage::EnvironmentState;
 use crate::uv::{Uv, UvFinder};
-use crate::version::PythonWish;
+use crate::version::PythonConstraint;
 
 /// A directory of environments.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl EnvironmentStore {
         let store_context =
             StoreContext { machine: &self.machine, pip: &pip, root: &self.root, cancel };
         let choice = self.python(spec.python.as_ref(), &store_context, &mut reporter)?;
-        if let Some(PythonWish::Exactly(wanted)) = spec.python.filter(|_| spec.needs_python)
+        if let Some(PythonConstraint::Exactly(wanted)) = spec.python.filter(|_| spec.needs_python)
             && wanted != choice.interpreter.minor()
         {
             let found = choice.interpreter.version;
@@ -141,18 +141,19 @@ impl EnvironmentStore {
     /// Returns the requested Python, downloading it if necessary, or else a fallback.
     fn python(
         &self,
-        wish: Option<&PythonWish>,
+        constraint: Option<&PythonConstraint>,
         store_context: &StoreContext<'_>,
         reporter: &mut Reporter<'_>,
     ) -> Result<SelectedPython, Error> {
-        let choose = || self.interpreters.choose(wish, store_context.machine, store_context.cancel);
+        let choose =
+            || self.interpreters.choose(constraint, store_context.machine, store_context.cancel);
         let found = choose();
         let bootstrap = match &found {
             Ok(SelectedPython { interpreter, notice: Some(_) }) => Some(interpreter),
             Err(Error::NoPython { .. }) => None,
             _ => return found,
         };
-        if !python_download::fetch(wish, bootstrap, store_context, reporter)? {
+        if !python_download::fetch(constraint, bootstrap, store_context, reporter)? {
             return found;
         }
         self.interpreters.clear_cache();

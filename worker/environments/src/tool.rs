@@ -112,8 +112,8 @@ impl Tool<'_> {
         Ok(ToolExit { status, timed_out, output })
     }
 
-    /// Forwards the output until the pipe closes. Returns the last lines and whether the tool timed
-    /// out.
+    /// Forwards the output until the pipe closes. Returns the last lines and whether the tool
+    /// timed out.
     fn forward_output(
         &self,
         receiver: &Receiver<String>,

@@ -47,8 +47,8 @@ impl Users {
         Ok(User(record))
     }
 
-    /// Maps an error to [`Error::Gone`] if the environment is missing, as when the whole store was
-    /// removed.
+    /// Maps an error to [`Error::Gone`] if the environment is missing, as when the whole store
+    /// was removed.
     fn or_gone(&self, error: Error) -> Error {
         match self.environment.exists() {
             true => error,

@@ -112,7 +112,7 @@ impl fmt::Display for PythonMinor {
 
 /// A constraint on the Python version: one minor version or a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PythonWish {
+pub enum PythonConstraint {
     /// `3.11`
     Exactly(PythonMinor),
     /// `>=3.9,<3.12`; either end may be open.
@@ -124,7 +124,7 @@ pub enum PythonWish {
     },
 }
 
-impl PythonWish {
+impl PythonConstraint {
     /// Reads `3.11`, `3.11.4`, `>=3.9`, `<3.12` or `>=3.9,<3.12`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -154,7 +154,7 @@ impl PythonWish {
     }
 }
 
-impl fmt::Display for PythonWish {
+impl fmt::Display for PythonConstraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exactly(minor) => write!(f, "{minor}"),
@@ -190,22 +190,22 @@ mod tests {
     #[test]
     fn python_wishes_are_a_minor_version_or_a_range() {
         let minor = |text: &str| PythonMinor::parse(text).expect(text);
-        for (wish, accepted, refused) in [
+        for (constraint, accepted, refused) in [
             ("3.11", "3.11", "3.12"),
             ("3.11.4", "3.11", "3.10"),
             (">=3.9", "3.13", "3.8"),
             ("<3.12", "3.11", "3.12"),
             (">=3.9, <3.12", "3.9", "3.12"),
         ] {
-            let wish = PythonWish::parse(wish).expect(wish);
-            assert!(wish.accepts(minor(accepted)), "{wish} {accepted}");
-            assert!(!wish.accepts(minor(refused)), "{wish} {refused}");
+            let constraint = PythonConstraint::parse(constraint).expect(constraint);
+            assert!(constraint.accepts(minor(accepted)), "{constraint} {accepted}");
+            assert!(!constraint.accepts(minor(refused)), "{constraint} {refused}");
         }
         for bad in ["", "3", "2.7", "python3", ">=3", "=3.11", ">=3.9;<3.12", "<="] {
-            assert_eq!(PythonWish::parse(bad), None, "{bad:?}");
+            assert_eq!(PythonConstraint::parse(bad), None, "{bad:?}");
         }
         assert_eq!(
-            PythonWish::parse(">=3.9,<3.12").map(|w| w.to_string()).as_deref(),
+            PythonConstraint::parse(">=3.9,<3.12").map(|w| w.to_string()).as_deref(),
             Some(">=3.9,<3.12")
         );
     }

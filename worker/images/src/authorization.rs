@@ -78,8 +78,8 @@ impl Challenge {
         Some(Self::Bearer { realm: realm?, service, scope })
     }
 
-    /// Returns the `Authorization` header for this challenge, or `None` if the required login is
-    /// missing.
+    /// Returns the `Authorization` header for this challenge, or `None` if the required login
+    /// is missing.
     pub(crate) async fn authorize(
         self,
         client: &Client,

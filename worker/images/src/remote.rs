@@ -1,4 +1,4 @@
-//! A client for one repository in a registry and its mirrors.
+//! The client of a repository in a registry and its mirrors.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -3,8 +3,8 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 
 /// Writes a script from a child process. If this process opened the file, the children of
-/// concurrent tests could inherit the descriptor, and a file that is open for writing cannot be
-/// executed.
+/// concurrent tests could inherit the descriptor, and a file that is open for writing cannot
+/// be executed.
 fn write_script(path: &Path, text: &str) {
     let mut command = std::process::Command::new("sh");
     command
@@ -33,14 +33,15 @@ fn broken_shim(folder: &Path, name: &str) {
     write_script(&path, "#!/bin/sh\necho 'command not found' >&2\nexit 127\n");
 }
 
-fn choose(home: &Path, wish: Option<&str>) -> Result<SelectedPython, Error> {
+fn choose(home: &Path, constraint: Option<&str>) -> Result<SelectedPython, Error> {
     let machine = Machine::from_variables([
         ("PATH", home.join("bin").as_os_str()),
         ("HOME", home.as_os_str()),
         ("PYENV_ROOT", home.join("pyenv").as_os_str()),
     ]);
-    let wish = wish.map(|wish| PythonWish::parse(wish).expect("a wish"));
-    InterpreterFinder::default().choose(wish.as_ref(), &machine, &Cancel::default())
+    let constraint =
+        constraint.map(|constraint| PythonConstraint::parse(constraint).expect("a wish"));
+    InterpreterFinder::default().choose(constraint.as_ref(), &machine, &Cancel::default())
 }
 
 fn version(choice: &SelectedPython) -> &str {
@@ -52,9 +53,13 @@ fn the_machines_python_is_taken_when_it_is_what_is_wanted() {
     let home = tempfile::tempdir().expect("a temporary folder");
     fake_python(&home.path().join("bin"), "python3", "3.11.7");
     fake_python(&home.path().join("bin"), "python3.11", "3.11.2");
-    for wish in [None, Some("3.11"), Some(">=3.9,<3.12")] {
-        let choice = choose(home.path(), wish).expect("a Python");
-        assert_eq!((version(&choice), choice.notice.as_deref()), ("3.11.7", None), "{wish:?}");
+    for constraint in [None, Some("3.11"), Some(">=3.9,<3.12")] {
+        let choice = choose(home.path(), constraint).expect("a Python");
+        assert_eq!(
+            (version(&choice), choice.notice.as_deref()),
+            ("3.11.7", None),
+            "{constraint:?}"
+        );
     }
 }
 

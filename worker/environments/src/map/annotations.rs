@@ -11,26 +11,26 @@ use thiserror::Error;
 
 use crate::requirement::{self, Requirement};
 
-/// What a pod template asks for.
+/// The environment settings in a pod template's annotations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wishes {
+pub struct EnvironmentRequest {
     /// Packages to add, which replace the rule's requirement of the same package.
     pub packages: Vec<Requirement>,
     /// The environment that replaces the image's.
     pub environment: Option<EnvironmentChoice>,
-    /// Whether nothing else than the image will do.
+    /// Whether the job requires the real image, or the exact Python version that it names.
     pub needs_image: bool,
-    /// Whether the packages do without an environment.
-    pub are_optional: bool,
+    /// Whether the packages are ignored if the container runs without an environment.
+    pub packages_are_optional: bool,
     /// How the job was submitted, for the wording of warnings.
     pub origin: JobOrigin,
 }
 
-/// An annotation that cannot be followed. The job is wrong, not the machine: trying again is no use.
+/// An invalid annotation. The error is in the job, so a retry does not help.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
     /// Some of the packages cannot be read.
-    #[error("annotation {PACKAGES}: {}", sentences(.0))]
+    #[error("annotation {PACKAGES}: {}", join_messages(.0))]
     Packages(Vec<requirement::Error>),
     /// No rule has the name.
     #[error(
@@ -38,25 +38,21 @@ pub enum Error {
         .nearest.as_ref().map(|n| format!(" (did you mean {n:?}?)")).unwrap_or_default()
     )]
     UnknownEnvironment {
-        /// The name as written.
         name: String,
-        /// A name that looks like it.
+        /// The most similar known name.
         nearest: Option<String>,
     },
     /// An annotation has an unusable value.
     #[error(transparent)]
     Invalid(#[from] InvalidAnnotation),
-    /// Packages for an image that runs itself.
+    /// Packages were requested for an image that no rule maps to an environment.
     #[error(
         "packages cannot be added to image {image}, which no rule maps to an environment; use an image that has them"
     )]
-    PackagesForImage {
-        /// The image.
-        image: String,
-    },
-    /// Packages, and no environment to put them in.
+    PackagesForImage { image: String },
+    /// Packages were requested together with the environment `host` or `none`.
     #[error(
-        "annotation {PACKAGES} adds packages to an environment, but {ENVIRONMENT}: {environment} asks for none; take one of the two away"
+        "annotation {PACKAGES} adds packages to an environment, but {ENVIRONMENT}: {environment} asks for none; remove one of the two"
     )]
     PackagesWithoutEnvironment {
         /// `host` or `none`.
@@ -70,32 +66,38 @@ impl Error {
     pub fn describe(&self, origin: JobOrigin) -> String {
         match (self, origin) {
             (Self::Packages(errors), JobOrigin::CommandLine) => {
-                format!("--packages: {}", sentences(errors))
+                format!("--packages: {}", join_messages(errors))
             }
             _ => self.to_string(),
         }
     }
 }
 
-fn sentences(errors: &[requirement::Error]) -> String {
-    let sentences: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    sentences.join("; ")
+fn join_messages(errors: &[requirement::Error]) -> String {
+    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    messages.join("; ")
 }
 
-impl Wishes {
-    /// Reads the annotations of a pod template; the others are not looked at. `directory` is where relative files with
-    /// requirements are.
+impl EnvironmentRequest {
+    /// Reads the environment annotations of a pod template. Relative paths of requirements files
+    /// are resolved against `directory`.
     pub fn from_annotations(
         annotations: &BTreeMap<String, String>,
         directory: Option<&Path>,
     ) -> Result<Self, Error> {
         let options = PodOptions::new(annotations);
-        let are_optional = options.packages().is_none();
+        let packages_are_optional = options.packages().is_none();
         let packages = match options.packages().or(options.process_packages()) {
             Some(text) => Requirement::parse_list(text, directory).map_err(Error::Packages)?,
             None => Vec::new(),
         };
         let (environment, needs_image) = (options.environment(), options.requires_image()?);
-        Ok(Self { packages, environment, needs_image, are_optional, origin: options.origin() })
+        Ok(Self {
+            packages,
+            environment,
+            needs_image,
+            packages_are_optional,
+            origin: options.origin(),
+        })
     }
 }

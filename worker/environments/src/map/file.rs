@@ -7,12 +7,12 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-use super::node::{Key, Node, Place, Value};
+use super::node::{Key, Node, Position, Value};
 use super::suggest::nearest;
 use super::{Origin, Outcome, PythonTemplate, Rule, Template};
 use crate::pattern::ImagePattern;
 use crate::requirement::{self, Requirement};
-use crate::version::PythonWish;
+use crate::version::PythonConstraint;
 
 const RULE_KEYS: [&str; 8] =
     ["name", "image", "python", "packages", "gpuPackages", "variables", "check", "host"];
@@ -39,7 +39,7 @@ pub struct Mistakes {
 /// One mistake in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mistake {
-    pub position: Place,
+    pub position: Position,
     /// The path of the value, such as `rules[2].packages[0]`.
     pub path: String,
     pub problem: String,
@@ -87,7 +87,7 @@ struct Reader {
 type Fields<'a> = BTreeMap<&'a str, &'a Node>;
 
 impl Reader {
-    fn report(&mut self, position: Place, path: &str, problem: impl Into<String>) {
+    fn report(&mut self, position: Position, path: &str, problem: impl Into<String>) {
         self.mistakes.push(Mistake { position, path: path.to_owned(), problem: problem.into() });
     }
 
@@ -121,7 +121,7 @@ impl Reader {
         parsed
     }
 
-    fn rule(&mut self, position: Place, entries: &[(Key, Node)], path: &str) -> Option<Rule> {
+    fn rule(&mut self, position: Position, entries: &[(Key, Node)], path: &str) -> Option<Rule> {
         let before = self.mistakes.len();
         let fields = self.fields(entries, path, &RULE_KEYS);
         let path_of = |key: &str| format!("{path}.{key}");
@@ -261,14 +261,14 @@ impl Reader {
             self.report(node.position, path, problem);
             return None;
         }
-        let wish = PythonWish::parse(&text);
-        if wish.is_none() {
+        let constraint = PythonConstraint::parse(&text);
+        if constraint.is_none() {
             let problem = format!(
                 "{text:?} is not a Python version; write for instance \"3.11\" or \">=3.9,<3.12\""
             );
             self.report(node.position, path, problem);
         }
-        wish.map(PythonTemplate::Wish)
+        constraint.map(PythonTemplate::Constraint)
     }
 
     fn modules(&mut self, node: &Node, path: &str) -> Vec<String> {

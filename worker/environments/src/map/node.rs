@@ -9,12 +9,12 @@ use serde_saphyr::{Location, Spanned};
 
 /// A position in the file. Lines and columns start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Position {
     pub line: u64,
     pub column: u64,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.line, self.column)
     }
@@ -22,7 +22,7 @@ impl fmt::Display for Place {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
-    pub(crate) position: Place,
+    pub(crate) position: Position,
     pub(crate) value: Value,
 }
 
@@ -38,15 +38,15 @@ pub(crate) enum Value {
 /// A mapping key.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
-    pub(crate) position: Place,
+    pub(crate) position: Position,
     pub(crate) name: String,
 }
 
 impl Node {
     /// Parses a document. The error holds the position and description of a syntax error.
-    pub(crate) fn parse(text: &str) -> Result<Self, (Place, String)> {
+    pub(crate) fn parse(text: &str) -> Result<Self, (Position, String)> {
         let root: Spanned<Raw> = serde_saphyr::from_str(text).map_err(|error| {
-            let position = error.location().map_or(Place { line: 1, column: 1 }, position);
+            let position = error.location().map_or(Position { line: 1, column: 1 }, position);
             let error = error.without_snippet().to_string();
             (position, error.lines().next().unwrap_or("unreadable").to_owned())
         })?;
@@ -64,8 +64,8 @@ impl Node {
     }
 }
 
-fn position(location: Location) -> Place {
-    Place { line: location.line(), column: location.column() }
+fn position(location: Location) -> Position {
+    Position { line: location.line(), column: location.column() }
 }
 
 fn node(raw: Spanned<Raw>, text: &str) -> Node {

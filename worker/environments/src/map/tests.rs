@@ -3,7 +3,7 @@ use muster_model::annotations::{IMAGE, PROCESS_PACKAGES};
 use super::*;
 
 fn resolve(image: &str) -> Resolution {
-    ImageMap::builtin().resolve(image, &Wishes::default()).expect("no wishes, no error")
+    ImageMap::builtin().resolve(image, &EnvironmentRequest::default()).expect("no wishes, no error")
 }
 
 /// An outcome on one line: `python 3.11: torch==2.4.1 numpy`, `host`.
@@ -20,9 +20,9 @@ fn outcome(resolution: &Resolution) -> String {
     }
 }
 
-fn wishes(pairs: &[(&str, &str)]) -> Result<Wishes, AnnotationError> {
+fn request(pairs: &[(&str, &str)]) -> Result<EnvironmentRequest, AnnotationError> {
     let annotations = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    Wishes::from_annotations(&annotations, None)
+    EnvironmentRequest::from_annotations(&annotations, None)
 }
 
 #[test]
@@ -49,7 +49,10 @@ fn nvidias_months_stand_for_a_torch() {
         else {
             panic!("an environment");
         };
-        assert!(spec.packages.iter().any(|one| one.to_string() == torch), "{tag}: {spec:?}");
+        assert!(
+            spec.packages.iter().any(|package| package.to_string() == torch),
+            "{tag}: {spec:?}"
+        );
     }
 }
 
@@ -90,7 +93,7 @@ fn users_rules_come_first_and_the_first_fit_wins() {
         "images.yaml",
     )
     .expect("a good file");
-    let none = Wishes::default();
+    let none = EnvironmentRequest::default();
     let get = |image: &str| map.resolve(image, &none).expect(image);
     assert_eq!(outcome(&get("pytorch/pytorch:2.4.1-cuda")), "any: torch==2.4.1 einops");
     assert_eq!(
@@ -103,7 +106,7 @@ fn users_rules_come_first_and_the_first_fit_wins() {
         panic!("the host");
     };
     assert_eq!(variables["OMP_NUM_THREADS"], "4");
-    let named = wishes(&[(ENVIRONMENT, "nlp")]).expect("a name");
+    let named = request(&[(ENVIRONMENT, "nlp")]).expect("a name");
     let resolution = map.resolve("team/tool", &named).expect("nlp is a rule");
     assert_eq!(outcome(&resolution), "any: transformers");
     assert_eq!(resolution.origin, "rule \"nlp\" (images.yaml:9)");
@@ -134,8 +137,8 @@ fn annotations_add_packages_and_choose_environments() {
         ("team/x", vec![(ENVIRONMENT, "python"), (PACKAGES, "six")], "any: six"),
         ("team/x", vec![("sidecar.istio.io/inject", "false")], "unmapped"),
     ] {
-        let wishes = wishes(&annotations).expect("good annotations");
-        let resolution = map.resolve(image, &wishes).expect("good wishes");
+        let request = request(&annotations).expect("good annotations");
+        let resolution = map.resolve(image, &request).expect("good wishes");
         assert_eq!(outcome(&resolution), expected, "{image} {annotations:?}");
     }
 }
@@ -144,8 +147,8 @@ fn annotations_add_packages_and_choose_environments() {
 fn annotations_that_cannot_be_followed_are_refused_with_a_reason() {
     let map = ImageMap::builtin();
     let refuse = |annotations: &[(&str, &str)]| {
-        wishes(annotations)
-            .and_then(|wishes| map.resolve("python:3.11", &wishes))
+        request(annotations)
+            .and_then(|request| map.resolve("python:3.11", &request))
             .expect_err("a refusal")
     };
     assert_eq!(
@@ -163,8 +166,8 @@ fn annotations_that_cannot_be_followed_are_refused_with_a_reason() {
         refuse(&[(IMAGE, "yes")]).to_string(),
         r#"annotation muster.dev/image: "yes" cannot be used; use required"#
     );
-    // An image that runs itself has what it has.
-    let both = wishes(&[(IMAGE, "required"), (PACKAGES, "six")]);
+    // Packages cannot be added to an unmapped image that is required.
+    let both = request(&[(IMAGE, "required"), (PACKAGES, "six")]);
     assert_eq!(
         map.resolve("example.org/own:1", &both.expect("wishes")).expect_err("a refusal"),
         AnnotationError::PackagesForImage { image: "example.org/own:1".into() }
@@ -189,7 +192,7 @@ fn files_that_are_no_map_say_so() {
     for (text, expected) in [
         ("- image: x\n", "images.yaml:1:1: the file must be a mapping with rules:, not a list"),
         ("rule: []\n", "images.yaml:1:1: rule: unknown key \"rule\"; did you mean rules?"),
-        ("rules: 3\n", "images.yaml:1:8: rules: a list must stand here, not a single value"),
+        ("rules: 3\n", "images.yaml:1:8: rules: expected a list, not a single value"),
     ] {
         let error = ImageMap::parse(text, "images.yaml").expect_err(text);
         assert_eq!(error.to_string(), expected);
@@ -205,10 +208,11 @@ fn files_that_are_no_map_say_so() {
 
 #[test]
 fn the_owner_of_a_command_line_reads_about_flags() {
-    let wishes_of_flags = Wishes { origin: JobOrigin::CommandLine, ..Wishes::default() };
-    let resolution = ImageMap::builtin().resolve("example.org/own:1", &wishes_of_flags).unwrap();
+    let from_flags =
+        EnvironmentRequest { origin: JobOrigin::CommandLine, ..EnvironmentRequest::default() };
+    let resolution = ImageMap::builtin().resolve("example.org/own:1", &from_flags).unwrap();
     let warning = resolution.warning.expect("no rule maps the image");
     assert!(warning.ends_with("with --packages, or leave out --image"), "{warning}");
-    let error = wishes(&[(PACKAGES, "a b c")]).unwrap_err();
+    let error = request(&[(PACKAGES, "a b c")]).unwrap_err();
     assert!(error.describe(JobOrigin::CommandLine).starts_with("--packages: "), "{error}");
 }

@@ -91,8 +91,8 @@ fn read_text(path: &Path) -> std::io::Result<String> {
     crate::decode_text(bytes)
 }
 
-/// Returns a file's lines with their numbers, without comments. A trailing backslash continues a
-/// line.
+/// Returns a file's lines with their numbers, without comments. A trailing backslash continues
+/// a line.
 fn items(text: &str) -> Vec<(usize, String)> {
     let mut items = Vec::new();
     let mut continued: Option<(usize, String)> = None;

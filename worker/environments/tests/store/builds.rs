@@ -3,7 +3,7 @@
 use std::fs;
 
 use muster_environments::{
-    BuildContext, Cancel, EnvironmentStore, Error, Machine, Phase, PythonWish, Requirement,
+    BuildContext, Cancel, EnvironmentStore, Error, Machine, Phase, PythonConstraint, Requirement,
 };
 
 use crate::support::{TestStore, python, spec, this_machine, uv};
@@ -187,7 +187,7 @@ fn an_environment_whose_modules_do_not_import_is_no_environment() {
 fn a_missing_python_version_is_a_notice_and_not_an_error() {
     let Some(fixture) = TestStore::new() else { return };
     let mut wanted = spec("");
-    wanted.python = PythonWish::parse("3.77");
+    wanted.python = PythonConstraint::parse("3.77");
     let mut reports = Vec::new();
     for _ in 0..2 {
         let environment = fixture

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use muster_environments::{Environment, Error, PruneRule, Pruned, Stored, Users};
+use muster_environments::{Environment, Error, PruneRule, Pruned, StoredEnvironment, Users};
 
 use crate::support::TestStore;
 
@@ -122,7 +122,8 @@ fn a_prune_goes_by_age_or_by_size() {
         backdate_last_use(&fixture, environment, ONE_DAY * days);
     }
     let names = |pruned: &Pruned| -> Vec<String> {
-        let known_by = |s: &Stored| s.name.split('-').next().unwrap_or_default().to_owned();
+        let known_by =
+            |s: &StoredEnvironment| s.name.split('-').next().unwrap_or_default().to_owned();
         pruned.removed.iter().map(known_by).collect()
     };
     let old = fixture.store.prune(PruneRule::UnusedFor(ONE_DAY * 7), true).expect("a dry run");

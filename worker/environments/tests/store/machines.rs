@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use muster_environments::{BuildContext, EnvironmentSpec, Error, Machine, Phase, PythonWish};
+use muster_environments::{BuildContext, EnvironmentSpec, Error, Machine, Phase, PythonConstraint};
 
 use crate::support::TestStore;
 
 /// Writes a script from a child process. If this process opened the file, the children of
-/// concurrent tests could inherit the descriptor, and a file that is open for writing cannot be
-/// executed.
+/// concurrent tests could inherit the descriptor, and a file that is open for writing cannot
+/// be executed.
 fn program(folder: &Path, name: &str, script: &str) {
     let path = folder.join(name);
     let mut command = std::process::Command::new("sh");
@@ -64,7 +64,7 @@ fn a_python_that_must_be_another_one_is_not_replaced() {
     let folder = home.path().to_str().expect("text");
     let fixture = TestStore::on(Machine::from_variables([("PATH", folder), ("HOME", folder)]));
     let spec = EnvironmentSpec {
-        python: PythonWish::parse("3.99"),
+        python: PythonConstraint::parse("3.99"),
         needs_python: true,
         ..EnvironmentSpec::default()
     };
@@ -144,8 +144,10 @@ fn a_missing_python_is_fetched_once_and_a_failure_is_remembered() {
     assert!(matches!(forbidden.ensure(""), Err(Error::NoPython { .. })));
     let fixture = fixture("automatic").expect("there is a uv");
     for (wanted, exists) in [(version.trim(), true), ("3.99", false)] {
-        let spec =
-            EnvironmentSpec { python: PythonWish::parse(wanted), ..EnvironmentSpec::default() };
+        let spec = EnvironmentSpec {
+            python: PythonConstraint::parse(wanted),
+            ..EnvironmentSpec::default()
+        };
         let mut fetches = [false; 2];
         for fetches in &mut fetches {
             let built = fixture.store.ensure(&spec, &BuildContext::default(), &mut |progress| {
