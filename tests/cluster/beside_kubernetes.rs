@@ -1,8 +1,8 @@
-//! The same requests to Muster and to a real kube-apiserver, and whether they answer alike.
+//! Sends the same requests to Muster and to a real kube-apiserver, and compares the responses.
 
 use std::process::Command;
 
-use muster_tests::{KubeApiserver, Outcome, Place, Role, skip};
+use muster_tests::{Instance, KubeApiserver, Outcome, Role, skip};
 
 use crate::kubernetes::{programs, script};
 
@@ -10,16 +10,16 @@ use crate::kubernetes::{programs, script};
 fn kubectl_and_the_python_client_are_answered_as_by_a_kube_apiserver() {
     let mut kubernetes = match KubeApiserver::start() {
         Ok(started) => started,
-        Err(why) => return skip!(LongRun, "{why}"),
+        Err(reason) => return skip!(LongRun, "{reason}"),
     };
     let Some(programs) = programs() else { return };
-    // Nothing runs jobs or pods there, so nothing does here.
-    let mut place = Place::new();
-    place.start(Role::Coordinator);
-    place.wait_until_ready();
-    let config = place.data().join("kubeconfig");
-    let printed = place.muster(&["kubeconfig"]).ok().stdout;
-    std::fs::write(&config, printed).expect("the data directory is ours");
+    // The kube-apiserver runs no jobs or pods, so Muster gets no agent either.
+    let mut instance = Instance::new();
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+    let config = instance.data().join("kubeconfig");
+    let printed = instance.muster(&["kubeconfig"]).ok().stdout;
+    std::fs::write(&config, printed).expect("the data directory is writable");
     let kubectl = programs.join("kubectl");
     let done = Command::new(programs.join("python"))
         .arg(script("beside_kubernetes.py"))

@@ -1,23 +1,22 @@
-//! kill -9 of anything at any moment: the job trains to its end, and nothing is orphaned.
+//! Kills random processes at random times. The job must finish and leave no orphaned processes.
 
 use std::time::{Duration, Instant};
 
-use muster_tests::{Job, Place, Role, ddp_script, replica_processes, until, until_within};
+use muster_tests::{Instance, Job, Role, replica_processes, script_path, until, until_within};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Steps of the training; each takes a tenth of a second.
-const STEPS: u32 = 120;
-/// Kills in one run.
-const KILLS: u32 = 12;
+/// Each step takes 100 ms.
+const TRAINING_STEPS: u32 = 120;
+const KILLS_PER_RUN: u32 = 12;
 
-/// Numbers from a seed, so that a failure can be told apart from bad luck and tried again.
-struct Dice(u64);
+/// A seeded random number generator, so that failures can be reproduced.
+struct SeededRng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl SeededRng {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % sides
+        (self.0 >> 33) % bound
     }
 }
 
@@ -31,20 +30,20 @@ fn cmdline(pid: i32) -> String {
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }
 
-/// Kills one process of the replicas: a shim, or whatever else they run.
-fn kill_a_process(place: &Place, dice: &mut Dice, shims: bool) -> Option<String> {
-    let all: Vec<i32> = replica_processes(place.data())
+/// Kills a random shim if `shims` is set, and otherwise another replica process.
+fn kill_a_process(instance: &Instance, rng: &mut SeededRng, shims: bool) -> Option<String> {
+    let pids: Vec<i32> = replica_processes(instance.data())
         .into_iter()
         .filter(|pid| cmdline(*pid).contains(" shim ") == shims)
         .collect();
-    let pid = *all.get(usize::try_from(dice.roll(all.len().max(1) as u64)).ok()?)?;
+    let pid = *pids.get(usize::try_from(rng.below(pids.len().max(1) as u64)).ok()?)?;
     let name = cmdline(pid);
     kill_process(Pid::from_raw(pid)?, Signal::KILL).ok()?;
     Some(format!("{pid} {name}"))
 }
 
-fn step(place: &Place) -> u32 {
-    let text = std::fs::read_to_string(place.data().join("step")).unwrap_or_default();
+fn step(instance: &Instance) -> u32 {
+    let text = std::fs::read_to_string(instance.data().join("step")).unwrap_or_default();
     text.parse().unwrap_or(0)
 }
 
@@ -52,49 +51,50 @@ fn step(place: &Place) -> u32 {
 fn a_job_trains_to_its_end_whatever_is_killed() {
     let seed = seed();
     println!("MUSTER_CHAOS_SEED={seed}");
-    let mut dice = Dice(seed);
-    let mut place = Place::apart();
-    place.muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
-    let folder = place.data().to_string_lossy().into_owned();
-    let script = ddp_script("steps.py");
-    let steps = STEPS.to_string();
+    let mut rng = SeededRng(seed);
+    let mut instance = Instance::up_separately();
+    instance.muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
+    let folder = instance.data().to_string_lossy().into_owned();
+    let script = script_path("steps.py");
+    let steps = TRAINING_STEPS.to_string();
     let job = Job::new("chaos", 2, &["python", &script, &folder, &steps, "0.1"])
         .image("pytorch/pytorch:latest");
-    let path = job.write(place.data());
-    place.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
-    let mut diary = Vec::new();
-    for _ in 0..KILLS {
-        // A random moment: while it is placed, prepared, started, trains, stops or waits.
-        let pause = Duration::from_millis(dice.roll(4000));
+    let path = job.write(instance.data());
+    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    let mut history = Vec::new();
+    for _ in 0..KILLS_PER_RUN {
+        // The kill may hit any phase: placement, preparation, startup, training, stopping or
+        // waiting.
+        let pause = Duration::from_millis(rng.below(4000));
         let begun = Instant::now();
         until("the moment has come", || (begun.elapsed() >= pause).then_some(()));
-        let killed = match dice.roll(4) {
+        let killed = match rng.below(4) {
             0 => {
-                place.kill(Role::Coordinator);
-                place.start(Role::Coordinator);
+                instance.kill(Role::Coordinator);
+                instance.start(Role::Coordinator);
                 Some("coordinator".to_owned())
             }
             1 => {
-                place.kill(Role::Agent);
-                place.start(Role::Agent);
+                instance.kill(Role::Agent);
+                instance.start(Role::Agent);
                 Some("agent".to_owned())
             }
-            2 => kill_a_process(&place, &mut dice, true),
-            _ => kill_a_process(&place, &mut dice, false),
+            2 => kill_a_process(&instance, &mut rng, true),
+            _ => kill_a_process(&instance, &mut rng, false),
         };
-        diary.push(format!("{:?}: {killed:?} at step {}", begun.elapsed(), step(&place)));
+        history.push(format!("{:?}: {killed:?} at step {}", begun.elapsed(), step(&instance)));
     }
-    place.wait_until_ready();
+    instance.wait_until_ready();
     let end = until_within(Duration::from_secs(240), "the job has ended", || {
-        place
+        instance
             .job("chaos")
             .filter(|job| matches!(job["phase"].as_str(), Some("Succeeded" | "Failed")))
     });
-    let story = format!("seed {seed}\n{}\n{end:#}\n{}", diary.join("\n"), place.logs());
-    assert_eq!(end["phase"], "Succeeded", "{story}");
-    assert_eq!(step(&place), STEPS, "{story}");
-    until("nothing is left", || replica_processes(place.data()).is_empty().then_some(()));
-    let job = place.object("chaos");
-    assert_eq!(job["status"]["replicaStatuses"]["Master"]["succeeded"], 1, "{story}");
-    println!("{}", diary.join("\n"));
+    let context = format!("seed {seed}\n{}\n{end:#}\n{}", history.join("\n"), instance.logs());
+    assert_eq!(end["phase"], "Succeeded", "{context}");
+    assert_eq!(step(&instance), TRAINING_STEPS, "{context}");
+    until("nothing is left", || replica_processes(instance.data()).is_empty().then_some(()));
+    let job = instance.object("chaos");
+    assert_eq!(job["status"]["replicaStatuses"]["Master"]["succeeded"], 1, "{context}");
+    println!("{}", history.join("\n"));
 }

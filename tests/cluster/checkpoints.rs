@@ -1,4 +1,4 @@
-//! Programs that use the Python module, while ranks, agents and leaders die.
+//! Programs that use the Python module while ranks, agents and leaders are killed.
 
 mod barriers;
 mod diagnosis;
@@ -14,72 +14,74 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use muster_tests::{Job, Outcome, Place, ddp_script, until};
+use muster_tests::{Instance, Job, Outcome, script_path, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const JOB: &str = "saving";
 
-/// Three ranks of `saving.py` with these arguments of `muster.init`.
-fn saving(settings: &Value) -> Job {
-    let job = Job::new(JOB, 2, &["python3", &ddp_script("saving.py"), &settings.to_string()]);
+/// Returns a job with three ranks of `saving.py`, which passes `settings` to `muster.init`.
+fn saving_job(settings: &Value) -> Job {
+    let job = Job::new(JOB, 2, &["python3", &script_path("saving.py"), &settings.to_string()]);
     job.each_template(|template| template["spec"]["terminationGracePeriodSeconds"] = 200.into())
 }
 
-/// The job of a test.
+/// A handle to the test's job.
 #[derive(Clone, Copy)]
-struct Training<'a>(&'a Place);
+struct Training<'a>(&'a Instance);
 
 impl<'a> Training<'a> {
-    fn submit(place: &'a Place, job: Job) -> Self {
-        place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
-        Self(place)
+    fn submit(instance: &'a Instance, job: Job) -> Self {
+        instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+        Self(instance)
     }
 
-    fn start(place: &'a Place, settings: &Value) -> Self {
-        let training = Self::submit(place, saving(settings));
-        training.resumes(1, 0);
+    fn start(instance: &'a Instance, settings: &Value) -> Self {
+        let training = Self::submit(instance, saving_job(settings));
+        training.wait_for_resume(1, 0);
         training
     }
 
-    fn shown(self) -> Value {
+    /// Returns the output of `muster checkpoints ls`.
+    fn listing(self) -> Value {
         self.0.muster(&["checkpoints", "ls", JOB, "-o", "json"]).ok().json()
     }
 
     fn folder(self) -> PathBuf {
-        self.shown()["folder"].as_str().expect("a folder").into()
+        self.listing()["folder"].as_str().expect("a folder").into()
     }
 
-    /// The steps of the committed checkpoints.
-    fn kept(self) -> Vec<u64> {
-        let shown = self.shown();
-        shown["checkpoints"]
+    /// Returns the steps of the committed checkpoints.
+    fn committed_steps(self) -> Vec<u64> {
+        let listing = self.listing();
+        listing["checkpoints"]
             .as_array()
             .expect("a list")
             .iter()
-            .filter_map(|one| one["step"].as_u64())
+            .filter_map(|checkpoint| checkpoint["step"].as_u64())
             .collect()
     }
 
-    /// Waits until a generation trains, and checks that all its ranks began after a step.
-    fn resumes(self, generation: usize, step: u64) {
-        until("it steps", || self.shown()["generations"][generation - 1]["lastStep"].as_u64());
+    /// Waits until `generation` is training, and asserts that all its ranks resumed from `step`.
+    fn wait_for_resume(self, generation: usize, step: u64) {
+        until("it steps", || self.listing()["generations"][generation - 1]["lastStep"].as_u64());
         let logs = self.0.wait_for_logs(JOB, "resumes from", 3);
         assert_eq!(logs.matches(&format!("resumes from {step}.")).count(), 3, "{logs}");
     }
 
-    /// Asks for a checkpoint, and answers its step once it has its name.
+    /// Requests a checkpoint, waits until its directory has its final name, and returns its step.
     fn save(self) -> u64 {
         let path = PathBuf::from(self.0.muster(&["checkpoint", JOB]).ok().stdout.trim());
         until("it is renamed", || path.exists().then_some(()));
-        self.kept().pop().expect("it was committed")
+        self.committed_steps().pop().expect("it was committed")
     }
 
-    /// Asks for a checkpoint, and returns when all but rank 1 have written it.
+    /// Requests a checkpoint, and returns the pending command once all ranks but rank 1 have
+    /// finished.
     fn save_halfway(self) -> Child {
-        self.tell("hold-save-1");
+        self.set_marker("hold-save-1");
         let mut command = self.0.command(&["checkpoint", JOB]);
-        let asking =
+        let pending =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
         let folder = self.folder();
         until("the others have written", || {
@@ -87,42 +89,43 @@ impl<'a> Training<'a> {
             let has = |file: &&str| folder.join(&staging).join(file).exists();
             [".muster/0.json", "1.txt", ".muster/2.json"].iter().all(has).then_some(())
         });
-        asking
+        pending
     }
 
     fn entries(self) -> Vec<String> {
         names(&self.folder())
     }
 
-    fn tell(self, what: &str) {
-        fs::write(self.0.data().join(what), "").expect("room");
+    /// Creates a marker file that makes the training script misbehave.
+    fn set_marker(self, marker: &str) {
+        fs::write(self.0.data().join(marker), "").expect("the file system is writable");
     }
 
-    fn take_back(self, what: &str) {
-        fs::remove_file(self.0.data().join(what)).expect("it was told");
+    fn clear_marker(self, marker: &str) {
+        fs::remove_file(self.0.data().join(marker)).expect("the marker was set");
     }
 
     fn signal(self, rank: u32, signal: Signal) {
         let pid =
             fs::read_to_string(self.0.data().join(format!("pid-{rank}"))).expect("it has begun");
-        send(&pid, signal);
+        send_signal(&pid, signal);
     }
 
     #[track_caller]
-    fn describes(self, text: &str) {
+    fn assert_described(self, text: &str) {
         contains(&self.0.muster(&["describe", JOB]).ok().stdout, text);
     }
 }
 
 fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("it is there").flatten();
+    let entries = fs::read_dir(folder).expect("it exists").flatten();
     let mut names: Vec<String> =
-        entries.map(|one| one.file_name().to_string_lossy().into()).collect();
+        entries.map(|entry| entry.file_name().to_string_lossy().into()).collect();
     names.sort();
     names
 }
 
-fn send(pid: &str, signal: Signal) {
+fn send_signal(pid: &str, signal: Signal) {
     kill_process(pid.parse().ok().and_then(Pid::from_raw).expect("a pid"), signal)
         .expect("it runs");
 }

@@ -1,18 +1,18 @@
-//! Objects of a cluster that are no jobs, as kubectl makes and uses them: namespaces and what belongs to them.
+//! Objects other than jobs, managed with kubectl: namespaces and their contents.
 
-use muster_tests::{Job, Place, until};
+use muster_tests::{Instance, Job, until};
 use serde_json::json;
 
 use crate::kubernetes::Clients;
 
 #[test]
 fn a_namespace_is_made_labelled_and_deleted_with_everything_in_it() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let created = clients.run(&["create", "namespace", "team"]).ok().stdout;
     assert_eq!(created, "namespace/team created\n");
-    clients.refused(&["create", "namespace", "team"], "already exists");
-    clients.refused(&["create", "namespace", "default"], "already exists");
-    clients.refused(&["delete", "namespace", "default"], "may not be deleted");
+    clients.assert_refused(&["create", "namespace", "team"], "already exists");
+    clients.assert_refused(&["create", "namespace", "default"], "already exists");
+    clients.assert_refused(&["delete", "namespace", "default"], "may not be deleted");
     clients.run(&["label", "namespace", "team", "cost=7"]).ok();
     clients.run(&["label", "namespace", "default", "cost=8"]).ok();
     let found = clients.run(&["get", "ns", "-l", "cost in (7,8)", "-o", "name"]).ok().stdout;
@@ -20,7 +20,7 @@ fn a_namespace_is_made_labelled_and_deleted_with_everything_in_it() {
 
     let job = clients.write(Job::shell("runs", 1, "sleep 600"));
     clients.run(&["create", "-n", "team", "-f", &job]).ok();
-    // This namespace comes into being by use.
+    // This namespace is created implicitly.
     clients.run(&["create", "-n", "used", "-f", &job]).ok();
     clients.run(&["create", "-n", "team", "configmap", "held", "--from-literal=a=b"]).ok();
     let hold = r#"{"metadata":{"finalizers":["example.com/hold"]}}"#;
@@ -33,7 +33,7 @@ fn a_namespace_is_made_labelled_and_deleted_with_everything_in_it() {
     assert!(refused.stderr.contains("because it is being terminated"), "{refused:?}");
     clients.run(&["wait", "--for=delete", "namespace/used", "--timeout=60s"]).ok();
     clients.run(&["wait", "-n", "team", "--for=delete", "pytorchjob/runs", "--timeout=60s"]).ok();
-    // A finalizer holds the object, and this the namespace.
+    // A finalizer blocks the object's deletion, which blocks the namespace's.
     let team = clients.json(&["get", "namespace", "team"]);
     assert_eq!(team["status"]["phase"], "Terminating");
     let held = clients.json(&["get", "-n", "team", "configmap", "held"]);
@@ -47,15 +47,15 @@ fn a_namespace_is_made_labelled_and_deleted_with_everything_in_it() {
 
 #[test]
 fn configurations_that_the_server_applies_know_whose_each_field_is() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let write = |name: &str, object: serde_json::Value| {
-        let path = clients.place.data().join(name);
-        std::fs::write(&path, object.to_string()).expect("the data directory is ours");
+        let path = clients.instance.data().join(name);
+        std::fs::write(&path, object.to_string()).expect("the data directory is writable");
         path.to_string_lossy().into_owned()
     };
     let map = |data: serde_json::Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "map"}, "data": data});
     let both = write("both.json", map(json!({"a": "1", "b": "2"})));
-    let one = write("one.json", map(json!({"a": "1"})));
+    let only_a = write("one.json", map(json!({"a": "1"})));
     let other = write("other.json", map(json!({"a": "3"})));
     let apply = ["apply", "--server-side", "-f"];
     clients.run(&[&apply[..], &[&both]].concat()).ok();
@@ -65,13 +65,13 @@ fn configurations_that_the_server_applies_know_whose_each_field_is() {
     clients.run(&[&apply[..], &[&both]].concat()).ok();
     assert_eq!(version(), before, "what changes nothing keeps the version");
     clients.run(&["diff", "--server-side", "-f", &both]).ok();
-    assert_eq!(clients.run(&["diff", "--server-side", "-f", &one]).code, 1);
-    clients.run(&[&apply[..], &[&one]].concat()).ok();
+    assert_eq!(clients.run(&["diff", "--server-side", "-f", &only_a]).code, 1);
+    clients.run(&[&apply[..], &[&only_a]].concat()).ok();
     assert_eq!(clients.json(&["get", "configmap", "map"])["data"], json!({"a": "1"}));
 
     clients.run(&["patch", "configmap", "map", "-p", r#"{"data":{"a":"2"}}"#]).ok();
     let conflict = "conflict with \"kubectl-patch\" using v1: .data.a";
-    clients.refused(&[&apply[..], &[&other]].concat(), conflict);
+    clients.assert_refused(&[&apply[..], &[&other]].concat(), conflict);
     clients.run(&[&apply[..], &[&other, "--force-conflicts"]].concat()).ok();
     assert_eq!(clients.json(&["get", "configmap", "map"])["data"], json!({"a": "3"}));
 
@@ -83,7 +83,7 @@ fn configurations_that_the_server_applies_know_whose_each_field_is() {
     assert!(edited.status.success(), "{edited:?}");
     assert_eq!(clients.json(&["get", "configmap", "map"])["data"], json!({"a": "4"}));
 
-    // Whoever has let kubectl merge so far can leave it to the server from now on.
+    // An object can switch from client-side to server-side apply.
     let job = clients.write(
         Job::shell("turns", 1, "true").with("/metadata/labels", json!({"a": "1", "b": "2"})),
     );
@@ -108,7 +108,7 @@ fn configurations_that_the_server_applies_know_whose_each_field_is() {
 
 #[test]
 fn what_an_object_owns_goes_with_it_unless_it_is_orphaned() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let make = |owner: &str, owned: &str| {
         clients.run(&["create", "configmap", owner]).ok();
         clients.run(&["create", "configmap", owned]).ok();
@@ -132,7 +132,7 @@ fn what_an_object_owns_goes_with_it_unless_it_is_orphaned() {
 
 #[test]
 fn a_job_goes_with_its_last_owner() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let own = |(version, kind): (&str, &str), owner: &str, job: &str| {
         let uid = clients.json(&["get", kind, owner])["metadata"]["uid"].clone();
         let owners = json!([{"apiVersion": version, "kind": kind, "name": owner, "uid": uid}]);
@@ -156,7 +156,7 @@ fn a_job_goes_with_its_last_owner() {
 
 #[test]
 fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "namespace", "team"]).ok();
     clients.run(&["create", "serviceaccount", "bot", "-n", "team"]).ok();
     let bot = "system:serviceaccount:team:bot";
@@ -194,24 +194,24 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
         clients.run(&["create", "token", "bot", "-n", "team", "--audience=vault"]).ok();
     assert!(for_another.stderr.contains("spec.audiences: ignored"));
     assert_eq!(clients.run(&["auth", "can-i", "*", "*"]).ok().stdout.trim(), "yes");
-    let review = clients.place.data().join("review.json");
+    let review = clients.instance.data().join("review.json");
     let asks = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
         "spec": {"user": "ada", "resourceAttributes": {"namespace": "team", "verb": "delete", "resource": "pods"}},
     });
-    std::fs::write(&review, asks.to_string()).expect("the data directory is ours");
+    std::fs::write(&review, asks.to_string()).expect("the data directory is writable");
     let review = review.to_string_lossy().into_owned();
     assert_eq!(clients.json(&["create", "-f", &review])["status"]["allowed"], true);
     let table = clients.run(&["get", "rolebindings", "-n", "team"]).ok().stdout;
     assert!(table.contains("ClusterRole/edit"), "{table}");
-    clients.refused(
+    clients.assert_refused(
         &["create", "clusterrole", "edit", "--verb=get", "--resource=pods"],
         "already exists",
     );
 
     let token =
         clients.run(&["create", "token", "bot", "-n", "team", "--duration=10m"]).ok().stdout;
-    // The certificate of a member's own configuration would win over the token.
+    // The client certificate in a member's own kubeconfig would take precedence over the token.
     let config = clients.with_token(token.trim());
     let as_bot =
         |arguments: &[&str]| clients.run_with(&config, &[&["-n", "team"][..], arguments].concat());
@@ -234,29 +234,29 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
 
 #[test]
 fn a_quota_limits_what_the_jobs_of_a_namespace_ask_for() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "quota", "few", "--hard=pods=2,count/pytorchjobs.kubeflow.org=2"]).ok();
-    clients.refused(&["create", "quota", "other", "--hard=services=2"], "can be limited");
+    clients.assert_refused(&["create", "quota", "other", "--hard=services=2"], "can be limited");
     let job = |name: &str| clients.write(Job::shell(name, 1, "sleep 600"));
     clients.run(&["create", "-f", &job("first")]).ok();
-    clients.refused(
+    clients.assert_refused(
         &["create", "-f", &job("second")],
         "exceeded quota: few, requested: pods=2, used: pods=2",
     );
-    // Also through the other API.
-    let refused = clients.place.muster(&["apply", "-f", &job("second")]);
+    // The quota also applies to the gRPC API.
+    let refused = clients.instance.muster(&["apply", "-f", &job("second")]);
     assert!(refused.code != 0 && refused.stderr.contains("exceeded quota"), "{refused:?}");
     let shown = clients.run(&["describe", "quota", "few"]).ok().stdout;
     let pods = shown.lines().find(|line| line.starts_with("pods")).expect("it is limited");
     assert_eq!(pods.split_whitespace().collect::<Vec<_>>(), ["pods", "2", "2"]);
-    // What is suspended counts as a job, and takes no place.
+    // A suspended job counts towards the job quota, but not towards the pod quota.
     let suspend = |held: bool| format!(r#"{{"spec":{{"runPolicy":{{"suspend":{held}}}}}}}"#);
     let patch =
         |held| clients.run(&["patch", "pytorchjob", "first", "--type=merge", "-p", &suspend(held)]);
     patch(true).ok();
     clients.run(&["create", "-f", &job("second")]).ok();
     assert!(patch(false).stderr.contains("exceeded quota"));
-    clients.refused(&["create", "-f", &job("third")], "PyTorchJob=1, used: PyTorchJob=2");
+    clients.assert_refused(&["create", "-f", &job("third")], "PyTorchJob=1, used: PyTorchJob=2");
 
     clients.run(&["create", "priorityclass", "high", "--value=1000", "--description=d"]).ok();
     assert!(clients.run(&["get", "priorityclasses"]).ok().stdout.contains("1000"));
@@ -265,14 +265,14 @@ fn a_quota_limits_what_the_jobs_of_a_namespace_ask_for() {
 
 #[test]
 fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let explained = clients.run(&["explain", "pytorchjob.spec.runPolicy"]).ok().stdout;
     assert!(explained.contains("backoffLimit\t<integer>"), "{explained}");
     let explained =
         clients.run(&["explain", "pytorchjob.spec.runPolicy.schedulingPolicy.minAvailable"]);
     assert!(explained.ok().stdout.contains("places the whole gang"));
     assert!(clients.run(&["explain", "rolebinding.roleRef"]).ok().stdout.contains("apiGroup"));
-    clients.refused(&["top", "nodes"], "Metrics API not available");
+    clients.assert_refused(&["top", "nodes"], "Metrics API not available");
 
     let name = clients.json(&["get", "nodes"])["items"][0]["metadata"]["name"].clone();
     let name = name.as_str().expect("a node has a name");
@@ -288,7 +288,7 @@ fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
     let job = clients.write(restarts);
     clients.run(&["create", "-f", &job]).ok();
     clients.run(&["wait", "--for=condition=Running", "pytorchjob/moves", "--timeout=60s"]).ok();
-    clients.refused(&["scale", "pytorchjob/moves", "--replicas=3"], "elasticPolicy");
+    clients.assert_refused(&["scale", "pytorchjob/moves", "--replicas=3"], "elasticPolicy");
     let drained = clients.run(&["drain", name, "--timeout=60s"]).ok();
     assert!(drained.stdout.contains("drained"), "{drained:?}");
     let pod = clients.json(&["get", "pod", "moves-worker-0"]);
@@ -307,17 +307,17 @@ fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
 
 #[test]
 fn kubectl_is_not_left_waiting() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let run = |line: &str| clients.run(&line.split(' ').collect::<Vec<_>>()).ok().stdout;
     let large = Job::shell("large", 0, "true").each_template(|template| {
         template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": 5000}});
     });
     clients.run(&["create", "-f", &clients.write(large)]).ok();
     muster_tests::until("an event says why the pod waits", || {
-        let said = run("describe pod large-master-0");
-        (said.contains("FailedScheduling") && said.contains("5000 cpu")).then_some(())
+        let description = run("describe pod large-master-0");
+        (description.contains("FailedScheduling") && description.contains("5000 cpu")).then_some(())
     });
-    // The deadline of a job without a place, awaited by somebody who may see this job alone.
+    // An unscheduled job reaches its deadline, awaited by a user who may only see this job.
     run("create role one --verb=get,list,watch --resource=pytorchjobs --resource-name=large");
     run("create rolebinding one --role=one --user=ada");
     run(
@@ -337,12 +337,12 @@ fn kubectl_is_not_left_waiting() {
                 .concat(),
         )
         .ok();
-    clients.place.wait_for_logs("deaf", "begun", 1);
+    clients.instance.wait_for_logs("deaf", "begun", 1);
     run("delete pod deaf --now --timeout=60s");
 
     run("run bare --image=busybox --restart=Never --command -- true");
     run("create job short --image=busybox -- true");
     for condition in ["--for=condition=complete", "--for=condition=Succeeded"] {
-        clients.place.muster(&["wait", "job/short", "pod/bare", condition]).ok();
+        clients.instance.muster(&["wait", "job/short", "pod/bare", condition]).ok();
     }
 }

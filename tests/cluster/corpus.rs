@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_tests::{Place, Role, skip};
+use muster_tests::{Instance, Role, skip};
 
-/// The files of a folder, by name.
+/// Returns the files in a folder, sorted by name.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).expect("the folder is there");
     let mut files: Vec<PathBuf> =
@@ -20,12 +20,12 @@ fn upstream_manifests_are_accepted() {
         skip!(LongRun, "MUSTER_CORPUS names no folder with upstream manifests");
         return;
     };
-    let mut place = Place::new();
-    place.start(Role::Up);
-    place.wait_until_ready();
+    let mut instance = Instance::new();
+    instance.start(Role::Up);
+    instance.wait_until_ready();
     let mut refused = Vec::new();
     for file in ["runtimes", "training"].iter().flat_map(|kind| files(&corpus.join(kind))) {
-        let answer = place.muster(&["apply", "--dry-run", "-f", &file.to_string_lossy()]);
+        let answer = instance.muster(&["apply", "--dry-run", "-f", &file.to_string_lossy()]);
         if answer.code != 0 {
             refused.push(format!("{}: {}", file.display(), answer.stderr));
         }

@@ -1,4 +1,4 @@
-//! Leaders are killed, and clients write on.
+//! Clients keep writing while leaders are killed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,15 +15,16 @@ fn term(members: &Members) -> u64 {
 #[test]
 fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_each_change_is_done_once()
  {
-    const WRITERS: usize = 32;
+    const WRITER_COUNT: usize = 32;
     let kills: u64 = if is_long_run("more than two dead leaders in a row") { 5 } else { 2 };
     let mut members = Members::start(3);
-    let token = std::fs::read_to_string(members.places[0].data().join("token")).expect("a token");
-    let pass = Credentials::plain(token.trim()).expect("a token");
+    let token =
+        std::fs::read_to_string(members.instances[0].data().join("token")).expect("a token");
+    let credentials = Credentials::plain(token.trim()).expect("a token");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let client = runtime.block_on(async { Client::new(&members.agent.server(), pass) });
-    let patient = RetryPolicy { give_up: Duration::from_secs(100), ..RetryPolicy::default() };
-    let client = client.expect("addresses").with_retry(patient);
+    let client = runtime.block_on(async { Client::new(&members.agent.server(), credentials) });
+    let retry_policy = RetryPolicy { give_up: Duration::from_secs(100), ..RetryPolicy::default() };
+    let client = client.expect("addresses").with_retry(retry_policy);
     let job = Job::shell("written-NUMBER", 0, "true");
     let job = job.with("/spec/runPolicy", serde_json::json!({ "suspend": true }));
     let manifest =
@@ -31,7 +32,7 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
     let is_over = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicUsize::new(0));
     let mut writers = tokio::task::JoinSet::new();
-    for writer in 0..WRITERS {
+    for writer in 0..WRITER_COUNT {
         let (client, manifest) = (client.clone(), manifest.clone());
         let (is_over, written) = (Arc::clone(&is_over), Arc::clone(&written));
         let write = async move {
@@ -39,7 +40,7 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
             while !is_over.load(Ordering::Relaxed) {
                 let name = format!("{writer}-{}", names.len());
                 let manifest = manifest.replace("NUMBER", &name).into();
-                // Whatever is done twice is refused the second time.
+                // With `create_only`, a request that is applied twice is refused the second time.
                 let request =
                     api::ApplyRequest { manifest, create_only: true, ..Default::default() };
                 let reply = client.apply(request).await.expect("a leader is found in time");
@@ -51,22 +52,23 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
         };
         writers.spawn_on(write, runtime.handle());
     }
-    let more = || {
+    let wait_for_writes = || {
         let before = written.load(Ordering::Relaxed);
         until("they write", || {
-            (written.load(Ordering::Relaxed) > before + 2 * WRITERS).then_some(())
+            (written.load(Ordering::Relaxed) > before + 2 * WRITER_COUNT).then_some(())
         });
     };
     let first_term = term(&members);
     for _ in 0..kills {
-        more();
+        wait_for_writes();
         let leader = members.leader();
-        members.places[leader].kill(Role::Coordinator);
-        more();
-        members.places[leader].start(Role::Coordinator);
-        members.wait_for_votes(3);
+        members.instances[leader].kill(Role::Coordinator);
+        wait_for_writes();
+        members.instances[leader].start(Role::Coordinator);
+        members.wait_for_voters(3);
     }
-    // One election for each death, and some that were not decided at once. Reports of deaths must not depose the living.
+    // Expect one election per kill, plus a few split votes. Reports of a dead leader must not
+    // depose a live one.
     let terms = term(&members) - first_term;
     assert!((kills..=4 * kills).contains(&terms), "{terms} terms for {kills} dead leaders");
     is_over.store(true, Ordering::Relaxed);

@@ -1,41 +1,41 @@
-//! GPUs as the agent finds them, without one: the driver's library is a small one of the tests' own.
+//! GPU discovery without a GPU, using a small fake of the NVML library.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Job, Place, Role, skip, until};
+use muster_tests::{Instance, Job, Role, skip, until};
 use serde_json::{Value, json};
 
-/// Submits a job that tells its GPUs, and gives back the manifest's path.
-fn submit(place: &Place, name: &str, gpus: u32) {
+/// Submits a job that prints its visible GPUs.
+fn submit(instance: &Instance, name: &str, gpus: u32) {
     let job = Job::shell(name, 0, "echo gpus=$CUDA_VISIBLE_DEVICES").each_template(|template| {
         template["spec"]["containers"][0]["resources"] =
             json!({"limits": {"nvidia.com/gpu": gpus}});
     });
-    let path = job.write(place.data());
-    place.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    let path = job.write(instance.data());
+    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
 }
 
-fn told(place: &Place, name: &str) -> String {
-    place.wait_for_phase(name, "Succeeded");
-    place.muster(&["logs", &format!("pytorchjob/{name}")]).ok().stdout
+fn logs_after_success(instance: &Instance, name: &str) -> String {
+    instance.wait_for_phase(name, "Succeeded");
+    instance.muster(&["logs", &format!("pytorchjob/{name}")]).ok().stdout
 }
 
-/// A place whose agent finds the library in a folder.
-fn with_gpus(folder: &tempfile::TempDir) -> Place {
+/// Builds the fake library in `folder`, and returns an instance whose agent will load it.
+fn with_gpus(folder: &tempfile::TempDir) -> Instance {
     let (library, lost) = (folder.path().join("libnvidia-ml.so.1"), folder.path().join("lost"));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/gpus.c");
     let mut build = Command::new("cc");
     build.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
     assert!(build.status().expect("a compiler is there").success());
-    let mut place = Place::new();
-    place.environment = vec![
+    let mut instance = Instance::new();
+    instance.environment = vec![
         ("LD_LIBRARY_PATH".into(), folder.path().display().to_string()),
         ("LOST_GPU_WHILE".into(), lost.display().to_string()),
     ];
-    place
+    instance
 }
 
 #[test]
@@ -44,9 +44,9 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
         return skip!(Machine, "it takes root to make device files");
     }
     let folder = tempfile::tempdir().expect("a directory");
-    let mut place = with_gpus(&folder);
-    place.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
-    // The agent has a /dev of its own, in which each GPU is another /dev/null.
+    let mut instance = with_gpus(&folder);
+    instance.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
+    // The agent gets a private /dev, in which each GPU is a copy of /dev/null.
     let script = format!(
         "mkdir dev; mount -t tmpfs none dev; cp -a /dev/null /dev/urandom dev; mkdir dev/shm
          for minor in 0 1 2; do cp -a /dev/null dev/nvidia$minor; done; mount --bind dev /dev; exec {} up \"$@\"",
@@ -55,28 +55,29 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     let wrapper = folder.path().join("muster");
     let text =
         format!("#!/bin/sh\ncd \"${{0%/*}}\"; exec unshare --mount sh -ec '{script}' \"$@\"");
-    // Written by another process: a file that this one has open while it forks cannot be run.
+    // Write the file from another process: it could not be executed if this one forked while
+    // holding it open.
     let written = Command::new("sh")
         .args(["-c", "echo \"$0\" >$1; chmod +x $1", &text])
         .arg(&wrapper)
         .status();
     assert!(written.expect("a shell").success());
-    place.binary = Some(wrapper);
-    place.start(Role::Up);
-    place.binary = None;
-    place.wait_until_ready();
+    instance.binary = Some(wrapper);
+    instance.start(Role::Up);
+    instance.binary = None;
+    instance.wait_until_ready();
     let start = |name: &str, workers: u32| {
         let script = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open $(for one in nvidia?; do cat $one && echo $one; done).; sleep 1000";
         let job = Job::shell(name, workers, script).each_template(|template| {
             template["spec"]["containers"][0]["resources"] =
                 json!({"limits": {"nvidia.com/gpu": 1}});
         });
-        place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
-        place.wait_for_logs(name, "gpus=", workers as usize + 1)
+        instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+        instance.wait_for_logs(name, "gpus=", workers as usize + 1)
     };
     let first = start("first", 0);
     assert!(first.contains("gpus=0 open nvidia2."), "{first}");
-    // The second card is the first that this gang has.
+    // The second card is this gang's first device.
     let gang = start("gang", 1);
     assert!(gang.contains("gpus=0 open nvidia0 nvidia1."), "{gang}");
     assert!(gang.contains("gpus=MIG-2-0 open nvidia0 nvidia1."), "{gang}");
@@ -85,58 +86,60 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
 #[test]
 fn slices_are_offered_and_lost_gpus_are_not() {
     let folder = tempfile::tempdir().expect("a directory");
-    let (mut place, lost) = (with_gpus(&folder), folder.path().join("lost"));
-    place.start(Role::Up);
-    place.wait_until_ready();
+    let (mut instance, lost) = (with_gpus(&folder), folder.path().join("lost"));
+    instance.start(Role::Up);
+    instance.wait_until_ready();
     let offered = || -> Option<Value> {
-        let nodes = place.muster(&["get", "nodes", "-o", "json"]).ok().json();
+        let nodes = instance.muster(&["get", "nodes", "-o", "json"]).ok().json();
         Some(nodes["items"][0]["status"]["capacity"]["nvidia.com/gpu"].clone())
     };
     until("two cards and two slices are offered", || offered().filter(|count| count == "4"));
     let used =
-        place.muster(&["top", "-o", "json"]).ok().json()["nodes"][0]["usage"]["gpus"].clone();
+        instance.muster(&["top", "-o", "json"]).ok().json()["nodes"][0]["usage"]["gpus"].clone();
     let busy: Vec<_> = (0..4).map(|gpu| used[gpu]["percent"].as_u64()).collect();
     assert_eq!(busy, [Some(87), Some(87), None, None], "{used:#}");
     assert_eq!(used[3]["memoryBytes"], 7_u64 << 30);
-    // Who leaves them idle is told so, unless that is what was typed.
-    let plain = Job::shell("plain", 0, "true").write(place.data());
+    // A job that leaves the GPUs idle gets a warning, unless it asked for `--gpus 0`.
+    let plain = Job::shell("plain", 0, "true").write(instance.data());
     let program = ["run", "--gpus", "0", "--image", "busybox", "--", "sh", "-c", "true"];
     let warned = |words: &[&str]| {
-        place.muster(words).ok().stderr.matches("no replica requests a GPU").count()
+        instance.muster(words).ok().stderr.matches("no replica requests a GPU").count()
     };
     assert_eq!(warned(&["run", &plain.to_string_lossy()]), 1);
     assert_eq!(warned(&program), 0);
-    submit(&place, "all", 4);
-    assert!(told(&place, "all").contains("gpus=0,1,MIG-2-0,MIG-2-2"));
+    submit(&instance, "all", 4);
+    assert!(logs_after_success(&instance, "all").contains("gpus=0,1,MIG-2-0,MIG-2-2"));
 
     let holder = Job::shell("holder", 0, "echo gpus=$CUDA_VISIBLE_DEVICES.; sleep 1000")
         .each_template(|template| {
             template["spec"]["containers"][0]["resources"] =
                 json!({"limits": {"nvidia.com/gpu": 4}});
         });
-    place.muster(&["apply", "-f", &holder.write(place.data()).to_string_lossy()]).ok();
-    place.wait_for_logs("holder", "gpus=", 1);
-    fs::write(&lost, "").expect("room");
+    instance.muster(&["apply", "-f", &holder.write(instance.data()).to_string_lossy()]).ok();
+    instance.wait_for_logs("holder", "gpus=", 1);
+    fs::write(&lost, "").expect("the file system is writable");
     until("the lost card is withdrawn", || offered().filter(|count| count == "3"));
-    // It has lost a card, and its node is too small now.
-    place.wait_for_phase("holder", "Queued");
-    submit(&place, "rest", 3);
-    assert!(told(&place, "rest").contains("gpus=0,MIG-2-0,MIG-2-2"));
+    // The job has lost a card, and no longer fits on the node.
+    instance.wait_for_phase("holder", "Queued");
+    submit(&instance, "rest", 3);
+    assert!(logs_after_success(&instance, "rest").contains("gpus=0,MIG-2-0,MIG-2-2"));
 }
 
-/// Two cards to a PCIe switch and four to a NUMA node; InfiniBand with a port that is down, and slower Ethernet.
+/// Writes a fake sysfs: two cards per PCIe switch, four per NUMA node, InfiniBand with one port
+/// down, and slower Ethernet.
 fn write_sysfs(root: &Path) {
     let write = |path: &str, text: &str| {
         let path = root.join(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("room");
-        fs::write(path, format!("{text}\n")).expect("room");
+        fs::create_dir_all(path.parent().expect("a folder")).expect("the file system is writable");
+        fs::write(path, format!("{text}\n")).expect("the file system is writable");
     };
     let plug = |link: &str, switch: u32, address: &str| {
         let device =
             format!("devices/pci0000:00/0000:00:0{switch}.0/0000:1{switch}:00.0/{address}");
         write(&format!("{device}/numa_node"), &(switch / 2).to_string());
-        fs::create_dir_all(root.join(link).parent().expect("a folder")).expect("room");
-        symlink(root.join(device), root.join(link)).expect("room");
+        fs::create_dir_all(root.join(link).parent().expect("a folder"))
+            .expect("the file system is writable");
+        symlink(root.join(device), root.join(link)).expect("the file system is writable");
     };
     for card in 0..8 {
         let address = format!("0000:a{card}:00.0");
@@ -163,15 +166,16 @@ fn write_sysfs(root: &Path) {
 #[test]
 fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     let folder = tempfile::tempdir().expect("a directory");
-    let (mut place, root) = (with_gpus(&folder), folder.path());
+    let (mut instance, root) = (with_gpus(&folder), folder.path());
     write_sysfs(root);
     let folders = ["MUSTER_SYSFS", "XIDS_IN"].map(|name| (name.into(), root.display().to_string()));
-    place.environment.extend(folders);
-    place.environment.push(("EIGHT_CARDS".into(), "1".into()));
-    place.start(Role::Up);
-    place.wait_until_ready();
-    let status =
-        || place.muster(&["get", "nodes", "-o", "json"]).ok().json()["items"][0]["status"].take();
+    instance.environment.extend(folders);
+    instance.environment.push(("EIGHT_CARDS".into(), "1".into()));
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    let status = || {
+        instance.muster(&["get", "nodes", "-o", "json"]).ok().json()["items"][0]["status"].take()
+    };
     let topology = until("the topology is shown", || status().get("topology").cloned());
     let pci = json!({"address": "0000:a5:00.0", "rootPort": "0000:00:02.0", "numa": 1});
     assert_eq!(topology["gpus"][5], json!({"index": 5, "pci": pci, "nvlink": [7]}));
@@ -184,19 +188,20 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     );
 
     let hca = Job::shell("hca", 0, "echo ports:$NCCL_IB_HCA.");
-    for (job, said) in [(hca.clone(), "=mlx5_0:1"), (hca.env("NCCL_IB_HCA", "mine"), "mine")] {
-        let ran = place.muster(&["run", "--rm", &job.write(place.data()).to_string_lossy()]).ok();
-        assert!(ran.stdout.contains(&format!("ports:{said}.")), "{ran:?}");
+    for (job, expected) in [(hca.clone(), "=mlx5_0:1"), (hca.env("NCCL_IB_HCA", "mine"), "mine")] {
+        let ran =
+            instance.muster(&["run", "--rm", &job.write(instance.data()).to_string_lossy()]).ok();
+        assert!(ran.stdout.contains(&format!("ports:{expected}.")), "{ran:?}");
     }
-    submit(&place, "bridged", 2);
-    assert!(told(&place, "bridged").contains("gpus=5,7\n"));
+    submit(&instance, "bridged", 2);
+    assert!(logs_after_success(&instance, "bridged").contains("gpus=5,7\n"));
 
-    // 13 is a program's fault. Card 2 has two slices.
+    // Xid 13 is an application error and not fatal. Card 2 has two slices.
     for (card, xid) in [("GPU-0", "13"), ("GPU-2", "95"), ("GPU-7", "48")] {
-        symlink(xid, root.join(card)).expect("room");
+        symlink(xid, root.join(card)).expect("the file system is writable");
     }
-    fs::write(root.join("lost"), "").expect("room");
+    fs::write(root.join("lost"), "").expect("the file system is writable");
     until("five are left", || (status()["capacity"]["nvidia.com/gpu"] == "5").then_some(()));
-    submit(&place, "switched", 2);
-    assert!(told(&place, "switched").contains("gpus=4,5\n"));
+    submit(&instance, "switched", 2);
+    assert!(logs_after_success(&instance, "switched").contains("gpus=4,5\n"));
 }

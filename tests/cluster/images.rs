@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use muster_tests::{Job, Place, free_port, image_archive, skip, until};
+use muster_tests::{Instance, Job, free_port, image_archive, skip, until};
 use serde_json::json;
 
 #[test]
@@ -17,35 +17,36 @@ fn a_job_runs_what_its_image_says_without_an_engine() {
         json!({"Env": ["PATH=/bin"], "Entrypoint": ["/bin/echo"], "Cmd": ["from the image"]});
     let archive = match image_archive(folder.path(), config) {
         Ok(archive) => archive.display().to_string(),
-        Err(why) => return skip!(Package, "there is no image: {why}"),
+        Err(reason) => return skip!(Package, "there is no image: {reason}"),
     };
-    let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
+    let instance = Instance::up_with(&["--runtime", "auto", "--engine", "/none"]);
     let run = |name: &str, command: serde_json::Value| {
         let job = Job::shell(name, 0, "").each_template(|template| {
             let container = &mut template["spec"]["containers"][0];
             container["image"] = archive.as_str().into();
             container["command"] = command.clone();
         });
-        place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok().stdout
+        instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok().stdout
     };
     assert!(run("bare", json!(null)).contains("from the image"));
-    // Without an entry in the map, and with a script that lies where the job was submitted.
-    std::fs::write(place.data().join("here.sh"), "echo $0 in $PWD; ls /usr || true").expect("room");
-    let told = run("script", json!(["sh", "here.sh"]));
-    assert!(told.contains(&format!("here.sh in {}", place.data().display())), "{told}");
-    assert!(told.contains("No such file"), "the machine's /usr is not in the image: {told}");
+    // The image is not in the image map, and the script is in the directory of the manifest.
+    std::fs::write(instance.data().join("here.sh"), "echo $0 in $PWD; ls /usr || true")
+        .expect("the file system is writable");
+    let stdout = run("script", json!(["sh", "here.sh"]));
+    assert!(stdout.contains(&format!("here.sh in {}", instance.data().display())), "{stdout}");
+    assert!(stdout.contains("No such file"), "the machine's /usr is not in the image: {stdout}");
 
-    let images = place.muster(&["env", "images", "-o", "json"]).ok().json();
+    let images = instance.muster(&["env", "images", "-o", "json"]).ok().json();
     let mut images = images.as_array().expect("a list").iter();
     let known = |image: &&serde_json::Value| image["names"][0] == archive.as_str();
     assert!(images.any(|image| known(&image)), "it is listed");
     until("nobody holds the image", || {
-        let dry = place.muster(&["env", "prune", "--dry-run"]).ok().stdout;
+        let dry = instance.muster(&["env", "prune", "--dry-run"]).ok().stdout;
         dry.contains(&archive).then_some(())
     });
 }
 
-/// Debian's registry.
+/// A running `docker-registry` from Debian.
 pub(crate) struct Registry {
     process: std::process::Child,
     port: u16,
@@ -53,7 +54,8 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// One with the images in a folder. `None`, and a word why, where there can be none.
+    /// Starts a registry that serves the folder `images`. Records a skip and returns `None` if it
+    /// cannot.
     pub(crate) fn of(images: &Path) -> Option<Self> {
         let (port, folder) = (free_port(), tempfile::tempdir().expect("a directory"));
         let config = format!(
@@ -61,7 +63,7 @@ impl Registry {
             images.display()
         );
         let file = folder.path().join("config.yml");
-        std::fs::write(&file, config).expect("room");
+        std::fs::write(&file, config).expect("the file system is writable");
         let mut serve = Command::new("docker-registry");
         serve.arg("serve").arg(&file).stdout(Stdio::null()).stderr(Stdio::null());
         match serve.spawn() {
@@ -71,8 +73,8 @@ impl Registry {
                 });
                 Some(Self { process, port, _config: folder })
             }
-            Err(why) => {
-                skip!(Package, "there is no registry: {why}");
+            Err(reason) => {
+                skip!(Package, "there is no registry: {reason}");
                 None
             }
         }
@@ -94,10 +96,10 @@ impl Drop for Registry {
 fn what_a_registry_does_not_have_does_not_run_on_the_machine() {
     let nothing = tempfile::tempdir().expect("a directory");
     let Some(registry) = Registry::of(nothing.path()) else { return };
-    let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
+    let instance = Instance::up_with(&["--runtime", "auto", "--engine", "/none"]);
     let image = format!("{}/team/late:1", registry.address());
     let job = Job::shell("late", 0, "echo on the machine").image(&image);
-    let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]);
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]);
     assert!(outcome.code != 0 && !outcome.stdout.contains("on the machine"), "{outcome:#?}");
     assert!(outcome.stderr.contains("has no image"), "{outcome:#?}");
 }

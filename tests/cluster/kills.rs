@@ -1,12 +1,13 @@
-//! What `kill -9` of a rank that is not the chief means for each kind: the whole gang starts again, and the job ends well.
+//! For each job kind, killing a rank other than the chief restarts the whole gang, and the job
+//! succeeds.
 
 use std::path::Path;
 
-use muster_tests::{MARK, Place, until};
+use muster_tests::{Instance, MARKER_ENV_VAR, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// A job whose ranks wait for their end in their first generation, and end well in the next.
+/// A job whose ranks sleep in the first generation and succeed in the next.
 struct Case {
     name: &'static str,
     /// The rank that is killed.
@@ -14,7 +15,8 @@ struct Case {
     manifest: Value,
 }
 
-/// What every rank runs (`$$` is how a manifest writes `$`). `stays`: it serves others, and never ends by itself.
+/// Returns the pod template of a rank (`$$` escapes `$` in a manifest). If `stays` is set, the rank
+/// acts as a server and never exits by itself.
 fn template(folder: &Path, container: &str, stays: bool) -> Value {
     let last = if stays { "exec sleep 600" } else { "exit 0" };
     let script = format!(
@@ -25,11 +27,11 @@ fn template(folder: &Path, container: &str, stays: bool) -> Value {
         "name": container,
         "image": "busybox",
         "command": ["sh", "-c", script],
-        "env": [{"name": MARK, "value": folder.to_string_lossy()}],
+        "env": [{"name": MARKER_ENV_VAR, "value": folder.to_string_lossy()}],
     }]}})
 }
 
-/// A job of a kind with a map of replica specs: (type, how many, whether it stays).
+/// Returns a job of a kind with replica specs. Each role is (type, replica count, `stays`).
 fn training(
     folder: &Path,
     kind: &str,
@@ -150,26 +152,26 @@ fn cases(folder: &Path) -> Vec<Case> {
 
 #[test]
 fn a_killed_rank_brings_the_whole_gang_of_every_kind_back() {
-    // None of them shall wait for another's place.
-    let place = Place::up_with(&["--capacity", "cpu=100"]);
-    let cases = cases(place.data());
+    // Provide enough capacity for all jobs to run at once.
+    let instance = Instance::up_with(&["--capacity", "cpu=100"]);
+    let cases = cases(instance.data());
     for case in &cases {
-        let path = place.data().join(format!("{}.json", case.name));
-        std::fs::write(&path, case.manifest.to_string()).expect("room");
-        place.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+        let path = instance.data().join(format!("{}.json", case.name));
+        std::fs::write(&path, case.manifest.to_string()).expect("the file system is writable");
+        instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
     }
     for case in &cases {
-        let file = place.data().join(case.victim);
+        let file = instance.data().join(case.victim);
         let pid = until(&format!("{} runs", case.victim), || {
             std::fs::read_to_string(&file).ok()?.trim().parse().ok()
         });
-        // Killed before its job was seen to run, it would have failed to start.
-        place.wait_for_phase(case.name, "Running");
+        // A kill before the job is reported as running would count as a failed start.
+        instance.wait_for_phase(case.name, "Running");
         kill_process(Pid::from_raw(pid).expect("a pid"), Signal::KILL).expect("it runs");
     }
     for case in &cases {
-        place.wait_for_phase(case.name, "Succeeded");
-        let job = place.muster(&["explain", case.name, "-o", "json"]).ok().json();
+        instance.wait_for_phase(case.name, "Succeeded");
+        let job = instance.muster(&["explain", case.name, "-o", "json"]).ok().json();
         assert_eq!(job["restarts"], 1, "{}: {job}", case.name);
     }
 }

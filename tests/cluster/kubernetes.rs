@@ -1,34 +1,35 @@
-//! The HTTP API, with the clients that people have: a real kubectl, and the Python clients of Kubernetes and Kubeflow.
+//! The HTTP API with real clients: kubectl and the Python clients of Kubernetes and Kubeflow.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use muster_tests::{Job, Members, Outcome, Place, Role, free_port, skip, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, free_port, skip, until};
 use serde_json::Value;
 
 use crate::experiments::serve_experiments;
 
-/// `clients_environment.py` says with it that this machine cannot build an environment.
-const CANNOT: i32 = 75;
+/// The exit code of `clients_environment.py` when this machine cannot build an environment.
+const EXIT_UNAVAILABLE: i32 = 75;
 
 pub(crate) fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name)
 }
 
-/// Where environments and images of tests are kept.
+/// Returns the directory that caches the tests' environments and images.
 pub(crate) fn cache() -> PathBuf {
-    let named = std::env::var_os("MUSTER_TEST_CACHE").map(PathBuf::from);
-    named.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-envs"))
+    let configured = std::env::var_os("MUSTER_TEST_CACHE").map(PathBuf::from);
+    configured.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-envs"))
 }
 
-/// Where the clients of Kubernetes are. None, and a word why, where they cannot be installed.
+/// Returns the `bin` directory of the Kubernetes clients. Records a skip and returns `None` if they
+/// cannot be installed.
 pub(crate) fn programs() -> Option<PathBuf> {
     clients("kubernetes-clients")
 }
 
-/// Where clients are that go together.
+/// Installs a named set of compatible clients, and returns its `bin` directory.
 pub(crate) fn clients(which: &str) -> Option<PathBuf> {
     let mut command = Command::new("python3");
     let built = command.arg(script("clients_environment.py")).arg(cache()).arg(which).output();
@@ -39,7 +40,7 @@ pub(crate) fn clients(which: &str) -> Option<PathBuf> {
             return None;
         }
     };
-    if built.status.code() == Some(CANNOT) {
+    if built.status.code() == Some(EXIT_UNAVAILABLE) {
         skip!(Package, "{}", String::from_utf8_lossy(&built.stderr).trim());
         return None;
     }
@@ -47,40 +48,40 @@ pub(crate) fn clients(which: &str) -> Option<PathBuf> {
     Some(PathBuf::from(text.lines().last().expect("it prints a folder")))
 }
 
-/// kubectl with a configuration. Discovery is cached in `home`.
+/// Builds a kubectl command that uses `config` and caches discovery in `home`.
 pub(crate) fn kubectl(programs: &Path, config: &Path, home: &Path) -> Command {
     let mut command = Command::new(programs.join("kubectl"));
     command.arg("--kubeconfig").arg(config).env("HOME", home).stdin(Stdio::null());
     command
 }
 
-/// A coordinator, an agent, and clients that know where they are.
+/// A running instance, and clients that are configured for it.
 pub(crate) struct Clients {
-    pub(crate) place: Place,
+    pub(crate) instance: Instance,
     programs: PathBuf,
 }
 
 impl Clients {
-    /// None, and a word why, where the clients cannot be installed.
-    pub(crate) fn of(place: Place) -> Option<Self> {
+    /// Records a skip and returns `None` if the clients cannot be installed.
+    pub(crate) fn of(instance: Instance) -> Option<Self> {
         let programs = programs()?;
-        let clients = Self { place, programs };
+        let clients = Self { instance, programs };
         clients.write_config(&[]);
         Some(clients)
     }
 
     fn config(&self) -> PathBuf {
-        self.place.data().join("kubeconfig")
+        self.instance.data().join("kubeconfig")
     }
 
     fn write_config(&self, flags: &[&str]) {
         let arguments = [flags, &["kubeconfig"]].concat();
-        let config = self.place.muster(&arguments).ok().stdout;
-        std::fs::write(self.config(), config).expect("the data directory is ours");
+        let config = self.instance.muster(&arguments).ok().stdout;
+        std::fs::write(self.config(), config).expect("the data directory is writable");
     }
 
     pub(crate) fn kubectl(&self, arguments: &[&str]) -> Command {
-        let mut command = kubectl(&self.programs, &self.config(), self.place.data());
+        let mut command = kubectl(&self.programs, &self.config(), self.instance.data());
         command.args(arguments);
         command
     }
@@ -89,17 +90,18 @@ impl Clients {
         Outcome::of(self.kubectl(arguments).output().expect("kubectl is installed"))
     }
 
-    /// A configuration that shows a token.
+    /// Writes a kubeconfig that authenticates with `token`, and returns its path.
     pub(crate) fn with_token(&self, token: &str) -> PathBuf {
         let mut config = self.json(&["config", "view", "--raw", "--flatten"]);
         config["users"][0]["user"] = serde_json::json!({"token": token});
-        let path = self.place.data().join("token-config");
-        std::fs::write(&path, config.to_string()).expect("the data directory is ours");
+        let path = self.instance.data().join("token-config");
+        std::fs::write(&path, config.to_string()).expect("the data directory is writable");
         path
     }
 
     pub(crate) fn run_with(&self, config: &Path, arguments: &[&str]) -> Outcome {
-        let command = kubectl(&self.programs, config, self.place.data()).args(arguments).output();
+        let command =
+            kubectl(&self.programs, config, self.instance.data()).args(arguments).output();
         Outcome::of(command.expect("kubectl is installed"))
     }
 
@@ -107,11 +109,11 @@ impl Clients {
         self.run(&[arguments, &["-o", "json"]].concat()).ok().json()
     }
 
-    /// What cannot be done, and what is said then.
-    pub(crate) fn refused(&self, arguments: &[&str], said: &str) {
+    /// Asserts that kubectl fails with an error that contains `expected`.
+    pub(crate) fn assert_refused(&self, arguments: &[&str], expected: &str) {
         let outcome = self.run(arguments);
         assert_ne!(outcome.code, 0, "{arguments:?}: {outcome:?}");
-        assert!(outcome.stderr.contains(said), "{arguments:?}: {outcome:?}");
+        assert!(outcome.stderr.contains(expected), "{arguments:?}: {outcome:?}");
     }
 
     pub(crate) fn python(&self, what: &str) {
@@ -123,21 +125,21 @@ impl Clients {
             .arg(script(file))
             .arg(self.config())
             .args(arguments)
-            .env("HOME", self.place.data())
+            .env("HOME", self.instance.data())
             .output()
             .expect("python is installed");
         Outcome::of(done).ok();
     }
 
     pub(crate) fn write(&self, job: Job) -> String {
-        job.write(self.place.data()).to_string_lossy().into_owned()
+        job.write(self.instance.data()).to_string_lossy().into_owned()
     }
 }
 
 #[test]
 fn kubectl_drives_a_job_to_its_end() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
-    let gate = clients.place.data().join("gate");
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let gate = clients.instance.data().join("gate");
     let script = "echo hello from $RANK; until [ -e GATE ]; do sleep 0.1; done; echo bye";
     let script = script.replace("GATE", &gate.to_string_lossy());
     let job = clients.write(Job::shell("drive", 1, &script));
@@ -155,11 +157,11 @@ fn kubectl_drives_a_job_to_its_end() {
     let mut lines = BufReader::new(logs.stdout.take().expect("it is piped")).lines();
     let mut line = || lines.next().transpose().expect("it is text");
     assert_eq!(line().as_deref(), Some("hello from 0"));
-    std::fs::write(&gate, "").expect("the data directory is ours");
+    std::fs::write(&gate, "").expect("the data directory is writable");
     assert_eq!((line().as_deref(), line()), (Some("bye"), None));
-    assert!(logs.wait().expect("it is ours").success());
+    assert!(logs.wait().expect("the child can be awaited").success());
     clients.run(&["wait", "--for=condition=Succeeded", "pytorchjob/drive", "--timeout=60s"]).ok();
-    // The master's end is the job's; the worker may need a moment more.
+    // The job ends with its master, so the worker may still be running.
     let ended = "--for=jsonpath={.status.phase}=Succeeded";
     clients.run(&["wait", ended, "pod/drive-worker-0", "--timeout=60s"]).ok();
     let table = clients.run(&["get", "pytorchjobs"]).ok().stdout;
@@ -180,7 +182,7 @@ fn kubectl_drives_a_job_to_its_end() {
         all.contains("pytorchjob.kubeflow.org/drive") && all.contains("pod/drive-master-0"),
         "{all}"
     );
-    // Applied once more, nothing changes, and nothing differs.
+    // Applying the manifest again changes nothing, and the diff is empty.
     assert!(clients.run(&["apply", "-f", &job]).ok().stdout.contains("unchanged"));
     clients.run(&["diff", "-f", &job]).ok();
     let deleted = clients.run(&["delete", "pytorchjob", "drive"]).ok().stdout;
@@ -190,7 +192,7 @@ fn kubectl_drives_a_job_to_its_end() {
 
 #[test]
 fn kubectl_suspends_resumes_labels_and_says_what_cannot_be_done() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let job = clients.write(Job::shell("held", 1, "sleep 600"));
     clients.run(&["create", "-f", &job]).ok();
     clients.run(&["wait", "--for=condition=Running", "pytorchjob/held", "--timeout=60s"]).ok();
@@ -214,7 +216,7 @@ fn kubectl_suspends_resumes_labels_and_says_what_cannot_be_done() {
     assert_eq!(found, "pytorchjob.kubeflow.org/held\n");
     assert_eq!(clients.run(&["get", "pytorchjobs", "-l", "team notin (a)"]).ok().stdout, "");
 
-    let refused = |arguments: &[&str], said: &str| clients.refused(arguments, said);
+    let refused = |arguments: &[&str], expected: &str| clients.assert_refused(arguments, expected);
     refused(&["create", "-f", &job], "AlreadyExists");
     refused(&["get", "pytorchjob", "nope"], "pytorchjobs.kubeflow.org \"nope\" not found");
     refused(&["get", "deployments"], "the server doesn't have a resource type");
@@ -235,7 +237,7 @@ fn kubectl_suspends_resumes_labels_and_says_what_cannot_be_done() {
 
 #[test]
 fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let name = clients.json(&["get", "nodes"])["items"][0]["metadata"]["name"].clone();
     let name = name.as_str().expect("a node has a name");
     clients.run(&["cordon", name]).ok();
@@ -251,8 +253,8 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
     clients.run(&["wait", unschedulable, "pod/waits-worker-0", "--timeout=60s"]).ok();
     until("the pod says why", || {
         let pod = clients.json(&["get", "pod", "waits-worker-0"]);
-        let said = pod["status"]["conditions"][0]["message"].as_str()?.to_owned();
-        said.contains("cordon").then_some(())
+        let message = pod["status"]["conditions"][0]["message"].as_str()?.to_owned();
+        message.contains("cordon").then_some(())
     });
     clients.run(&["uncordon", name]).ok();
     clients.run(&["wait", "--for=condition=Succeeded", "pytorchjob/waits", "--timeout=60s"]).ok();
@@ -267,8 +269,8 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
             break;
         }
     }
-    watching.kill().expect("it is ours");
-    watching.wait().expect("it is ours");
+    watching.kill().expect("the child can be killed");
+    watching.wait().expect("the child can be awaited");
     assert_eq!(seen[0][..2], ["ADDED", "waits"]);
     assert!(
         seen.iter().any(|words| words.get(2).is_some_and(|state| state == "Succeeded")),
@@ -278,12 +280,12 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
 
 #[test]
 fn kubectl_runs_programs_in_pods_and_copies_files() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let job = clients.write(Job::shell("open", 1, "echo here; sleep 600"));
     clients.run(&["apply", "-f", &job]).ok();
-    clients.place.wait_for_ranks("open");
-    let said = clients.run(&["exec", "open-worker-0", "--", "sh", "-c", "echo $RANK; exit 3"]);
-    assert_eq!((said.code, &*said.stdout), (3, "1\n"), "{said:?}");
+    clients.instance.wait_for_ranks("open");
+    let output = clients.run(&["exec", "open-worker-0", "--", "sh", "-c", "echo $RANK; exit 3"]);
+    assert_eq!((output.code, &*output.stdout), (3, "1\n"), "{output:?}");
     let mut cat = clients
         .kubectl(&["exec", "-i", "open-master-0", "--", "cat"])
         .stdin(Stdio::piped())
@@ -291,24 +293,24 @@ fn kubectl_runs_programs_in_pods_and_copies_files() {
         .spawn()
         .expect("kubectl is installed");
     cat.stdin.take().expect("it is piped").write_all(b"through").expect("it reads");
-    let said = Outcome::of(cat.wait_with_output().expect("it ends")).ok();
-    assert_eq!(said.stdout, "through");
+    let output = Outcome::of(cat.wait_with_output().expect("it ends")).ok();
+    assert_eq!(output.stdout, "through");
 
-    let here = clients.place.data().join("much");
+    let here = clients.instance.data().join("much");
     let much: Vec<u8> = (0..=255).cycle().take(1_500_000).collect();
-    std::fs::write(&here, &much).expect("room");
+    std::fs::write(&here, &much).expect("the file system is writable");
     let (there, back) = (here.with_extension("there"), here.with_extension("back"));
     let in_pod = format!("open-master-0:{}", there.display());
     clients.run(&["cp", &here.to_string_lossy(), &in_pod]).ok();
     clients.run(&["cp", &in_pod, &back.to_string_lossy()]).ok();
     assert!(std::fs::read(&back).expect("it was copied") == much);
 
-    for (pod, why) in [("nope", "not found"), ("open-master-0", "command not found")] {
+    for (pod, reason) in [("nope", "not found"), ("open-master-0", "command not found")] {
         let refused = clients.run(&["exec", pod, "--", "no-such-program"]);
-        assert!(refused.code != 0 && refused.stderr.contains(why), "{refused:?}");
+        assert!(refused.code != 0 && refused.stderr.contains(reason), "{refused:?}");
     }
 
-    // A replica has the network of its node, which is this machine.
+    // A replica shares the network of its node, which is this machine.
     let echo = TcpListener::bind("127.0.0.1:0").expect("a loopback port");
     let port = echo.local_addr().expect("its address").port();
     let mut forwarding = clients
@@ -317,8 +319,8 @@ fn kubectl_runs_programs_in_pods_and_copies_files() {
         .spawn()
         .expect("kubectl is installed");
     let mut lines = BufReader::new(forwarding.stdout.take().expect("it is piped")).lines();
-    let said = lines.next().expect("it says where").expect("it is text");
-    let at = said.split_whitespace().find(|word| word.starts_with("127.0.0.1:")).expect("there");
+    let output = lines.next().expect("it says where").expect("it is text");
+    let at = output.split_whitespace().find(|word| word.starts_with("127.0.0.1:")).expect("there");
     let mut near = TcpStream::connect(at).expect("kubectl listens");
     let (mut far, _) = echo.accept().expect("somebody comes");
     near.write_all(b"ping").and_then(|()| near.shutdown(Shutdown::Write)).expect("it is open");
@@ -335,15 +337,15 @@ fn kubectl_runs_programs_in_pods_and_copies_files() {
 
 #[test]
 fn built_in_kinds_are_applied_changed_and_read_back() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let job = serde_json::json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "twice"},
         "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [
             {"name": "main", "image": "none", "command": ["echo", "done"]},
         ]}}},
     });
-    let path = clients.place.data().join("twice.json");
-    std::fs::write(&path, job.to_string()).expect("the data directory is ours");
+    let path = clients.instance.data().join("twice.json");
+    std::fs::write(&path, job.to_string()).expect("the data directory is writable");
     let path = path.to_string_lossy().into_owned();
     clients
         .run(&[
@@ -365,14 +367,14 @@ fn built_in_kinds_are_applied_changed_and_read_back() {
         .run(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/other", "--timeout=60s"])
         .ok();
     assert_eq!(clients.run(&["logs", "other"]).ok().stdout, "other\n");
-    // kubectl sends it in protobuf.
+    // kubectl sends this request as protobuf.
     clients.run(&["create", "job", "made", "--image=none", "--", "echo", "made"]).ok();
     clients.run(&["wait", "--for=condition=Complete", "job/made", "--timeout=60s"]).ok();
     clients.run(&["delete", "job", "made"]).ok();
     clients.run(&["label", "job", "twice", "a=b"]).ok();
     let read = clients.run(&["get", "job", "twice", "-o", "yaml"]).ok().stdout;
-    let file = clients.place.data().join("read.yaml");
-    std::fs::write(&file, read).expect("the data directory is ours");
+    let file = clients.instance.data().join("read.yaml");
+    std::fs::write(&file, read).expect("the data directory is writable");
     clients.run(&["replace", "-f", &file.to_string_lossy()]).ok();
     let applied =
         clients.run(&["apply", "--server-side", "--force-conflicts", "-f", &path]).ok().stdout;
@@ -388,10 +390,10 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
     let mut members = Members::start(3);
     let leader = members.leader();
     let follower = (leader + 1) % 3;
-    let home = members.places[follower].data().to_owned();
+    let home = members.instances[follower].data().to_owned();
     let config = home.join("kubeconfig");
-    let printed = members.places[follower].muster(&["kubeconfig"]).ok().stdout;
-    std::fs::write(&config, printed).expect("the data directory is ours");
+    let printed = members.instances[follower].muster(&["kubeconfig"]).ok().stdout;
+    std::fs::write(&config, printed).expect("the data directory is writable");
     let run = |arguments: &[&str]| {
         let command = kubectl(&programs, &config, &home).args(arguments).output();
         Outcome::of(command.expect("kubectl is installed"))
@@ -403,8 +405,8 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
     members.agent.wait_for_logs("far", "hello from 1", 1);
     assert_eq!(run(&["logs", "far-worker-0"]).ok().stdout, "hello from 1\n");
     assert!(run(&["get", "pytorchjob", "nope"]).stderr.contains("NotFound"));
-    let said = run(&["exec", "far-worker-0", "--", "sh", "-c", "echo $RANK; exit 4"]);
-    assert_eq!((said.code, &*said.stdout), (4, "1\n"), "{said:?}");
+    let output = run(&["exec", "far-worker-0", "--", "sh", "-c", "echo $RANK; exit 4"]);
+    assert_eq!((output.code, &*output.stdout), (4, "1\n"), "{output:?}");
     // The leader learns of impersonated groups.
     for words in [&["get", "pods"][..], &["exec", "far-worker-0", "--", "true"]] {
         run(&[&["--as=bob", "--as-group=system:masters"], words].concat()).ok();
@@ -412,8 +414,8 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
             run(&[&["--as=bob", "--as-group=guests"], words].concat()).stderr.contains("Forbidden")
         );
     }
-    members.places[leader].kill(Role::Coordinator);
-    // Clients try again by themselves while nobody leads.
+    members.instances[leader].kill(Role::Coordinator);
+    // Clients retry while there is no leader.
     let listed = until("kubectl lists the job", || {
         let outcome = run(&["get", "pytorchjobs", "-o", "name"]);
         (outcome.code == 0).then_some(outcome.stdout)
@@ -425,7 +427,7 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
 
 #[test]
 fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "configmap", "settings", "--from-literal=a=b"]).ok();
     let only_news = "/api/v1/configmaps?watch=1&timeoutSeconds=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
     assert_eq!(clients.run(&["get", "--raw", only_news]).ok().stdout, "");
@@ -450,46 +452,46 @@ fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
     runtime["metadata"] = serde_json::json!({
         "name": "own", "labels": runtime["metadata"]["labels"].clone(),
     });
-    let path = clients.place.data().join("runtime.json");
-    std::fs::write(&path, runtime.to_string()).expect("the data directory is ours");
+    let path = clients.instance.data().join("runtime.json");
+    std::fs::write(&path, runtime.to_string()).expect("the data directory is writable");
     let path = path.to_string_lossy().into_owned();
     let job = serde_json::json!({
         "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainJob", "metadata": {"name": "refers"},
         "spec": {"runtimeRef": {"name": "own"}, "suspend": true},
     });
-    let job_path = clients.place.data().join("refers.json");
-    std::fs::write(&job_path, job.to_string()).expect("the data directory is ours");
+    let job_path = clients.instance.data().join("refers.json");
+    std::fs::write(&job_path, job.to_string()).expect("the data directory is writable");
     let job_path = job_path.to_string_lossy().into_owned();
     let early = clients.run(&["create", "-f", &job_path]);
     assert!(early.stderr.contains("must be created before"), "{early:?}");
     clients.run(&["create", "-f", &path]).ok();
     clients.run(&["create", "-f", &job_path, "--dry-run=server"]).ok();
-    // One that comes with Muster is changed like any other, and is there again when the changed one is deleted.
+    // A built-in runtime can be changed like any other, and deleting the changed one restores it.
     let nodes = |clients: &Clients| {
-        let there = clients.json(&["get", "clustertrainingruntime", "torch-distributed"]);
-        there["spec"]["mlPolicy"]["numNodes"].clone()
+        let current = clients.json(&["get", "clustertrainingruntime", "torch-distributed"]);
+        current["spec"]["mlPolicy"]["numNodes"].clone()
     };
     let before = nodes(&clients);
     let mut shipped = runtime.clone();
     shipped["metadata"]["name"] = "torch-distributed".into();
     shipped["spec"]["mlPolicy"]["numNodes"] = 7.into();
-    let shipped_path = clients.place.data().join("shipped.json");
-    std::fs::write(&shipped_path, shipped.to_string()).expect("the data directory is ours");
+    let shipped_path = clients.instance.data().join("shipped.json");
+    std::fs::write(&shipped_path, shipped.to_string()).expect("the data directory is writable");
     let shipped_path = shipped_path.to_string_lossy().into_owned();
     clients.run(&["apply", "-f", &shipped_path]).ok();
     assert_eq!(nodes(&clients), 7);
     clients.run(&["delete", "-f", &shipped_path]).ok();
     assert_eq!(nodes(&clients), before);
 
-    // They outlive the coordinator.
+    // The objects survive a restart of the coordinator.
     let mut clients = clients;
-    clients.place.kill(Role::Up);
-    clients.place.start(Role::Up);
-    clients.place.wait_until_ready();
+    clients.instance.kill(Role::Up);
+    clients.instance.start(Role::Up);
+    clients.instance.wait_until_ready();
     let kept = clients.json(&["get", "configmap", "settings"]);
     assert_eq!(kept["data"], serde_json::json!({"a": "b", "c": "d"}));
     clients.run(&["create", "-f", &job_path]).ok();
-    clients.place.muster(&["get", "trainjobs", "refers"]).ok();
+    clients.instance.muster(&["get", "trainjobs", "refers"]).ok();
     clients.run(&["delete", "-f", &path]).ok();
     clients.run(&["delete", "configmaps", "--all"]).ok();
     let left = clients.json(&["get", "configmaps,clustertrainingruntimes"]);
@@ -497,7 +499,7 @@ fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
         .as_array()
         .expect("a list")
         .iter()
-        .filter_map(|one| one["metadata"]["name"].as_str())
+        .filter_map(|item| item["metadata"]["name"].as_str())
         .collect();
     assert!(
         names.contains(&"torch-distributed")
@@ -510,7 +512,7 @@ fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
 
 #[test]
 fn secrets_and_claims_look_as_on_kubernetes() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "secret", "generic", "key", "--from-literal=a=hunter2"]).ok();
     let secret = clients.json(&["get", "secret", "key"]);
     assert_eq!((&secret["data"]["a"], &secret["type"]), (&"aHVudGVyMg==".into(), &"Opaque".into()));
@@ -526,15 +528,15 @@ fn secrets_and_claims_look_as_on_kubernetes() {
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}},
     });
-    let path = clients.place.data().join("claim.json");
-    std::fs::write(&path, claim.to_string()).expect("the data directory is ours");
+    let path = clients.instance.data().join("claim.json");
+    std::fs::write(&path, claim.to_string()).expect("the data directory is writable");
     let path = path.to_string_lossy().into_owned();
     clients.run(&["apply", "-f", &path]).ok();
     assert!(clients.run(&["apply", "-f", &path]).ok().stdout.contains("unchanged"));
     let shown = clients.run(&["get", "pvc"]).ok().stdout;
     assert!(shown.contains("Bound") && shown.contains("1Gi") && shown.contains("RWX"), "{shown}");
 
-    // A job that refers to something that is not there says so where people look.
+    // A job that refers to a missing object reports that in its pod's status.
     let job = Job::shell("waits", 0, "true").each_template(|template| {
         template["spec"]["containers"][0]["envFrom"] =
             serde_json::json!([{"secretRef": {"name": "absent"}}]);
@@ -552,50 +554,50 @@ fn secrets_and_claims_look_as_on_kubernetes() {
 
 #[test]
 fn the_training_client_works_unmodified() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("training");
 }
 
 #[test]
 fn the_trainer_client_works_unmodified() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("trainer");
 }
 
 #[test]
 fn the_katib_client_works_unmodified() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let address = format!("127.0.0.1:{}", free_port());
-    let _serving = serve_experiments(&clients.place, &address);
+    let _serving = serve_experiments(&clients.instance, &address);
     clients.python_script("katib_client.py", &[&address]);
 }
 
 #[test]
 fn the_client_of_kubernetes_watches_pages_and_hears_what_is_wrong() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("plain");
 }
 
 #[test]
 fn broken_requests_are_refused_with_a_status_and_nothing_is_kept() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("raw");
     clients.python("many");
 }
 
 #[test]
 fn users_may_do_with_kubectl_what_they_were_granted() {
-    let mut place = Place::new();
-    place.flags = vec!["--tls".into()];
-    place.speak_tls();
-    place.start(Role::Up);
-    place.wait_until_ready();
-    let Some(clients) = Clients::of(place) else { return };
-    // The operator's certificate comes from `muster` itself, whenever kubectl asks.
+    let mut instance = Instance::new();
+    instance.flags = vec!["--tls".into()];
+    instance.use_tls();
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    let Some(clients) = Clients::of(instance) else { return };
+    // kubectl obtains the operator's certificate by calling `muster`.
     assert!(clients.run(&["auth", "whoami"]).ok().stdout.contains("muster:owner"));
     let job = clients.write(Job::shell("mine", 1, "sleep 600"));
     clients.run(&["create", "-f", &job]).ok();
-    let token = clients.place.muster(&[
+    let token = clients.instance.muster(&[
         "token",
         "create",
         "--user",
@@ -608,14 +610,15 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
         "json",
     ]);
     let token = token.ok().json()["token"].as_str().expect("a token").to_owned();
-    let file = clients.place.data().join("ada.token");
+    let file = clients.instance.data().join("ada.token");
     {
         use std::os::unix::fs::OpenOptionsExt as _;
         let mut options = std::fs::OpenOptions::new();
-        let made = options.write(true).create_new(true).mode(0o600).open(&file);
-        made.expect("the data directory is ours")
+        let created = options.write(true).create_new(true).mode(0o600).open(&file);
+        created
+            .expect("the data directory is writable")
             .write_all(token.as_bytes())
-            .expect("there is room");
+            .expect("the file system is writable");
     }
     clients.write_config(&["--token-file", &file.to_string_lossy()]);
     assert!(clients.run(&["auth", "whoami"]).ok().stdout.contains("ada"));
@@ -636,7 +639,7 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
 
 #[test]
 fn a_trainjob_shows_the_progress_that_the_client_of_kubeflow_reports() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let script = "from kubeflow.trainer import update_trainjob_status as report\n\
                   assert report(40, 3, {'loss': 0.5})";
     let python = clients.programs.join("python");
@@ -649,9 +652,9 @@ fn a_trainjob_shows_the_progress_that_the_client_of_kubeflow_reports() {
             "trainer": {"image": "busybox", "command": [python, "-c", script], "numNodes": 1},
         },
     });
-    let path = clients.place.data().join("tells.json");
-    std::fs::write(&path, job.to_string()).expect("the data directory is ours");
-    clients.place.muster(&["run", &path.to_string_lossy()]).ok();
+    let path = clients.instance.data().join("tells.json");
+    std::fs::write(&path, job.to_string()).expect("the data directory is writable");
+    clients.instance.muster(&["run", &path.to_string_lossy()]).ok();
     let status = &clients.json(&["get", "trainjob", "tells"])["status"]["trainerStatus"];
     assert_eq!(status["progressPercentage"], 40, "{status:#}");
     assert_eq!(status["estimatedRemainingSeconds"], 3, "{status:#}");
@@ -660,8 +663,8 @@ fn a_trainjob_shows_the_progress_that_the_client_of_kubeflow_reports() {
 
 #[test]
 fn kubectl_waits_until_a_pod_is_ready() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
-    let gate = clients.place.data().join("gate");
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let gate = clients.instance.data().join("gate");
     let probe = serde_json::json!({"exec": {"command": ["test", "-e", gate]}, "periodSeconds": 1});
     let container = serde_json::json!({
         "name": "main", "image": "busybox", "command": ["sleep", "1000"], "readinessProbe": probe,
@@ -672,12 +675,12 @@ fn kubectl_waits_until_a_pod_is_ready() {
         "metadata": {"name": "served"},
         "spec": {"containers": [container]},
     });
-    let path = clients.place.data().join("served.json");
-    std::fs::write(&path, pod.to_string()).expect("the data directory is ours");
+    let path = clients.instance.data().join("served.json");
+    std::fs::write(&path, pod.to_string()).expect("the data directory is writable");
     clients.run(&["apply", "-f", &path.to_string_lossy()]).ok();
     let not = "--for=condition=Ready=False";
     clients.run(&["wait", not, "pod/served", "--timeout=60s"]).ok();
-    std::fs::write(&gate, "").expect("the data directory is ours");
+    std::fs::write(&gate, "").expect("the data directory is writable");
     clients.run(&["wait", "--for=condition=Ready", "pod/served", "--timeout=60s"]).ok();
     clients.run(&["delete", "pod/served"]).ok();
 }

@@ -1,4 +1,4 @@
-//! A leader with a large state on a busy machine keeps its leadership, whoever wants to see all of it.
+//! A leader with a large state stays the leader on a busy machine while clients list everything.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -8,14 +8,13 @@ use serde_json::{Value, json};
 
 use crate::kubernetes::{kubectl, programs};
 
-/// Replicas of each job.
-const REPLICAS: u32 = 100;
+const REPLICAS_PER_JOB: u32 = 100;
 
-/// Programs that keep all processors busy, until they are dropped.
-struct Busy(Vec<Child>);
+/// Processes that keep all CPUs busy until this is dropped.
+struct CpuLoad(Vec<Child>);
 
-impl Busy {
-    fn begin() -> Self {
+impl CpuLoad {
+    fn start() -> Self {
         let spin = || {
             let mut command = Command::new("sh");
             command.args(["-c", "while :; do :; done"]).stdin(Stdio::null());
@@ -26,7 +25,7 @@ impl Busy {
     }
 }
 
-impl Drop for Busy {
+impl Drop for CpuLoad {
     fn drop(&mut self) {
         for child in &mut self.0 {
             let _ = child.kill();
@@ -45,13 +44,13 @@ fn term(members: &Members) -> u64 {
 
 #[test]
 fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
-    // `cargo xtask verify --all` takes all 115,000 replicas.
+    // `cargo xtask verify --all` raises this to 115,000 replicas.
     let jobs = std::env::var("MUSTER_WAITING_JOBS").ok().and_then(|text| text.parse().ok());
     let jobs = jobs.unwrap_or(150);
     let Some(programs) = programs() else { return };
     let mut members = Members::start(3);
     let data = members.agent.data().to_path_buf();
-    let large = Job::shell("large", REPLICAS - 1, "true").each_template(|template| {
+    let large = Job::shell("large", REPLICAS_PER_JOB - 1, "true").each_template(|template| {
         let resources = json!({"requests": {"cpu": "100000"}});
         template["spec"]["containers"][0]["resources"] = resources;
     });
@@ -66,19 +65,19 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
         job
     }));
     let file = data.join("all.json");
-    for some in items.chunks(100) {
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": some});
-        std::fs::write(&file, list.to_string()).expect("room");
+    for chunk in items.chunks(100) {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": chunk});
+        std::fs::write(&file, list.to_string()).expect("the file system is writable");
         members.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     }
     let config = data.join("kubeconfig");
-    let printed = members.places[0].muster(&["kubeconfig"]).ok().stdout;
-    std::fs::write(&config, printed).expect("room");
-    let busy = Busy::begin();
+    let printed = members.instances[0].muster(&["kubeconfig"]).ok().stdout;
+    std::fs::write(&config, printed).expect("the file system is writable");
+    let busy = CpuLoad::start();
     let (first, leader) = (term(&members), members.leader());
-    // Half a minute in which somebody always wants to see pods and jobs, and somebody else writes.
-    let until_then = Instant::now() + Duration::from_secs(30);
-    while Instant::now() < until_then {
+    // For 30 seconds, list pods and jobs continuously while another client writes.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while Instant::now() < deadline {
         let pods = ["get", "--raw", "/api/v1/namespaces/default/pods?limit=2000"];
         let mut kubectl = kubectl(&programs, &config, &data);
         let pods = kubectl.args(pods);
@@ -89,14 +88,14 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
         members.muster(&["apply", "-f", &small.to_string_lossy()]).ok();
         members.muster(&["delete", "pytorchjob", "small"]).ok();
         for (reader, expected) in readers.into_iter().zip([2000, jobs]) {
-            let output = reader.wait_with_output().expect("it is ours");
+            let output = reader.wait_with_output().expect("the child can be awaited");
             let list: Value = serde_json::from_slice(&output.stdout).expect("a list");
             let seen = list["items"].as_array().map_or(0, Vec::len);
             assert!(output.status.success() && seen >= expected, "{seen} of {expected}");
         }
     }
     assert_eq!((term(&members), members.leader()), (first, leader), "nobody had to be elected");
-    members.places[leader].kill(Role::Coordinator);
+    members.instances[leader].kill(Role::Coordinator);
     until("another one leads", || members.leader_now().filter(|next| *next != leader));
     drop(busy);
     assert!(term(&members) <= first + 3, "one election, and at most one that was not decided");

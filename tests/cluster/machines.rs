@@ -1,19 +1,19 @@
-//! Three coordinators and four agents on machines of their own, with TLS: what networks do, and what must not happen.
+//! Network faults in a TLS cluster of three coordinators and four agents on separate machines.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_tests::{Job, Machines, Outcome, Place, ddp_script, until};
+use muster_tests::{Instance, Job, Machines, Outcome, script_path, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// A job on every node that counts into a file until another one is there.
-struct Counting {
+/// A job with one rank per node that appends to the file `count` until the file `gate` exists.
+struct CountingJob {
     count: PathBuf,
     gate: PathBuf,
 }
 
-impl Counting {
+impl CountingJob {
     fn submit(machines: &Machines, workers: u32) -> Self {
         let shared = machines.shared();
         let (count, gate) = (shared.join("count"), shared.join("gate"));
@@ -22,7 +22,7 @@ impl Counting {
             gate.display(),
             count.display()
         );
-        let job = everywhere(Job::shell("counting", workers, &script)).write(shared);
+        let job = one_rank_per_node(Job::shell("counting", workers, &script)).write(shared);
         machines.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
         machines.wait_for_phase("counting", "Running");
         Self { count, gate }
@@ -32,43 +32,43 @@ impl Counting {
         std::fs::read_to_string(&self.count).map_or(0, |text| text.lines().count())
     }
 
-    /// The job is alive.
-    fn goes_on(&self) {
-        self.goes_on_for(8);
+    /// Waits until the job makes progress.
+    fn wait_for_progress(&self) {
+        self.wait_for_ticks(8);
     }
 
-    fn goes_on_for(&self, ticks: usize) {
+    fn wait_for_ticks(&self, ticks: usize) {
         let before = self.ticks();
         until("the job goes on", || (self.ticks() > before + ticks).then_some(()));
     }
 
-    /// Ends it; answers how often it was started anew.
+    /// Lets the job finish, and returns its number of restarts.
     fn end(&self, machines: &Machines) -> u64 {
-        std::fs::write(&self.gate, "").expect("room");
+        std::fs::write(&self.gate, "").expect("the file system is writable");
         machines.wait_for_phase("counting", "Succeeded");
         let job = machines.muster(&["explain", "counting", "-o", "json"]).ok().json();
         job["restarts"].as_u64().expect("a number")
     }
 
-    /// Ends it, and checks that none of its ranks was ever started anew.
-    fn ends_well(&self, machines: &Machines) {
+    /// Lets the job finish, and asserts that it never restarted.
+    fn finish_without_restart(&self, machines: &Machines) {
         assert_eq!(self.end(machines), 0, "no rank was started anew");
     }
 }
 
-/// Each rank asks for all the CPUs of a node, so that no two share one.
-fn everywhere(job: Job) -> Job {
-    let cpus = std::thread::available_parallelism().expect("some").get();
+/// Makes each rank request all CPUs of a node, so that no two ranks share one.
+fn one_rank_per_node(job: Job) -> Job {
+    let cpus = std::thread::available_parallelism().expect("the CPU count is known").get();
     job.each_template(|template| {
         template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpus}});
     })
 }
 
 /// Submits a job from a machine and waits until it is accepted.
-fn accepted(machines: &Machines, from: usize, name: &str) {
+fn submit_from(machines: &Machines, from: usize, name: &str) {
     let job = Job::shell(name, 0, "true").write(machines.shared());
     until(&format!("{name} is accepted"), || {
-        let outcome: Outcome = machines.from(from, &["apply", "-f", &job.to_string_lossy()]);
+        let outcome: Outcome = machines.muster_on(from, &["apply", "-f", &job.to_string_lossy()]);
         (outcome.code == 0).then_some(())
     });
 }
@@ -76,32 +76,33 @@ fn accepted(machines: &Machines, from: usize, name: &str) {
 #[test]
 fn a_job_trains_through_everything_that_happens_to_leaders() {
     let Some(mut machines) = Machines::start(3, 4) else { return };
-    let counting = Counting::submit(&machines, 3);
+    let counting = CountingJob::submit(&machines, 3);
     let all = [0, 1, 2];
-    let others = |one: usize| all.into_iter().filter(|other| *other != one).collect::<Vec<_>>();
+    let others =
+        |excluded: usize| all.into_iter().filter(|other| *other != excluded).collect::<Vec<_>>();
 
-    // Killed.
+    // The leader is killed.
     let leader = machines.leader(&all);
     machines.kill(leader);
     let next = machines.leader(&others(leader));
-    accepted(&machines, next, "after-kill");
-    counting.goes_on();
+    submit_from(&machines, next, "after-kill");
+    counting.wait_for_progress();
     machines.launch(leader);
 
-    // Hung, and back.
+    // The leader hangs and then resumes.
     let leader = machines.leader(&all);
     machines.signal(leader, Signal::STOP);
     let next = machines.leader(&others(leader));
-    accepted(&machines, next, "after-stop");
+    submit_from(&machines, next, "after-stop");
     machines.signal(leader, Signal::CONT);
-    counting.goes_on();
+    counting.wait_for_progress();
 
-    // Cut off from the other members, but not from agents.
+    // The leader is cut off from the other members, but not from the agents.
     let leader = next;
-    machines.net.part(&[leader], &others(leader));
+    machines.net.partition(&[leader], &others(leader));
     let next = machines.leader(&others(leader));
-    accepted(&machines, next, "after-partition");
-    // Whoever asks the one that is alone first still learns who leads.
+    submit_from(&machines, next, "after-partition");
+    // A client that contacts the isolated member first still finds the leader.
     until("it knows that it is alone", || {
         machines.status(leader).filter(|status| status["leader"] == 0)
     });
@@ -109,28 +110,28 @@ fn a_job_trains_through_everything_that_happens_to_leaders() {
     let mut servers: Vec<&str> = servers.split(',').collect();
     servers.rotate_left(leader);
     let client = |command| {
-        machines.from(3, &["--server", &servers.join(","), command, "-o", "json"]).ok().json()
+        machines.muster_on(3, &["--server", &servers.join(","), command, "-o", "json"]).ok().json()
     };
     let members = client("members");
     let mut members = members["items"].as_array().expect("a list").iter();
-    assert!(members.any(|one| one["role"] == "Leader"), "the leader is shown");
+    assert!(members.any(|member| member["role"] == "Leader"), "the leader is shown");
     assert_ne!(client("status")["leader"], 0);
-    counting.goes_on();
-    machines.net.join(&[leader], &others(leader));
+    counting.wait_for_progress();
+    machines.net.heal(&[leader], &others(leader));
 
-    // It is heard, and hears nobody.
+    // The leader can send to the other members, but receives nothing from them.
     let leader = machines.leader(&all);
     for other in others(leader) {
         machines.net.silence(other, leader);
     }
     let next = machines.leader(&others(leader));
-    accepted(&machines, next, "after-deafness");
-    counting.goes_on();
+    submit_from(&machines, next, "after-deafness");
+    counting.wait_for_progress();
     for other in others(leader) {
         machines.net.restore(other, leader);
     }
 
-    counting.ends_well(&machines);
+    counting.finish_without_restart(&machines);
     for name in ["after-kill", "after-stop", "after-partition", "after-deafness"] {
         machines.wait_for_phase(name, "Succeeded");
     }
@@ -141,10 +142,10 @@ fn a_job_trains_through_everything_that_happens_to_leaders() {
 fn an_agent_that_nobody_hears_keeps_its_ranks_and_tells_of_them_afterwards() {
     let lease = ["--lease", "2"];
     let Some(machines) = Machines::start_with(3, &lease, 4, &[]) else { return };
-    let counting = Counting::submit(&machines, 3);
+    let counting = CountingJob::submit(&machines, 3);
     let agent = machines.agents().start;
     let members: Vec<usize> = machines.coordinators().collect();
-    machines.net.part(&[agent], &members);
+    machines.net.partition(&[agent], &members);
     until("the node counts as unreachable", || {
         let nodes = machines.muster(&["nodes"]).stdout;
         nodes
@@ -152,13 +153,13 @@ fn an_agent_that_nobody_hears_keeps_its_ranks_and_tells_of_them_afterwards() {
             .any(|line| line.contains(&format!("node-{agent} ")) && !line.contains(" Ready "))
             .then_some(())
     });
-    counting.goes_on();
-    machines.net.join(&[agent], &members);
+    counting.wait_for_progress();
+    machines.net.heal(&[agent], &members);
     machines.wait_for_ready_nodes();
-    counting.ends_well(&machines);
+    counting.finish_without_restart(&machines);
 }
 
-/// The machines on which a job's ranks are, by the names of their nodes.
+/// Returns the machines that a job's ranks run on, derived from the node names.
 fn machines_of(machines: &Machines, job: &str) -> BTreeSet<usize> {
     let pods = machines.muster(&["get", "pods", "-o", "json"]).ok().json();
     let items = pods["items"].as_array().expect("pods").clone();
@@ -173,13 +174,13 @@ fn machines_of(machines: &Machines, job: &str) -> BTreeSet<usize> {
 fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
     let (lease, cut_off) = (["--lease", "2"], ["--cut-off-after", "10s"]);
     let Some(machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
-    let counting = Counting::submit(&machines, 1);
+    let counting = CountingJob::submit(&machines, 1);
     let placed = machines_of(&machines, "counting");
     assert_eq!(placed.len(), 2, "each rank on a machine of its own");
     let lost = *placed.iter().next().expect("one of two");
     let members: Vec<usize> = machines.coordinators().collect();
-    machines.net.part(&[lost], &members);
-    // Even without its agent: the shims keep its word.
+    machines.net.partition(&[lost], &members);
+    // Stop the agent as well: the shims must enforce its self-fencing deadline.
     machines.signal(lost, Signal::STOP);
     assert!(!machines.replica_processes(lost).is_empty());
     until("the gang starts elsewhere", || {
@@ -191,8 +192,8 @@ fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
         (again && job["phase"] == "Running").then_some(())
     });
     assert!(!machines_of(&machines, "counting").contains(&lost));
-    counting.goes_on();
-    machines.net.join(&[lost], &members);
+    counting.wait_for_progress();
+    machines.net.heal(&[lost], &members);
     machines.signal(lost, Signal::CONT);
     machines.wait_for_ready_nodes();
     assert_eq!(counting.end(&machines), 1);
@@ -202,31 +203,31 @@ fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
 fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_off() {
     let (lease, cut_off) = (["--lease", "2"], ["--cut-off-after", "10s"]);
     let Some(mut machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
-    let counting = Counting::submit(&machines, 3);
+    let counting = CountingJob::submit(&machines, 3);
     for member in machines.coordinators() {
         machines.kill(member);
     }
-    // Four ranks that count ten times a second, for twice the span.
-    counting.goes_on_for(2 * 10 * 4 * 10);
+    // Four ranks count ten times a second, for twice the cut-off time.
+    counting.wait_for_ticks(2 * 10 * 4 * 10);
     for member in machines.coordinators() {
         machines.launch(member);
     }
     machines.wait_for_ready_nodes();
-    counting.ends_well(&machines);
+    counting.finish_without_restart(&machines);
 }
 
 #[test]
 fn torch_trains_across_machines_while_packets_are_lost_and_the_leader_dies() {
     let Some(mut machines) = Machines::start(3, 4) else { return };
-    // Where the machines are, nothing can be fetched.
-    Place::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
+    // The simulated machines have no package access, so build the environment first.
+    Instance::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
     let folder = machines.shared().to_string_lossy().into_owned();
-    let command = ["python", &ddp_script("steps.py"), &folder, "40", "0.1"];
+    let command = ["python", &script_path("steps.py"), &folder, "40", "0.1"];
     let job = Job::new("ddp", 3, &command).image("pytorch/pytorch:latest");
-    let job = everywhere(job).write(machines.shared());
+    let job = one_rank_per_node(job).write(machines.shared());
     machines.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
     machines.wait_for_phase("ddp", "Running");
-    let _ = machines.net.lose(5);
+    let _ = machines.net.drop_packets(5);
     let leader = machines.leader(&[0, 1, 2]);
     machines.kill(leader);
     machines.launch(leader);

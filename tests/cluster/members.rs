@@ -1,4 +1,4 @@
-//! A coordinator of several members: what dies, and what must not be lost.
+//! A replicated coordinator must lose no acknowledged change when members fail.
 
 use muster_tests::{Job, Members, Role, until};
 use rustix::process::Signal;
@@ -10,7 +10,8 @@ fn apply(members: &Members, name: &str) {
     });
 }
 
-/// A job that counts into a file until another one is there.
+/// Returns a job that appends to a count file until a gate file exists, and the paths of both
+/// files.
 fn counting(members: &Members) -> (Job, std::path::PathBuf, std::path::PathBuf) {
     let data = members.agent.data();
     let (count, gate) = (data.join("count"), data.join("gate"));
@@ -33,14 +34,14 @@ fn a_job_trains_through_the_death_of_every_leader_and_nothing_acknowledged_is_lo
     for round in 0..4 {
         let leader = members.leader();
         let before = ticks();
-        members.places[leader].kill(Role::Coordinator);
+        members.instances[leader].kill(Role::Coordinator);
         apply(&members, &format!("after-{round}"));
         until("the job goes on", || (ticks() > before).then_some(()));
-        members.places[leader].start(Role::Coordinator);
+        members.instances[leader].start(Role::Coordinator);
     }
-    std::fs::write(&gate, "").expect("room");
+    std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("counting", "Succeeded");
-    assert_eq!(members.agent.job("counting").expect("it is there")["restarts"], 0);
+    assert_eq!(members.agent.job("counting").expect("it exists")["restarts"], 0);
     for round in 0..4 {
         members.agent.wait_for_phase(&format!("after-{round}"), "Succeeded");
     }
@@ -63,7 +64,7 @@ fn a_leader_that_hangs_is_replaced_and_learns_of_it() {
 fn a_leader_that_is_stopped_in_order_hands_over() {
     let mut members = Members::start(3);
     let leader = members.leader();
-    members.places[leader].stop(Role::Coordinator);
+    members.instances[leader].stop(Role::Coordinator);
     let next = members.leader();
     assert_ne!(next, leader);
     apply(&members, "afterwards");
@@ -80,29 +81,32 @@ fn without_a_majority_nothing_is_accepted_and_what_runs_goes_on() {
     let leader = members.leader();
     let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
     for other in &others {
-        members.places[*other].kill(Role::Coordinator);
+        members.instances[*other].kill(Role::Coordinator);
     }
     until("the leader has stepped down", || members.leader_now().is_none().then_some(()));
     let ticks = || std::fs::read_to_string(&count).map_or(0, |text| text.lines().count());
     let before = ticks();
     until("the job goes on", || (ticks() > before + 3).then_some(()));
     let refused = members.agent.command(&["apply", "-f", &file.to_string_lossy()]);
-    let mut refused = refused_soon(refused);
-    assert_eq!(refused.try_wait().expect("it is ours").and_then(|status| status.code()), None);
+    let mut refused = spawn_silently(refused);
+    assert_eq!(
+        refused.try_wait().expect("the child can be awaited").and_then(|status| status.code()),
+        None
+    );
     for other in others {
-        members.places[other].start(Role::Coordinator);
+        members.instances[other].start(Role::Coordinator);
     }
     assert!(
         refused.wait().expect("it ends").success(),
         "the retry succeeds once there is a leader"
     );
-    std::fs::write(&gate, "").expect("room");
+    std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("counting", "Succeeded");
-    assert_eq!(members.agent.job("counting").expect("it is there")["restarts"], 0);
+    assert_eq!(members.agent.job("counting").expect("it exists")["restarts"], 0);
 }
 
-/// A command that is at work.
-fn refused_soon(mut command: std::process::Command) -> std::process::Child {
+/// Starts a command in the background and discards its output.
+fn spawn_silently(mut command: std::process::Command) -> std::process::Child {
     command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     command.spawn().expect("muster runs")
 }
@@ -112,46 +116,46 @@ fn a_member_with_an_old_copy_of_its_directory_is_refused_and_joins_anew() {
     let mut members = Members::start(3);
     let leader = members.leader();
     let old = (0..3).find(|member| *member != leader).expect("there are two");
-    let files = members.places[old].data().join("coordinator");
+    let files = members.instances[old].data().join("coordinator");
     let copy = members.agent.data().join("copy");
     let copied = |from: &std::path::Path, to: &std::path::Path| {
         let status = std::process::Command::new("cp").arg("-a").args([from, to]).status();
         assert!(status.expect("cp runs").success());
     };
-    members.places[old].stop(Role::Coordinator);
+    members.instances[old].stop(Role::Coordinator);
     copied(&files, &copy);
-    members.places[old].start(Role::Coordinator);
+    members.instances[old].start(Role::Coordinator);
     apply(&members, "acknowledged");
     members.agent.wait_for_phase("acknowledged", "Succeeded");
     members.wait_for_agreement(&[0, 1, 2]);
-    members.places[old].kill(Role::Coordinator);
+    members.instances[old].kill(Role::Coordinator);
     std::fs::remove_dir_all(&files).expect("it was there");
     copied(&copy, &files);
-    members.places[old].start(Role::Coordinator);
+    members.instances[old].start(Role::Coordinator);
     until("it says what it has lost", || {
-        members.places[old].logs().contains("acknowledged entries were lost").then_some(())
+        members.instances[old].logs().contains("acknowledged entries were lost").then_some(())
     });
-    // The other one must stay: with the leader alone nothing could be decided.
-    let id_of = |place: usize| {
-        let server = members.places[place].own_server();
-        let is_it = |one: &&serde_json::Value| {
-            one["address"].as_str().is_some_and(|address| server.ends_with(address))
+    // The healthy follower cannot be removed, because the leader alone has no quorum.
+    let id_of = |index: usize| {
+        let server = members.instances[index].own_server();
+        let has_address = |entry: &&serde_json::Value| {
+            entry["address"].as_str().is_some_and(|address| server.ends_with(address))
         };
         let list = members.list().expect("there is a leader");
-        list.iter().find(is_it).expect("it is a member")["id"].to_string()
+        list.iter().find(has_address).expect("it is a member")["id"].to_string()
     };
     let other = (0..3).find(|member| ![leader, old].contains(member)).expect("there are three");
     until("the lost one is missed", || {
-        members.list()?.iter().any(|one| one["active"] == false).then_some(())
+        members.list()?.iter().any(|entry| entry["active"] == false).then_some(())
     });
     let refused = members.muster(&["members", "remove", &id_of(other)]);
     assert_eq!(refused.code, 3, "{refused:?}");
     assert!(refused.stderr.contains("too few would be left"), "{refused:?}");
-    // As it says.
+    // Follow the advice in the error: remove the member and join a new one.
     members.muster(&["members", "remove", &id_of(old)]).ok();
-    members.wait_for_votes(2);
+    members.wait_for_voters(2);
     members.join_through(leader);
-    members.wait_for_votes(3);
+    members.wait_for_voters(3);
     apply(&members, "afterwards");
     members.agent.wait_for_phase("afterwards", "Succeeded");
 }
@@ -163,16 +167,16 @@ fn members_come_and_go_while_it_runs() {
     members.agent.wait_for_phase("alone", "Succeeded");
     members.join();
     members.join();
-    members.wait_for_votes(3);
-    members.know_each_other();
-    // The first one leaves, and with it the leadership.
+    members.wait_for_voters(3);
+    members.share_addresses();
+    // Remove the first member, which is also the leader.
     members.muster(&["members", "remove", "1"]).ok();
     until("it has left", || {
         let list = members.list()?;
-        list.iter().all(|one| one["id"] != 1).then_some(())
+        list.iter().all(|entry| entry["id"] != 1).then_some(())
     });
-    members.wait_for_votes(2);
-    members.places[0].kill(Role::Coordinator);
+    members.wait_for_voters(2);
+    members.instances[0].kill(Role::Coordinator);
     apply(&members, "without-the-first");
     members.agent.wait_for_phase("without-the-first", "Succeeded");
     members.wait_for_agreement(&[1, 2]);
@@ -191,32 +195,33 @@ fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     let uid = members.agent.object("counting")["metadata"]["uid"].clone();
     let backup = members.agent.data().join("backup").to_string_lossy().into_owned();
     members.muster(&["backup", &backup]).ok();
-    for place in &mut members.places {
-        place.kill(Role::Coordinator);
+    for instance in &mut members.instances {
+        instance.kill(Role::Coordinator);
     }
-    // A new machine with the address of the first and an empty directory.
-    let first = &mut members.places[0];
+    // Simulate a new machine with the first member's address and an empty directory.
+    let first = &mut members.instances[0];
     let token = std::fs::read(first.data().join("token")).expect("a token");
     std::fs::remove_dir_all(first.data().join("coordinator")).expect("it was there");
     let directory = first.data().to_string_lossy().into_owned();
     let restored = members.agent.muster(&["restore", &backup, "--data-dir", &directory]).ok();
-    let said = restored.stdout + &restored.stderr;
-    assert!(said.contains("counting; those that have ended since then run again"), "{said}");
+    let output = restored.stdout + &restored.stderr;
+    assert!(output.contains("counting; those that have ended since then run again"), "{output}");
     assert_eq!(
         members.agent.muster(&["restore", &backup, "--data-dir", &directory]).code,
         3,
         "a member's directory is not overwritten"
     );
-    std::fs::write(members.places[0].data().join("token"), token).expect("room");
-    members.places[0].coordinator_flags.clear();
-    members.places[0].start(Role::Coordinator);
+    std::fs::write(members.instances[0].data().join("token"), token)
+        .expect("the file system is writable");
+    members.instances[0].coordinator_flags.clear();
+    members.instances[0].start(Role::Coordinator);
     let ticks = || std::fs::read_to_string(&count).map_or(0, |text| text.lines().count());
     let before = ticks();
     until("the job goes on", || (ticks() > before + 3).then_some(()));
     members.agent.wait_for_phase("counting", "Running");
     assert_eq!(members.agent.object("counting")["metadata"]["uid"], uid);
-    assert_eq!(members.agent.job("counting").expect("it is there")["restarts"], 0);
-    std::fs::write(&gate, "").expect("room");
+    assert_eq!(members.agent.job("counting").expect("it exists")["restarts"], 0);
+    std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("counting", "Succeeded");
     apply(&members, "afterwards");
     members.agent.wait_for_phase("afterwards", "Succeeded");

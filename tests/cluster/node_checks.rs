@@ -1,11 +1,11 @@
-//! All-reduces that prove nodes, by hand and before a gang starts.
+//! All-reduce checks of nodes, run manually or before a gang starts.
 
 use std::process::Command;
 
-use muster_tests::{Job, Machines, Place, Role, is_long_run, skip, until};
+use muster_tests::{Instance, Job, Machines, Role, is_long_run, skip, until};
 use serde_json::json;
 
-/// Three replicas on three nodes.
+/// Returns a job with a preflight check and three replicas on three nodes.
 fn with_preflight() -> Job {
     Job::shell("proven", 2, "true").restart_policy("Never").each_template(|template| {
         template["metadata"]["annotations"] =
@@ -15,29 +15,29 @@ fn with_preflight() -> Job {
 
 #[test]
 fn healthy_nodes_pass_and_a_fault_that_all_have_blames_none() {
-    let place = Place::up();
+    let instance = Instance::up();
     let _others = ["second", "third"].map(|name| {
-        let mut other = Place::new();
+        let mut other = Instance::new();
         other.flags = vec!["--node-name".into(), name.into()];
-        other.servers = Some(place.server());
-        other.token = Some(place.data().join("token"));
+        other.servers = Some(instance.server());
+        other.token = Some(instance.data().join("token"));
         other.start(Role::Agent);
         other
     });
-    until("all are there", || place.sessions().filter(|count| *count == 3));
+    until("all are there", || instance.sessions().filter(|count| *count == 3));
     let check = |more: &[&str]| {
-        place.muster(&[&["nodes", "check", "--timeout", "100", "-o", "json"], more].concat())
+        instance.muster(&[&["nodes", "check", "--timeout", "100", "-o", "json"], more].concat())
     };
     assert!(check(&[]).ok().json()["bandwidth"].as_u64() > Some(0));
     assert_eq!(check(&["third"]).ok().json()["nodes"], json!(["third"]));
-    let third = place.muster(&["get", "node", "third", "-o", "json"]).ok().json();
+    let third = instance.muster(&["get", "node", "third", "-o", "json"]).ok().json();
     assert_eq!(third["status"]["allReduces"][0]["nodes"], 3, "{third:#}");
     assert_eq!(check(&["fourth"]).code, 3);
     let slow = check(&["--min-bandwidth", "1000T", "--cordon"]);
     assert_eq!((slow.code, &slow.json()["bad"]), (1, &json!([])), "{slow:?}");
 
-    place.muster(&["run", &with_preflight().write(place.data()).to_string_lossy()]).ok();
-    let described = place.muster(&["describe", "proven"]).ok().stdout;
+    instance.muster(&["run", &with_preflight().write(instance.data()).to_string_lossy()]).ok();
+    let described = instance.muster(&["describe", "proven"]).ok().stdout;
     assert!(described.contains("Preflight: the all-reduce passed over TCP, at"), "{described}");
 }
 
@@ -47,7 +47,7 @@ fn a_node_that_its_peers_cannot_reach_is_cordoned_and_the_gang_starts_without_it
         return;
     }
     let Some(machines) = Machines::start(1, 4) else { return };
-    machines.net.part(&[2], &[1, 3, 4]);
+    machines.net.partition(&[2], &[1, 3, 4]);
     let found = machines.muster(&["nodes", "check", "--timeout", "5", "-o", "json"]).json();
     let [bad] = &found["bad"].as_array().expect("a list")[..] else { panic!("{found}") };
     let node =
@@ -75,7 +75,7 @@ fn a_node_that_is_slower_than_it_used_to_be_fails_the_preflight() {
         let status = machines.net.on(machine, Command::new("tc").args(words.split(' '))).status();
         status.is_ok_and(|status| status.success())
     };
-    // Low enough that busy processors do not decide.
+    // The rate is low enough that CPU load does not affect the result.
     if !machines.agents().all(|machine| limit(machine, "60mbit")) {
         return skip!(Machine, "tc cannot limit a rate here");
     }

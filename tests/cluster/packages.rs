@@ -1,4 +1,4 @@
-//! What `cargo xtask dist` makes, installed where nothing else of Muster is.
+//! Installs the packages of `cargo xtask dist` in a clean environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use muster_tests::{Outcome, Podman, environments, is_long_run, muster_binary};
 
-/// The one file in a folder with this ending.
+/// Returns the file in `folder` whose name has this ending.
 fn with_ending(folder: &Path, ending: &str) -> PathBuf {
     let mut paths = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("it").path());
     paths.find(|path| path.to_string_lossy().ends_with(ending)).expect("it was made")
@@ -16,9 +16,9 @@ fn run(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> Outcome {
     Outcome::of(Command::new(program).args(arguments).output().expect("it runs")).ok()
 }
 
-/// The README's first job, from an example that the binary carries, typed in an empty home directory.
-fn trains(programs: &Path) {
-    let home = tempfile::tempdir().expect("room");
+/// Runs the README's first job from the binary's embedded examples, in an empty home directory.
+fn assert_trains(programs: &Path) {
+    let home = tempfile::tempdir().expect("the file system is writable");
     let muster = |arguments: &[&str]| {
         let mut command = Command::new(programs.join("muster"));
         command.args(arguments).current_dir(home.path()).env_clear().env("HOME", home.path());
@@ -32,15 +32,15 @@ fn trains(programs: &Path) {
     assert!(trained.ok().stdout.contains("test accuracy"));
 }
 
-/// The image has all that the program links, and trusts what the machine does.
-fn runs_in_a_container(image: &Path) {
-    let Some(podman) = Podman::begin() else { return };
+/// Checks that the binary starts in the image, which must contain every library that it links.
+fn assert_runs_in_container(image: &Path) {
+    let Some(podman) = Podman::start() else { return };
     let call = |arguments: &[&str]| {
         Outcome::of(podman.command().args(arguments).output().expect("podman runs")).ok().stdout
     };
     let loaded = call(&["load", "--quiet", "--input", &image.to_string_lossy()]);
     let name = loaded.trim().rsplit(' ').next().expect("podman names the image");
-    // Not every machine lets podman raise them.
+    // Podman cannot raise these limits on every machine.
     let limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"];
     let begin = [&["run", "--rm", "--network=none"][..], &limits, &[name, "--version"]].concat();
     let shown = call(&begin);
@@ -53,29 +53,30 @@ fn a_wheel_and_a_deb_are_all_that_training_needs() {
         return;
     }
     let profile = if cfg!(debug_assertions) { &["--debug"][..] } else { &[] };
-    // maturin moves the binary away while it packs, so it must not be the one that other tests run. What is compiled is shared.
+    // maturin moves the binary while packing, so use a separate target directory. The build cache
+    // is shared.
     let target = muster_binary().ancestors().nth(2).expect("cargo's folder");
     let mut make = Command::new(env!("CARGO"));
     make.args(["xtask", "dist"]).args(profile);
     make.env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_TARGET_DIR", target.join("packaged"));
     Outcome::of(make.output().expect("cargo runs")).ok();
     let dist = target.join("packaged/dist");
-    let place = tempfile::tempdir().expect("room");
+    let scratch = tempfile::tempdir().expect("the file system is writable");
 
-    let environment = place.path().join("environment");
+    let environment = scratch.path().join("environment");
     run("python3", &["-m", "venv", &environment.to_string_lossy()]);
     let wheel = with_ending(&dist, ".whl");
     run(environment.join("bin/pip"), &["install", "--no-index", &wheel.to_string_lossy()]);
     run(environment.join("bin/python"), &["-c", "from muster import checkpoint"]);
-    trains(&environment.join("bin"));
+    assert_trains(&environment.join("bin"));
 
-    runs_in_a_container(&with_ending(&dist, "-image.tar"));
+    assert_runs_in_container(&with_ending(&dist, "-image.tar"));
 
-    let root = place.path().join("root");
+    let root = scratch.path().join("root");
     let package = with_ending(&dist, ".deb");
     run("dpkg-deb", &["--extract", &package.to_string_lossy(), &root.to_string_lossy()]);
-    trains(&root.join("usr/bin"));
-    // Every user that a unit names is made.
+    assert_trains(&root.join("usr/bin"));
+    // Every user that a unit refers to must be created.
     run("systemd-sysusers", &["--root", &root.to_string_lossy(), "muster.conf"]);
     let users = fs::read_to_string(root.join("etc/passwd")).expect("users");
     for unit in ["muster-coordinator", "muster-agent"] {

@@ -1,15 +1,15 @@
-//! `muster pipeline`, with the examples and with steps that are shells.
+//! `muster pipeline`, with the examples and with shell steps.
 
 use std::fs;
 
-use muster_tests::{Outcome, Place, Role, free_port, image_archive, is_long_run, skip, until};
+use muster_tests::{Instance, Outcome, Role, free_port, image_archive, is_long_run, skip, until};
 use serde_json::{Value, json};
 
 pub(crate) fn example(name: &str) -> String {
     format!("{}/../examples/pipelines/{name}.yaml", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Those of the tasks of a run that was printed as JSON.
+/// Returns the task states of a run that was printed as JSON.
 pub(crate) fn states(run: &Outcome) -> Vec<Value> {
     run.json()["tasks"]
         .as_array()
@@ -19,8 +19,9 @@ pub(crate) fn states(run: &Outcome) -> Vec<Value> {
         .collect()
 }
 
-/// A pipeline that runs a shell for each item, two at a time: with the item as `$0`, and the file for its output as `$1`.
-fn each(place: &Place, items: &str, image: &str, script: &str) -> String {
+/// Writes a pipeline that runs `script` for each item, two at a time, and returns its path. The
+/// item is `$0` and the output file is `$1`.
+fn loop_pipeline(instance: &Instance, items: &str, image: &str, script: &str) -> String {
     let text = json!({"parameterType": "STRING"});
     let command = [
         "sh",
@@ -44,40 +45,40 @@ fn each(place: &Place, items: &str, image: &str, script: &str) -> String {
             "iteratorPolicy": {"parallelismLimit": 2},
         }}}},
     });
-    let file = place.data().join("each.json");
-    fs::write(&file, pipeline.to_string()).expect("room");
+    let file = instance.data().join("each.json");
+    fs::write(&file, pipeline.to_string()).expect("the file system is writable");
     file.display().to_string()
 }
 
 #[test]
 fn results_are_taken_again_as_long_as_their_files_are_there() {
-    let place = Place::up();
+    let instance = Instance::up();
     let file = example("preprocess_train");
     let run = |name: &str, epochs: &str| {
-        place.muster(&["pipeline", "run", &file, "--name", name, "-p", epochs, "-o", "json"])
+        instance.muster(&["pipeline", "run", &file, "--name", name, "-p", epochs, "-o", "json"])
     };
     assert_eq!(run("first", "epochs=20").ok().json()["outputs"]["parameters"]["Output"], 3);
     assert_eq!(states(&run("second", "epochs=2")), ["CACHED", "SUCCEEDED"]);
     assert!(
-        place.muster(&["pipeline", "logs", "second", "train"]).ok().stdout.contains("epoch 1:")
+        instance.muster(&["pipeline", "logs", "second", "train"]).ok().stdout.contains("epoch 1:")
     );
-    let lineage = place.muster(&["pipeline", "lineage", "second"]).ok().stdout;
+    let lineage = instance.muster(&["pipeline", "lineage", "second"]).ok().stdout;
     assert!(
         lineage.lines().any(|line| line.split_whitespace().eq(["train.model", "preprocess.data"])),
         "{lineage}"
     );
 
-    let artifacts = place.muster(&["pipeline", "artifacts", "first", "-o", "json"]).ok().json();
+    let artifacts = instance.muster(&["pipeline", "artifacts", "first", "-o", "json"]).ok().json();
     let [data, model] = ["data", "model"].map(|name| {
         let found = artifacts["items"]
             .as_array()
-            .and_then(|all| all.iter().find(|one| one["name"] == name));
-        found.and_then(|one| one["uri"].as_str()).expect("it is listed")
+            .and_then(|all| all.iter().find(|artifact| artifact["name"] == name));
+        found.and_then(|artifact| artifact["uri"].as_str()).expect("it is listed")
     });
-    fs::remove_file(data).expect("it is there");
+    fs::remove_file(data).expect("it exists");
     assert_eq!(states(&run("third", "epochs=20")), ["SUCCEEDED", "SUCCEEDED"]);
-    fs::write(data, "").expect("room");
-    place.muster(&["delete", "pipelinerun", "first"]).ok();
+    fs::write(data, "").expect("the file system is writable");
+    instance.muster(&["delete", "pipelinerun", "first"]).ok();
     until("what only it needed is deleted", || fs::metadata(model).err());
     assert!(fs::metadata(data).is_ok(), "the second run has taken it");
     let refused = run("fourth", "epochs=many");
@@ -86,17 +87,19 @@ fn results_are_taken_again_as_long_as_their_files_are_there() {
 
 #[test]
 fn a_failure_is_told_and_only_what_has_failed_runs_again() {
-    let place = Place::up();
+    let instance = Instance::up();
     let script = format!(
         "cd {}; echo >> ran$0; [ $0 = 1 ] || . ./second; echo > $1",
-        place.data().display()
+        instance.data().display()
     );
-    let second = |text: &str| fs::write(place.data().join("second"), text).expect("room");
+    let second = |text: &str| {
+        fs::write(instance.data().join("second"), text).expect("the file system is writable")
+    };
     second("echo out of luck; exit 42");
-    let failed = place.muster(&[
+    let failed = instance.muster(&[
         "pipeline",
         "run",
-        &each(&place, "[1, 2]", "busybox", &script),
+        &loop_pipeline(&instance, "[1, 2]", "busybox", &script),
         "--name",
         "it",
     ]);
@@ -106,29 +109,30 @@ fn a_failure_is_told_and_only_what_has_failed_runs_again() {
         "{failed:#?}"
     );
     second("exit 0");
-    let silent = place.muster(&["pipeline", "retry", "it"]);
+    let silent = instance.muster(&["pipeline", "retry", "it"]);
     assert!(silent.stderr.contains("output result: the step wrote none"), "{silent:#?}");
     second("true");
-    place.muster(&["pipeline", "retry", "it"]).ok();
-    let ran = ["ran1", "ran2"].map(|name| fs::read(place.data().join(name)).expect("it ran").len());
+    instance.muster(&["pipeline", "retry", "it"]).ok();
+    let ran =
+        ["ran1", "ran2"].map(|name| fs::read(instance.data().join(name)).expect("it ran").len());
     assert_eq!(ran, [1, 3]);
 }
 
 #[test]
 fn a_coordinator_that_is_killed_on_the_way_loses_no_step_and_runs_none_twice() {
-    let mut place = Place::apart();
-    let file = place.data().join("ran");
+    let mut instance = Instance::up_separately();
+    let file = instance.data().join("ran");
     let ran = || fs::read(&file).unwrap_or_default();
     let script = format!("printf $0 >> {}; sleep 0.3; echo > $1", file.display());
-    let pipeline = each(&place, "[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]", "busybox", &script);
-    place.muster(&["pipeline", "run", &pipeline, "--name", "it", "--detach"]).ok();
+    let pipeline = loop_pipeline(&instance, "[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]", "busybox", &script);
+    instance.muster(&["pipeline", "run", &pipeline, "--name", "it", "--detach"]).ok();
     for some in [1, 4, 7] {
         until("some steps have run", || (ran().len() >= some).then_some(()));
-        place.kill(Role::Coordinator);
-        place.start(Role::Coordinator);
-        place.wait_until_ready();
+        instance.kill(Role::Coordinator);
+        instance.start(Role::Coordinator);
+        instance.wait_until_ready();
     }
-    place.muster(&["pipeline", "follow", "it"]).ok();
+    instance.muster(&["pipeline", "follow", "it"]).ok();
     let mut items = ran();
     items.sort_unstable();
     assert_eq!(items, b"0123456789");
@@ -136,16 +140,20 @@ fn a_coordinator_that_is_killed_on_the_way_loses_no_step_and_runs_none_twice() {
 
 #[test]
 fn the_user_of_an_image_can_write_what_its_step_gives() {
-    let folder = tempfile::tempdir().expect("room");
+    let folder = tempfile::tempdir().expect("the file system is writable");
     let image = image_archive(folder.path(), json!({"Env": ["PATH=/bin"], "User": "1001"}));
     let (Ok(image), true) = (image, rustix::process::geteuid().is_root()) else {
         return skip!(Machine, "images need root and busybox");
     };
-    let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
-    // With that word in it, the command runs behind `muster step`.
-    let pipeline =
-        each(&place, "[1]", &image.to_string_lossy(), "[ $(id -u) = 1001 ]; echo custom_path > $1");
-    place.muster(&["pipeline", "run", &pipeline]).ok();
+    let instance = Instance::up_with(&["--runtime", "auto", "--engine", "/none"]);
+    // A command that contains `custom_path` runs under `muster step`.
+    let pipeline = loop_pipeline(
+        &instance,
+        "[1]",
+        &image.to_string_lossy(),
+        "[ $(id -u) = 1001 ]; echo custom_path > $1",
+    );
+    instance.muster(&["pipeline", "run", &pipeline]).ok();
 }
 
 #[test]
@@ -153,14 +161,14 @@ fn the_other_examples_give_their_results() {
     if !is_long_run("pipelines with scikit-learn, torch and MLflow") {
         return;
     }
-    let place = Place::up();
+    let instance = Instance::up();
     let run = |name: &str| {
-        place.muster(&["pipeline", "run", &example(name), "--name", &name[..3]]).ok().stdout
+        instance.muster(&["pipeline", "run", &example(name), "--name", &name[..3]]).ok().stdout
     };
     assert!(run("train_evaluate").starts_with("Output=0.9"));
     assert_eq!(run("distributed"), "Output=slope 3.0 from 4 ranks\n");
     let server =
-        place.muster(&["pipeline", "mlflow", "--port", &free_port().to_string()]).ok().stdout;
+        instance.muster(&["pipeline", "mlflow", "--port", &free_port().to_string()]).ok().stdout;
     let page = run("log_to_mlflow");
     let id = page.trim().rsplit('/').next().expect("an address");
     let url = format!("{}/api/2.0/mlflow/runs/get?run_id={id}", server.trim());

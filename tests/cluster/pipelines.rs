@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Job, Outcome, Place, free_port, is_long_run, skip, until};
+use muster_tests::{Instance, Job, Outcome, free_port, is_long_run, skip, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::{cache, clients, script};
 use crate::pipeline_commands::{example, states};
 
-/// Those of upstream's that cannot succeed here, and why.
-const EXCEPTIONS: [(&str, &str); 16] = [
+/// Upstream pipelines that cannot succeed here, each with the reason.
+const EXCLUDED_PIPELINES: [(&str, &str); 16] = [
     ("fail_v2", "it fails"),
     ("pipeline_with_task_final_status", "a step fails on purpose"),
     ("component_with_metadata_fields", "a step needs an artifact that nothing gives"),
@@ -29,18 +29,18 @@ const EXCEPTIONS: [(&str, &str); 16] = [
     ("nvidia_gpu_scheduling_check", "it needs a GPU"),
 ];
 
-fn address(place: &Place) -> String {
-    format!("http://{}", place.http())
+fn address(instance: &Instance) -> String {
+    format!("http://{}", instance.http())
 }
 
-fn secret(place: &Place, name: &str, entries: &Value) {
+fn secret(instance: &Instance, name: &str, entries: &Value) {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": entries});
-    let file = place.data().join("secret.json");
-    std::fs::write(&file, secret.to_string()).expect("room");
-    place.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    let file = instance.data().join("secret.json");
+    std::fs::write(&file, secret.to_string()).expect("the file system is writable");
+    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
 }
 
-/// Runs a script with the SDK. None, and a word why, where it cannot be installed.
+/// Runs a script with the SDK. Records a skip and returns `None` if the SDK cannot be installed.
 fn sdk(file: &str, arguments: &[&str], home: &Path) -> Option<Outcome> {
     let python = clients("pipelines-clients")?.join("python");
     let mut command = Command::new(python);
@@ -50,21 +50,21 @@ fn sdk(file: &str, arguments: &[&str], home: &Path) -> Option<Outcome> {
 
 #[test]
 fn the_client_of_kubeflow_pipelines_works_unmodified() {
-    let place = Place::up();
-    if let Some(done) = sdk("pipelines_client.py", &[&address(&place)], place.data()) {
+    let instance = Instance::up();
+    if let Some(done) = sdk("pipelines_client.py", &[&address(&instance)], instance.data()) {
         done.ok();
     }
 }
 
 #[test]
 fn every_construct_of_the_sdk_gives_what_it_should() {
-    let place = Place::up();
-    secret(&place, "login", &json!({"word": "sesame"}));
-    if let Some(done) = sdk("pipelines_constructs.py", &[&address(&place)], place.data()) {
+    let instance = Instance::up();
+    secret(&instance, "login", &json!({"word": "sesame"}));
+    if let Some(done) = sdk("pipelines_constructs.py", &[&address(&instance)], instance.data()) {
         done.ok();
     }
     if is_long_run("kfp.local beside it")
-        && let Some(done) = sdk("pipelines_constructs.py", &["local"], place.data())
+        && let Some(done) = sdk("pipelines_constructs.py", &["local"], instance.data())
     {
         done.ok();
     }
@@ -80,15 +80,15 @@ fn pipelines_of_upstream_succeed() {
     let files = files.map(|file| file.expect("it can be read").path());
     let is_wanted = |file: &PathBuf| {
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
-        EXCEPTIONS.iter().all(|(exception, _)| name != *exception)
+        EXCLUDED_PIPELINES.iter().all(|(exception, _)| name != *exception)
     };
     let files: Vec<String> =
         files.filter(is_wanted).map(|file| file.to_string_lossy().into_owned()).collect();
-    let place = Place::up();
-    let address = address(&place);
+    let instance = Instance::up();
+    let address = address(&instance);
     let arguments: Vec<&str> =
         [&*address].into_iter().chain(files.iter().map(String::as_str)).collect();
-    let Some(done) = sdk("pipelines_corpus.py", &arguments, place.data()) else { return };
+    let Some(done) = sdk("pipelines_corpus.py", &arguments, instance.data()) else { return };
     let done = done.ok().stdout;
     let ended: Vec<&str> = done.lines().filter(|line| line.contains('\t')).collect();
     let wrong: Vec<&&str> = ended.iter().filter(|line| !line.contains("\tSUCCEEDED\t")).collect();
@@ -97,22 +97,25 @@ fn pipelines_of_upstream_succeed() {
 
 #[test]
 fn without_a_token_only_the_owners_own_programs_get_in() {
-    let place = Place::up();
-    let ask = "import http.client, sys; link = http.client.HTTPConnection(sys.argv[1]); \
+    let instance = Instance::up();
+    let client_script = "import http.client, sys; link = http.client.HTTPConnection(sys.argv[1]); \
                link.request('GET', '/apis/v2beta1/runs', headers=dict(one.split('=') for one in sys.argv[2:])); \
                print('let in:', link.getresponse().status == 200)";
     for header in ["Accept=*/*", "Origin=null", "X-Forwarded-For=somebody", "Host=example.org"] {
-        let told = Command::new("python3").args(["-c", ask, &place.http(), header]).output();
-        let told = Outcome::of(told.expect("python is installed")).ok().stdout;
-        assert_eq!(told.contains("True"), header.starts_with("Accept"), "{header}");
+        let printed =
+            Command::new("python3").args(["-c", client_script, &instance.http(), header]).output();
+        let printed = Outcome::of(printed.expect("python is installed")).ok().stdout;
+        assert_eq!(printed.contains("True"), header.starts_with("Accept"), "{header}");
     }
     for warm in ["false", "json"] {
-        let job = Job::new("asks", 0, &["python", "-c", ask, &place.http()]).image("python");
+        let job =
+            Job::new("asks", 0, &["python", "-c", client_script, &instance.http()]).image("python");
         let job = job.each_template(|template| {
             template["metadata"]["annotations"] = json!({"muster.dev/warm": warm})
         });
-        let told = place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok().stdout;
-        assert!(told.contains("let in: False"), "{told}");
+        let printed =
+            instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok().stdout;
+        assert!(printed.contains("let in: False"), "{printed}");
     }
 }
 
@@ -120,14 +123,15 @@ fn without_a_token_only_the_owners_own_programs_get_in() {
 pub(crate) struct Minio(pub(crate) Child);
 
 impl Minio {
-    /// The machine's, or that of conda-forge. `None`, and a word why, without either.
+    /// Starts MinIO from conda-forge or from this machine. Records a skip and returns `None` if
+    /// neither is available.
     pub(crate) fn start(folder: &Path, address: &str) -> Option<Self> {
         let own = cache().join("minio");
         if !own.join("bin/minio").exists() {
             let create = ["create", "-qy", "-c", "conda-forge", "minio-server", "-p"];
             let _ = Command::new("micromamba").args(create).arg(&own).output();
         }
-        std::fs::create_dir(folder.join("runs")).expect("room");
+        std::fs::create_dir(folder.join("runs")).expect("the file system is writable");
         let started = [own.join("bin/minio"), "minio".into()].into_iter().find_map(|program| {
             let mut server = Command::new(program);
             server.args(["server", "--address", address]).arg(folder).env("HOME", folder);
@@ -151,29 +155,35 @@ impl Drop for Minio {
 
 #[test]
 fn artifacts_travel_through_a_bucket() {
-    let (folder, server) =
-        (tempfile::tempdir().expect("room"), format!("127.0.0.1:{}", free_port()));
+    let (folder, server) = (
+        tempfile::tempdir().expect("the file system is writable"),
+        format!("127.0.0.1:{}", free_port()),
+    );
     let Some(_minio) = Minio::start(folder.path(), &server) else { return };
-    let place = Place::up_with(&["--pipeline-root", "s3://runs/ours"]);
+    let instance = Instance::up_with(&["--pipeline-root", "s3://runs/ours"]);
     let log_in = |key: &str| {
         let settings = json!({
             "AWS_ENDPOINT_URL": format!("http://{server}"),
             "AWS_ACCESS_KEY_ID": "tester",
             "AWS_SECRET_ACCESS_KEY": key,
         });
-        secret(&place, "pipeline-storage", &settings);
+        secret(&instance, "pipeline-storage", &settings);
     };
-    let run = || place.muster(&["pipeline", "run", &example("preprocess_train"), "-o", "json"]);
+    let run = || instance.muster(&["pipeline", "run", &example("preprocess_train"), "-o", "json"]);
     log_in("a-wrong-key");
-    let told = run().stderr;
-    assert!(told.contains("Secret pipeline-storage") && !told.contains("a-wrong-key"), "{told}");
+    let printed = run().stderr;
+    assert!(
+        printed.contains("Secret pipeline-storage") && !printed.contains("a-wrong-key"),
+        "{printed}"
+    );
     log_in("open-sesame");
     assert_eq!(run().ok().json()["outputs"]["parameters"]["Output"], 3);
     assert_eq!(states(&run()), ["CACHED", "CACHED"]);
     std::fs::remove_dir_all(folder.path().join("runs/ours")).expect("they are there");
     assert_eq!(states(&run()), ["SUCCEEDED", "SUCCEEDED"]);
-    let some = [&address(&place), "odd_artifacts", "workspace", "collected_artifacts", "imports"];
-    if let Some(done) = sdk("pipelines_constructs.py", &some, place.data()) {
+    let some =
+        [&address(&instance), "odd_artifacts", "workspace", "collected_artifacts", "imports"];
+    if let Some(done) = sdk("pipelines_constructs.py", &some, instance.data()) {
         done.ok();
     }
 }

@@ -1,6 +1,6 @@
-//! What replicas have of pods: names by which they find each other, and probes.
+//! Pod features of replicas: host names and probes.
 
-use muster_tests::{Job, Place, free_port, replica_processes, skip, until};
+use muster_tests::{Instance, Job, free_port, replica_processes, skip, until};
 use serde_json::{Value, json};
 
 #[test]
@@ -9,7 +9,7 @@ fn ranks_reach_each_other_by_name() {
         skip!(Machine, "names of ranks (need root, or user namespaces)");
         return;
     }
-    let place = Place::up();
+    let instance = Instance::up();
     let port = free_port();
     let script = format!(
         r#"
@@ -31,22 +31,22 @@ else:
     let part = json!([{"name": "PART", "valueFrom": {"fieldRef": {"fieldPath": part}}}]);
     let job = Job::new("meet", 1, &["python3", "-c", &script])
         .each_template(|template| template["spec"]["containers"][0]["env"] = part.clone());
-    let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]);
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     assert!(outcome.stdout.contains("[master-0] met 127.0.0.1 as master"), "{outcome:#?}");
-    assert_eq!(replica_processes(place.data()), Vec::<i32>::new());
+    assert_eq!(replica_processes(instance.data()), Vec::<i32>::new());
 }
 
-/// What the API shows of a replica's pod.
-fn pod(place: &Place, name: &str) -> Option<Value> {
-    let found = place.muster(&["get", "pod", name, "-o", "json"]);
+/// Returns a replica's pod object.
+fn pod(instance: &Instance, name: &str) -> Option<Value> {
+    let found = instance.muster(&["get", "pod", name, "-o", "json"]);
     (found.code == 0).then(|| found.json())
 }
 
 #[test]
 fn a_pod_is_ready_when_its_probe_says_so_and_one_that_hangs_restarts_the_gang() {
-    let place = Place::up();
-    let folder = place.data().to_string_lossy().into_owned();
+    let instance = Instance::up();
+    let folder = instance.data().to_string_lossy().into_owned();
     let probe = |test: &str| json!({"exec": {"command": ["sh", "-c", format!("test {test}")]}, "periodSeconds": 1, "timeoutSeconds": 60});
     let script = format!("while [ ! -e {folder}/done ]; do sleep 0.1; done");
     let job = Job::shell("probed", 1, &script).each_template(|template| {
@@ -56,22 +56,22 @@ fn a_pod_is_ready_when_its_probe_says_so_and_one_that_hangs_restarts_the_gang() 
         container["livenessProbe"]["failureThreshold"] = 2.into();
         container["livenessProbe"]["terminationGracePeriodSeconds"] = 1.into();
     });
-    place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
+    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
     until("the second generation runs", || {
-        let job = place.job("probed")?;
+        let job = instance.job("probed")?;
         (job["generation"] == 2 && job["phase"] == "Running").then_some(())
     });
     let is_ready = |ready: &str| {
-        let pod = pod(&place, "probed-worker-0")?;
+        let pod = pod(&instance, "probed-worker-0")?;
         let conditions = pod["status"]["conditions"].as_array()?.clone();
-        let found = conditions.into_iter().find(|one| one["type"] == "Ready")?;
+        let found = conditions.into_iter().find(|condition| condition["type"] == "Ready")?;
         (pod["status"]["phase"] == "Running" && found["status"] == ready).then_some(())
     };
     until("a pod runs and is not ready", || is_ready("False"));
-    std::fs::write(place.data().join("ready"), "").expect("the directory is ours");
+    std::fs::write(instance.data().join("ready"), "").expect("the directory is ours");
     until("it is ready", || is_ready("True"));
-    std::fs::write(place.data().join("done"), "").expect("the directory is ours");
-    place.wait_for_phase("probed", "Succeeded");
-    let said = place.muster(&["describe", "pytorchjob", "probed"]).ok().stdout;
-    assert!(said.contains("its liveness probe failed 2 times in a row"), "{said}");
+    std::fs::write(instance.data().join("done"), "").expect("the directory is ours");
+    instance.wait_for_phase("probed", "Succeeded");
+    let description = instance.muster(&["describe", "pytorchjob", "probed"]).ok().stdout;
+    assert!(description.contains("its liveness probe failed 2 times in a row"), "{description}");
 }

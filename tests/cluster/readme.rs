@@ -1,16 +1,16 @@
-//! What README.md prints, run as printed, on machines where nothing else of Muster is.
+//! Runs the commands in README.md as printed, on machines without a Muster installation.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Net, Place, Role, environments, muster_binary, until};
+use muster_tests::{Instance, Net, Role, environments, muster_binary, until};
 use tempfile::TempDir;
 
 use crate::kubernetes::programs;
 use crate::pipeline_commands::example;
 
-/// Machines with a home directory each, in which the shells start.
+/// Simulated machines, each with a home directory in which its shells start.
 struct Machines {
     net: Net,
     homes: TempDir,
@@ -20,14 +20,17 @@ struct Machines {
 }
 
 impl Machines {
-    /// `None`, and a word why, where there can be none.
+    /// Records a skip and returns `None` if the machines cannot be created.
     fn new(count: usize) -> Option<Self> {
         let (programs, net) = (programs()?, Net::new(count)?);
-        let homes = tempfile::Builder::new().prefix("muster-readme-").tempdir().expect("room");
+        let homes = tempfile::Builder::new()
+            .prefix("muster-readme-")
+            .tempdir()
+            .expect("the file system is writable");
         let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
         for machine in 0..count {
             let home = homes.path().join(machine.to_string());
-            fs::create_dir(&home).expect("room");
+            fs::create_dir(&home).expect("the file system is writable");
             let copied = Command::new("cp").arg("-r").arg(&examples).arg(&home).status();
             assert!(copied.expect("cp is there").success());
         }
@@ -41,7 +44,8 @@ impl Machines {
         self.homes.path().join(machine.to_string())
     }
 
-    /// Starts a shell with a script, whose output goes to a file in its home directory.
+    /// Builds a shell command for `script`, with its output appended to a file in the home
+    /// directory.
     fn shell(&self, machine: usize, script: &str) -> Command {
         let home = self.home(machine);
         // A machine does not see the homes of the others.
@@ -50,7 +54,7 @@ impl Machines {
         shell.args(["--mount", "sh", "-ec", hide, script]);
         let mut shell = self.net.on(machine, &shell);
         let output = File::options().create(true).append(true).open(home.join("output"));
-        let output = output.expect("room");
+        let output = output.expect("the file system is writable");
         shell
             .env_clear()
             .envs([("PATH", self.path.as_str()), ("MUSTER_RUNTIME", "process")])
@@ -62,7 +66,7 @@ impl Machines {
         shell
     }
 
-    /// Starts a daemon, which runs as long as the machines.
+    /// Starts a daemon that runs until the machines are dropped.
     fn start(&mut self, machine: usize, script: &str) {
         let daemon = self.shell(machine, script).spawn().expect("a shell");
         self.daemons.push(daemon);
@@ -70,7 +74,8 @@ impl Machines {
 
     fn run(&self, machine: usize, script: &str) {
         let mut shell = self.shell(machine, script).spawn().expect("a shell");
-        let status = until("the commands end", || shell.try_wait().expect("it is ours"));
+        let status =
+            until("the commands end", || shell.try_wait().expect("the child can be awaited"));
         assert!(status.success(), "{script}\n{}", self.output(machine));
     }
 
@@ -103,7 +108,7 @@ impl Drop for Machines {
     }
 }
 
-/// The block of commands with a text in it.
+/// Returns the README's shell block that contains `text`.
 fn block(text: &str) -> String {
     let readme = include_str!("../../README.md");
     let mut blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
@@ -114,7 +119,7 @@ fn block(text: &str) -> String {
 fn the_pipeline() {
     let Some(machines) = Machines::new(1) else { return };
     // The machine reaches no package index, so its environment is built outside.
-    let mut outside = Place::new();
+    let mut outside = Instance::new();
     outside.environment = vec![("PATH".into(), machines.path.clone())];
     outside.start(Role::Up);
     outside.wait_until_ready();
@@ -143,10 +148,10 @@ fn the_first_training() {
 fn the_session_with_kubectl() {
     let Some(machines) = Machines::new(1) else { return };
     let mut shell = machines.shell(0, &block("muster kubeconfig")).spawn().expect("a shell");
-    // It ends with a watch.
+    // The block ends with a watch, which never exits.
     until("the job succeeds", || machines.output(0).contains("Succeeded").then_some(()));
-    shell.kill().expect("it is ours");
-    shell.wait().expect("it is ours");
+    shell.kill().expect("the child can be killed");
+    shell.wait().expect("the child can be awaited");
 }
 
 #[test]
@@ -156,8 +161,8 @@ fn three_machines_and_a_workstation() {
     for machine in 0..3 {
         text = text.replace(&format!("10.0.0.{}", machine + 1), &Net::address(machine));
     }
-    let places: [&[usize]; 4] = [&[0], &[1, 2], &[0, 1, 2], &[3]];
-    for (part, on) in text.split("# on ").skip(1).zip(places) {
+    let targets: [&[usize]; 4] = [&[0], &[1, 2], &[0, 1, 2], &[3]];
+    for (part, on) in text.split("# on ").skip(1).zip(targets) {
         for machine in on {
             let own = format!("--listen {}", Net::address(*machine));
             let part = part.replace(&format!("--listen {}", Net::address(on[0])), &own);

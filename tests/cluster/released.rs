@@ -1,9 +1,10 @@
-//! What earlier versions promised: their data opens whole, and their clusters are upgraded one member at a time.
+//! Compatibility with earlier versions: their data opens completely, and their clusters can be
+//! upgraded one member at a time.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Job, Members, Outcome, Place, Role, muster, skip, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, muster, skip, until};
 use serde_json::Value;
 
 /// Fields that may differ: a version only signals change, and messages are for people.
@@ -29,8 +30,8 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
             }
         }
         (Value::Array(old), Value::Array(items)) if old.len() == items.len() => {
-            for (place, (value, new)) in old.iter().zip(items).enumerate() {
-                differences(&format!("{at}[{place}]"), value, new, found);
+            for (index, (value, new)) in old.iter().zip(items).enumerate() {
+                differences(&format!("{at}[{index}]"), value, new, found);
             }
         }
         _ if old == new => {}
@@ -39,28 +40,28 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
 }
 
 /// Starts the current binary on a copy of the data directory that `version` wrote.
-fn open_data_of(version: &str, flags: &[&str]) -> Place {
-    let mut place = Place::new();
+fn open_data_of(version: &str, flags: &[&str]) -> Instance {
+    let mut instance = Instance::new();
     let unpack = Command::new("tar")
         .arg("-xzf")
         .arg(released_file(version, "data.tar.gz"))
         .args(["--strip-components", "1", "-C"])
-        .arg(place.data())
+        .arg(instance.data())
         .status();
     assert!(unpack.expect("tar runs").success());
-    place.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    place.start(Role::Up);
-    place.wait_until_ready();
-    place
+    instance.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    instance
 }
 
 /// Compares every object that `version` showed with what is shown now.
-fn changed_objects(place: &Place, version: &str) -> Vec<String> {
+fn changed_objects(instance: &Instance, version: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(released_file(version, "objects")).expect("it exists") {
         let path = entry.expect("it is readable").path();
         let resource = path.file_stem().expect("a name").to_string_lossy();
-        let new = place.muster(&["get", &resource, "-A", "-o", "json"]).ok().json();
+        let new = instance.muster(&["get", &resource, "-A", "-o", "json"]).ok().json();
         let items = new["items"].as_array().expect("a list");
         for old in read_json(&path)["items"].as_array().expect("a list") {
             let uid = &old["metadata"]["uid"];
@@ -78,21 +79,22 @@ fn changed_objects(place: &Place, version: &str) -> Vec<String> {
 
 #[test]
 fn data_of_0_1_opens_whole_and_can_be_used() {
-    let place = open_data_of("0.1", &[]);
-    let mut found = changed_objects(&place, "0.1");
-    // Replicas showed `Never` before, whatever their role said.
+    let instance = open_data_of("0.1", &[]);
+    let mut found = changed_objects(&instance, "0.1");
+    // Version 0.1 showed `Never` for all replicas, regardless of their role's policy.
     found.retain(|difference| !difference.contains(".spec.restartPolicy: \"Never\" is now"));
     assert_eq!(found, [""; 0], "{found:#?}");
-    place.muster(&["resume", "held"]).ok();
-    place.wait_for_phase("held", "Succeeded");
-    assert!(place.muster(&["logs", "held"]).ok().stdout.contains("rate 0.1"));
+    instance.muster(&["resume", "held"]).ok();
+    instance.wait_for_phase("held", "Succeeded");
+    assert!(instance.muster(&["logs", "held"]).ok().stdout.contains("rate 0.1"));
 }
 
 #[test]
 fn data_of_0_2_opens_whole_and_its_work_continues() {
-    let place = open_data_of("0.2", &["--node-name", "vm"]);
-    let muster = |arguments: &[&str]| place.muster(&[&["-n", "team-a"], arguments].concat()).ok();
-    let mut found = changed_objects(&place, "0.2");
+    let instance = open_data_of("0.2", &["--node-name", "vm"]);
+    let muster =
+        |arguments: &[&str]| instance.muster(&[&["-n", "team-a"], arguments].concat()).ok();
+    let mut found = changed_objects(&instance, "0.2");
     // The node is another machine now, and the job that was running starts again.
     let may_differ = [
         "nodes \"vm\".",
@@ -142,13 +144,13 @@ fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
         let absent = fragments.filter(|fragment| !help.contains(fragment));
         missing.extend(absent.map(|fragment| format!("muster {command}: {fragment}")));
     }
-    let metrics = Place::up().get_http("/metrics").expect("metrics are served");
+    let metrics = Instance::up().get_http("/metrics").expect("metrics are served");
     let released = std::fs::read_to_string(released_file("0.2", "metrics.txt")).expect("it exists");
     missing.extend(released.lines().filter(|line| !metrics.contains(line)).map(str::to_owned));
     assert_eq!(missing, [""; 0], "{missing:#?}");
 }
 
-/// The binary of an earlier version: `cargo xtask verify --all` builds one and names it.
+/// Returns the binary of an earlier version, which `cargo xtask verify --all` builds.
 fn earlier() -> Option<PathBuf> {
     let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
     if binary.is_none() {
@@ -160,7 +162,7 @@ fn earlier() -> Option<PathBuf> {
 #[test]
 fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let Some(earlier) = earlier() else { return };
-    let mut members = Members::start_of(3, Some(&earlier));
+    let mut members = Members::start_with_binary(3, Some(&earlier));
     let data = members.agent.data().to_path_buf();
     let (count, gate) = (data.join("count"), data.join("gate"));
     let (ticks, open) = (count.display(), gate.display());
@@ -183,12 +185,12 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let order = (0..3).filter(|member| *member != leader).chain([leader]).collect::<Vec<_>>();
     for member in order {
         let before = steps();
-        members.places[member].stop(Role::Coordinator);
+        members.instances[member].stop(Role::Coordinator);
         write(&members);
-        members.places[member].binary = None;
-        members.places[member].start(Role::Coordinator);
-        members.places[member].wait_until_ready();
-        members.wait_for_votes(3);
+        members.instances[member].binary = None;
+        members.instances[member].start(Role::Coordinator);
+        members.instances[member].wait_until_ready();
+        members.wait_for_voters(3);
         write(&members);
         members.wait_for_agreement(&[0, 1, 2]);
         until("the job goes on", || (steps() > before).then_some(()));
@@ -197,12 +199,12 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     members.agent.binary = None;
     members.agent.start(Role::Agent);
     members.agent.wait_for_node();
-    std::fs::write(&gate, "").expect("room");
+    std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("trains", "Succeeded");
-    assert_eq!(members.agent.job("trains").expect("it is there")["restarts"], 0);
+    assert_eq!(members.agent.job("trains").expect("it exists")["restarts"], 0);
     let list = members.muster(&["get", "jobs", "-o", "json"]).ok().json();
     assert_eq!(list["items"].as_array().map(Vec::len), Some(written + 1));
-    // What only the new version can read is written now.
+    // Write a record that only the new version can read.
     let held = Job::shell("held", 0, "true");
     let held = held.with("/metadata/finalizers", serde_json::json!(["muster.dev/test"]));
     members.muster(&["apply", "-f", &held.write(&data).to_string_lossy()]).ok();
@@ -213,15 +215,15 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
 fn logs_and_programs_work_when_only_the_agent_or_only_the_coordinator_is_upgraded() {
     let Some(earlier) = earlier() else { return };
     for is_agent_upgraded in [true, false] {
-        let mut members = Members::start_of(1, Some(&earlier));
-        let (place, role) = match is_agent_upgraded {
+        let mut members = Members::start_with_binary(1, Some(&earlier));
+        let (instance, role) = match is_agent_upgraded {
             true => (&mut members.agent, Role::Agent),
-            false => (&mut members.places[0], Role::Coordinator),
+            false => (&mut members.instances[0], Role::Coordinator),
         };
-        place.stop(role);
-        place.binary = None;
-        place.start(role);
-        members.places[0].wait_until_ready();
+        instance.stop(role);
+        instance.binary = None;
+        instance.start(role);
+        members.instances[0].wait_until_ready();
         members.agent.wait_for_node();
 
         let job = Job::shell("mixed", 0, "echo started; sleep 600").write(members.agent.data());

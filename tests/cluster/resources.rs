@@ -1,13 +1,14 @@
-//! `muster` works with every resource as kubectl does, and both mean the same by finalizers, owners and managers.
+//! `muster` handles every resource as kubectl does, with the same semantics for finalizers, owners
+//! and field managers.
 
-use muster_tests::{Job, Place, until};
+use muster_tests::{Instance, Job, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::Clients;
 
-fn write(place: &Place, name: &str, object: &Value) -> String {
-    let path = place.data().join(name);
-    std::fs::write(&path, object.to_string()).expect("the data directory is ours");
+fn write(instance: &Instance, name: &str, object: &Value) -> String {
+    let path = instance.data().join(name);
+    std::fs::write(&path, object.to_string()).expect("the data directory is writable");
     path.to_string_lossy().into_owned()
 }
 
@@ -17,7 +18,7 @@ fn config_map(name: &str, data: &Value) -> Value {
 
 #[test]
 fn every_resource_is_applied_listed_described_and_deleted() {
-    let place = Place::up();
+    let instance = Instance::up();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": [
         config_map("settings", &json!({"a": "1", "b": "2"})),
         {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}, "stringData": {"p": "hunter2"}},
@@ -27,15 +28,15 @@ fn every_resource_is_applied_listed_described_and_deleted() {
         {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team"}},
         {"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "high"}, "value": 7},
     ]});
-    let file = write(&place, "all.json", &list);
-    let applied = place.muster(&["apply", "-f", &file]).ok().stdout;
+    let file = write(&instance, "all.json", &list);
+    let applied = instance.muster(&["apply", "-f", &file]).ok().stdout;
     assert_eq!(applied.lines().count(), 6, "{applied}");
     assert!(applied.contains("role/reads created"), "{applied}");
-    let again = place.muster(&["apply", "-f", &file]).ok().stdout;
+    let again = instance.muster(&["apply", "-f", &file]).ok().stdout;
     assert!(again.lines().all(|line| line.ends_with("unchanged")), "{again}");
 
     let rows = |arguments: &[&str]| -> Vec<Vec<String>> {
-        let shown = place.muster(&[&["get"], arguments].concat()).ok().stdout;
+        let shown = instance.muster(&[&["get"], arguments].concat()).ok().stdout;
         let words = |line: &str| line.split_whitespace().map(str::to_owned).collect();
         shown.lines().map(words).collect()
     };
@@ -47,64 +48,67 @@ fn every_resource_is_applied_listed_described_and_deleted() {
     assert_eq!((&*mixed[1][0], &*mixed[4][0]), ("configmap/settings", "priorityclass/high"));
     let names: Vec<String> = rows(&["ns", "-o", "name"]).concat();
     assert_eq!(names, ["namespace/default", "namespace/team"]);
-    let described = place.muster(&["describe", "secret", "key"]).ok().stdout;
+    let described = instance.muster(&["describe", "secret", "key"]).ok().stdout;
     assert!(described.contains("Opaque") && !described.contains("aHVudGVyMg"), "{described}");
-    let missing = place.muster(&["get", "cm", "settings", "absent"]);
+    let missing = instance.muster(&["get", "cm", "settings", "absent"]);
     assert!(missing.code != 0 && missing.stdout.contains("settings"), "{missing:?}");
-    assert!(place.muster(&["get", "configmps"]).stderr.contains("configmaps?"));
+    assert!(instance.muster(&["get", "configmps"]).stderr.contains("configmaps?"));
 
     let wrong = config_map("bad", &json!({"a": 5}));
     let unknown = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}});
     let both = json!({"apiVersion": "v1", "kind": "List", "items": [wrong, unknown]});
-    let refused = place.muster(&["apply", "-f", &write(&place, "wrong.json", &both)]);
+    let refused = instance.muster(&["apply", "-f", &write(&instance, "wrong.json", &both)]);
     assert!(
         refused.stderr.contains("data.a") && refused.stderr.contains("Deployment"),
         "{refused:?}"
     );
 
-    place.muster(&["delete", "-f", &file]).ok();
-    assert_eq!(place.muster(&["get", "cm,secrets,quota,roles,pc", "-o", "name"]).ok().stdout, "");
+    instance.muster(&["delete", "-f", &file]).ok();
+    assert_eq!(
+        instance.muster(&["get", "cm,secrets,quota,roles,pc", "-o", "name"]).ok().stdout,
+        ""
+    );
 }
 
 #[test]
 fn what_others_have_set_stays_when_a_manifest_is_applied() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
-    let place = &clients.place;
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let instance = &clients.instance;
     let apply = |object: &Value| {
-        let file = write(place, "object.json", object);
-        place.muster(&["apply", "-f", &file]).ok().stdout
+        let file = write(instance, "object.json", object);
+        instance.muster(&["apply", "-f", &file]).ok().stdout
     };
     apply(&config_map("map", &json!({"a": "1", "b": "2"})));
     clients.run(&["label", "configmap", "map", "team=red"]).ok();
     clients.run(&["patch", "configmap", "map", "-p", r#"{"data":{"a":"other"}}"#]).ok();
-    // What the manifest says counts, what it says no more goes, and the rest is not its business.
+    // Fields in the manifest win, fields removed from it are deleted, and other fields are kept.
     assert!(apply(&config_map("map", &json!({"a": "3"}))).contains("configured"));
     let map = clients.json(&["get", "configmap", "map"]);
     assert_eq!(map["data"], json!({"a": "3"}));
     assert_eq!(map["metadata"]["labels"], json!({"team": "red"}));
-    let file = write(place, "object.json", &config_map("map", &json!({"a": "4"})));
-    clients.refused(&["apply", "--server-side", "-f", &file], "conflict with \"muster\"");
+    let file = write(instance, "object.json", &config_map("map", &json!({"a": "4"})));
+    clients.assert_refused(&["apply", "--server-side", "-f", &file], "conflict with \"muster\"");
 
     let job = Job::shell("labelled", 0, "sleep 600").with("/metadata/labels", json!({"mine": "1"}));
     let file = clients.write(job);
-    place.muster(&["apply", "-f", &file]).ok();
+    instance.muster(&["apply", "-f", &file]).ok();
     clients.run(&["label", "pytorchjob", "labelled", "team=red"]).ok();
     clients.write(Job::shell("labelled", 0, "sleep 600"));
-    place.muster(&["apply", "-f", &file]).ok();
+    instance.muster(&["apply", "-f", &file]).ok();
     let labels = clients.json(&["get", "pytorchjob", "labelled"])["metadata"]["labels"].clone();
     assert_eq!(labels, json!({"team": "red"}));
-    place.muster(&["delete", "labelled"]).ok();
+    instance.muster(&["delete", "labelled"]).ok();
 }
 
 #[test]
 fn finalizers_and_owners_of_jobs_hold_at_every_api() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
-    let place = &clients.place;
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let instance = &clients.instance;
     let held = Job::shell("held", 0, "sleep 600")
         .with("/metadata/finalizers", json!(["example.com/results"]));
-    place.muster(&["apply", "-f", &clients.write(held)]).ok();
-    place.wait_for_phase("held", "Running");
-    place.muster(&["delete", "held", "--no-wait"]).ok();
+    instance.muster(&["apply", "-f", &clients.write(held)]).ok();
+    instance.wait_for_phase("held", "Running");
+    instance.muster(&["delete", "held", "--no-wait"]).ok();
     let job = until("its gang has stopped", || {
         let job = clients.json(&["get", "pytorchjob", "held"]);
         let pods = clients.json(&["get", "pods"]);
@@ -113,7 +117,7 @@ fn finalizers_and_owners_of_jobs_hold_at_every_api() {
     assert!(job["metadata"]["deletionTimestamp"].is_string(), "{job}");
     let release = r#"{"metadata":{"finalizers":null}}"#;
     clients.run(&["patch", "pytorchjob", "held", "--type=merge", "-p", release]).ok();
-    place.muster(&["wait", "held", "--for=delete", "--timeout", "60"]).ok();
+    instance.muster(&["wait", "held", "--for=delete", "--timeout", "60"]).ok();
 
     let owned = |name: &str, owner: &Value| {
         let mut map = config_map(name, &json!({}));
@@ -122,16 +126,16 @@ fn finalizers_and_owners_of_jobs_hold_at_every_api() {
             "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
             "blockOwnerDeletion": true,
         }]);
-        place.muster(&["apply", "-f", &write(place, "owned.json", &map)]).ok();
+        instance.muster(&["apply", "-f", &write(instance, "owned.json", &map)]).ok();
     };
     for name in ["one", "two", "three"] {
-        place.muster(&["apply", "-f", &clients.write(Job::shell(name, 0, "sleep 600"))]).ok();
-        owned(&format!("of-{name}"), &place.object(name));
+        instance.muster(&["apply", "-f", &clients.write(Job::shell(name, 0, "sleep 600"))]).ok();
+        owned(&format!("of-{name}"), &instance.object(name));
     }
-    place.muster(&["delete", "one", "--cascade", "orphan"]).ok();
-    place.muster(&["delete", "two"]).ok();
+    instance.muster(&["delete", "one", "--cascade", "orphan"]).ok();
+    instance.muster(&["delete", "two"]).ok();
     clients.run(&["delete", "pytorchjob", "three", "--cascade=foreground"]).ok();
-    // With the answer to that, what the job owned is gone already.
-    place.muster(&["wait", "configmap/of-two", "--for=delete", "--timeout", "60"]).ok();
-    assert_eq!(place.muster(&["get", "cm", "-o", "name"]).ok().stdout, "configmap/of-one\n");
+    // A foreground deletion returns only after the job's dependents are gone.
+    instance.muster(&["wait", "configmap/of-two", "--for=delete", "--timeout", "60"]).ok();
+    assert_eq!(instance.muster(&["get", "cm", "-o", "name"]).ok().stdout, "configmap/of-one\n");
 }

@@ -2,31 +2,31 @@
 
 use std::path::PathBuf;
 
-use muster_tests::{Outcome, Place};
+use muster_tests::{Instance, Outcome};
 
-/// A folder with a program in it, where `muster run` is typed.
+/// A folder with a program, in which `muster run` is invoked.
 struct Project {
-    place: Place,
+    instance: Instance,
     folder: PathBuf,
 }
 
 impl Project {
     fn new(file: &str, program: &str) -> Self {
-        let place = Place::up();
-        let folder = place.data().join("project");
-        std::fs::create_dir(&folder).expect("room for a directory");
-        let project = Self { place, folder };
+        let instance = Instance::up();
+        let folder = instance.data().join("project");
+        std::fs::create_dir(&folder).expect("the file system is writable");
+        let project = Self { instance, folder };
         project.write(file, program);
         project
     }
 
     fn write(&self, file: &str, text: &str) {
-        std::fs::write(self.folder.join(file), text).expect("room for a file");
+        std::fs::write(self.folder.join(file), text).expect("the file system is writable");
     }
 
-    /// `muster run`, typed in the folder.
+    /// Runs `muster run` in the folder.
     fn run(&self, words: &[&str]) -> Outcome {
-        let mut command = self.place.command(&[&["run"], words].concat());
+        let mut command = self.instance.command(&[&["run"], words].concat());
         command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX").current_dir(&self.folder);
         Outcome::of(command.output().expect("muster runs"))
     }
@@ -45,9 +45,9 @@ fn a_script_for_torchrun_trains_with_one_command_and_its_manifest_does_the_same(
     let words = [&image[..], &["--", "python", "train.py", "--lr", "$(RANK)"]].concat();
     let printed = project.run(&[&["--dry-run"], &words[..]].concat()).ok();
     project.write("job.yaml", &printed.stdout);
-    let elsewhere = project.place.data().join("project/job.yaml");
+    let elsewhere = project.instance.data().join("project/job.yaml");
     for outcome in
-        [project.run(&words), project.place.muster(&["run", &elsewhere.to_string_lossy()])]
+        [project.run(&words), project.instance.muster(&["run", &elsewhere.to_string_lossy()])]
     {
         let outcome = outcome.ok();
         for rank in 0..2 {
@@ -65,18 +65,18 @@ fn a_run_makes_room_for_the_next_one_and_keeps_its_output() {
     project.write("fit.sh", "echo second; until [ -e go ]; do sleep 0.05; done");
     let detached = [&["-d"], &words[..]].concat();
     assert_eq!(project.run(&detached).ok().stdout, "pytorchjob/fit\n");
-    let earlier = project.place.muster(&["logs", "fit", "--previous"]).ok();
+    let earlier = project.instance.muster(&["logs", "fit", "--previous"]).ok();
     assert_eq!(earlier.stdout, "[worker-0] first\n");
-    // It goes on beside the next one, unless that insists on its name.
+    // The job keeps running beside the next one, unless that one requests the same name.
     assert_eq!(project.run(&detached).ok().stdout, "pytorchjob/fit-2\n");
     let refused = project.run(&[&["--name", "fit"], &words[..]].concat());
     assert_eq!(refused.code, 3, "{refused:#?}");
     assert!(refused.stderr.contains("the job fit is still running"), "{refused:#?}");
-    project.place.wait_for_logs("fit", "second", 1);
-    project.place.muster(&["suspend", "fit"]).ok();
+    project.instance.wait_for_logs("fit", "second", 1);
+    project.instance.muster(&["suspend", "fit"]).ok();
     project.write("go", "");
     project.run(&words).ok();
-    let earlier = project.place.muster(&["logs", "fit", "--previous"]).ok();
+    let earlier = project.instance.muster(&["logs", "fit", "--previous"]).ok();
     assert_eq!(earlier.stdout, "[worker-0] second\n");
 }
 
@@ -90,7 +90,7 @@ fn the_last_runs_are_shown_also_when_their_jobs_are_gone() {
     run(&[], &["a", "0"]).ok();
     assert_eq!(run(&[], &["b", "3"]).code, 1);
     run(&["--rm"], &["c", "0"]).ok();
-    let muster = |words: &[&str]| project.place.muster(words).ok();
+    let muster = |words: &[&str]| project.instance.muster(words).ok();
     let runs = muster(&["get", "runs", "-o", "json"]).json();
     let shown: Vec<String> = runs["items"]
         .as_array()
@@ -101,7 +101,7 @@ fn the_last_runs_are_shown_also_when_their_jobs_are_gone() {
     assert_eq!(shown, [r#""c" "Succeeded""#, r#""b" "Failed""#, r#""a" "Succeeded""#]);
     let table = muster(&["get"]).stdout;
     assert!(table.contains("sh fit.sh b 3"), "{table}");
-    // Its output was deleted with its job.
+    // The last run's output was deleted with its job.
     let logs = muster(&["logs"]);
     assert_eq!(logs.stdout, "[worker-0] b\n");
     assert!(logs.stderr.contains("sh fit.sh b 3"), "{logs:#?}");
@@ -115,7 +115,7 @@ fn the_last_runs_are_shown_also_when_their_jobs_are_gone() {
 fn what_ranks_use_is_shown() {
     let project = Project::new("work.sh", "while :; do :; done");
     project.run(&["--image", "busybox", "--detach", "--", "sh", "work.sh"]).ok();
-    let muster = |words: &[&str]| project.place.muster(words).ok();
+    let muster = |words: &[&str]| project.instance.muster(words).ok();
     muster(&["wait", "work", "--for", "condition=Running"]);
     let shown = muster(&["top", "-o", "json"]).json();
     let rank = &shown["jobs"][0]["ranks"][0];
@@ -214,7 +214,7 @@ fn mistakes_are_told_at_once_with_what_to_type() {
         ],
     );
     refused(&["--pty", "--nproc-per-node", "2", "--", "bash"], &["the program runs once"]);
-    let jobs = project.place.muster(&["get", "jobs", "-o", "json"]).ok().json();
+    let jobs = project.instance.muster(&["get", "jobs", "-o", "json"]).ok().json();
     assert_eq!(jobs["items"].as_array().map(Vec::len), Some(0));
 }
 
@@ -228,7 +228,7 @@ fn fsdp_the_trainer_of_transformers_and_deepspeed_train_one_model_together() {
         "--nproc-per-node 2 --packages transformers,accelerate,deepspeed -- python train.py";
     for library in ["fsdp", "trainer", "deepspeed"] {
         let words: Vec<&str> = options.split(' ').chain([library]).collect();
-        let told = project.run(&words).ok().stdout;
-        assert_eq!(told.matches("slope 3.0 on 2 ranks").count(), 2, "{library}: {told}");
+        let stdout = project.run(&words).ok().stdout;
+        assert_eq!(stdout.matches("slope 3.0 on 2 ranks").count(), 2, "{library}: {stdout}");
     }
 }

@@ -1,12 +1,12 @@
-//! `muster get` and kubectl show the same objects, although they come by different APIs.
+//! `muster get` and kubectl show the same objects, although they use different APIs.
 
-use muster_tests::{Job, Place, until};
+use muster_tests::{Instance, Job, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::Clients;
 
-/// An object without what only the HTTP API adds.
-fn bare(mut object: Value) -> Value {
+/// Removes the fields that only the HTTP API adds.
+fn without_http_fields(mut object: Value) -> Value {
     let metadata = object["metadata"].as_object_mut().expect("an object has metadata");
     metadata.remove("resourceVersion");
     metadata.remove("managedFields");
@@ -23,7 +23,7 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[test]
 fn muster_get_shows_what_kubectl_shows() {
-    let Some(clients) = Clients::of(Place::up()) else { return };
+    let Some(clients) = Clients::of(Instance::up()) else { return };
     let container = json!({"name": "main", "image": "busybox", "command": ["sleep", "600"]});
     let pod = json!({"restartPolicy": "Never", "containers": [container]});
     let alone =
@@ -32,9 +32,9 @@ fn muster_get_shows_what_kubectl_shows() {
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "batch"},
         "spec": {"template": {"spec": pod}},
     });
-    let both = clients.place.data().join("both.json");
+    let both = clients.instance.data().join("both.json");
     let list = json!({"apiVersion": "v1", "kind": "List", "items": [alone, batch]});
-    std::fs::write(&both, list.to_string()).expect("the data directory is ours");
+    std::fs::write(&both, list.to_string()).expect("the data directory is writable");
     clients.run(&["create", "-f", &both.to_string_lossy()]).ok();
     clients.run(&["create", "-f", &clients.write(Job::shell("runs", 1, "sleep 600"))]).ok();
     let large = Job::shell("large", 0, "true").each_template(|template| {
@@ -62,19 +62,23 @@ fn muster_get_shows_what_kubectl_shows() {
         ("pod", "alone"),
         ("node", node),
     ] {
-        let ours = clients.place.muster(&["get", kind, name, "-o", "json"]).ok().json();
-        assert_eq!(bare(ours), bare(clients.json(&["get", kind, name])), "{kind} {name}");
+        let ours = clients.instance.muster(&["get", kind, name, "-o", "json"]).ok().json();
+        assert_eq!(
+            without_http_fields(ours),
+            without_http_fields(clients.json(&["get", kind, name])),
+            "{kind} {name}"
+        );
     }
     clients.run(&["create", "configmap", "settings", "--from-literal=a=b"]).ok();
     clients.run(&["create", "quota", "many", "--hard=pods=200"]).ok();
     for kind in ["pods", "cm", "quota", "ns", "clusterroles", "clustertrainingruntimes", "events"] {
-        let ours = clients.place.muster(&["get", kind, "-o", "json"]).ok().json();
+        let ours = clients.instance.muster(&["get", kind, "-o", "json"]).ok().json();
         let theirs = clients.json(&["get", kind]);
         assert_eq!(names(&ours), names(&theirs), "{kind}");
         if !["pods", "events"].contains(&kind) {
             let all = |list: &Value| -> Vec<Value> {
                 let items = list["items"].as_array().expect("a list");
-                items.iter().cloned().map(bare).collect()
+                items.iter().cloned().map(without_http_fields).collect()
             };
             assert_eq!(all(&ours), all(&theirs), "{kind}");
         }

@@ -7,24 +7,24 @@ use std::process::{Child, Command, Stdio};
 use muster_tests::{Job, Machines, Net, image_archive, skip, until};
 use serde_json::json;
 
-/// Writes a blob to where Debian's docker-registry looks for it, and answers its digest.
+/// Writes a blob into the storage layout of `docker-registry`, and returns its digest.
 fn blob(registry: &Path, file: &Path) -> String {
     let sum = Command::new("sha256sum").arg(file).output().expect("coreutils are there");
     let hash = String::from_utf8_lossy(&sum.stdout)[..64].to_owned();
     let folder = registry.join(format!("blobs/sha256/{}/{hash}", &hash[..2]));
-    fs::create_dir_all(&folder).expect("room");
-    fs::copy(file, folder.join("data")).expect("room");
+    fs::create_dir_all(&folder).expect("the file system is writable");
+    fs::copy(file, folder.join("data")).expect("the file system is writable");
     link(registry, &format!("_layers/sha256/{hash}"), &hash);
     format!("sha256:{hash}")
 }
 
 fn link(registry: &Path, name: &str, hash: &str) {
     let folder = registry.join("repositories/team/trainer").join(name);
-    fs::create_dir_all(&folder).expect("room");
-    fs::write(folder.join("link"), format!("sha256:{hash}")).expect("room");
+    fs::create_dir_all(&folder).expect("the file system is writable");
+    fs::write(folder.join("link"), format!("sha256:{hash}")).expect("the file system is writable");
 }
 
-/// A registry on the first machine, with one image.
+/// Starts a registry with one image on the first machine.
 fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, String> {
     let folder = machines.shared().join("registry");
     fs::create_dir(&folder).expect("the test's own");
@@ -41,7 +41,7 @@ fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, Str
         "layers": [described("layer.tar", layer)],
     });
     let file = folder.join("oci.json");
-    fs::write(&file, manifest.to_string()).expect("room");
+    fs::write(&file, manifest.to_string()).expect("the file system is writable");
     let digest = blob(&storage, &file);
     let hash = &digest["sha256:".len()..];
     link(&storage, &format!("_manifests/revisions/sha256/{hash}"), hash);
@@ -50,10 +50,10 @@ fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, Str
     let text = json!({
         "version": 0.1, "http": {"addr": address}, "storage": {"filesystem": {"rootdirectory": folder}},
     });
-    fs::write(&config, text.to_string()).expect("room");
+    fs::write(&config, text.to_string()).expect("the file system is writable");
     let mut serve = Command::new("docker-registry");
     serve.arg("serve").arg(&config);
-    let log = File::create(log).expect("room");
+    let log = File::create(log).expect("the file system is writable");
     let started = machines.net.on(0, &serve).stdout(Stdio::null()).stderr(log).spawn();
     started.map_err(|error| format!("docker-registry: {error}"))
 }
@@ -66,30 +66,34 @@ fn a_gang_asks_its_registry_for_one_copy() {
     let log = machines.shared().join("registry.log");
     let mut registry = match registry(&machines, &address, &log) {
         Ok(registry) => registry,
-        Err(why) => return skip!(Package, "there is no registry: {why}"),
+        Err(reason) => return skip!(Package, "there is no registry: {reason}"),
     };
-    let said = || fs::read_to_string(&log).unwrap_or_default();
-    until("the registry listens", || said().contains("listening on").then_some(()));
+    let registry_log = || fs::read_to_string(&log).unwrap_or_default();
+    until("the registry listens", || registry_log().contains("listening on").then_some(()));
     for machine in machines.agents() {
-        // Not all in one folder.
+        // Give each agent its own image cache.
         let own = machines.data(machine).join("environments").to_string_lossy().into_owned();
         machines.kill(machine);
         machines.launch_with(machine, &[("MUSTER_ENVIRONMENTS", &own)]);
     }
     machines.wait_for_ready_nodes();
-    let cpus = std::thread::available_parallelism().expect("some").get();
+    let cpus = std::thread::available_parallelism().expect("the CPU count is known").get();
     let job = Job::shell("pulls", 3, "echo trained").image(&format!("{address}/team/trainer"));
     let job = job.without_master().each_template(|template| {
         template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpus}});
     });
     let outcome = machines.muster(&["run", &job.write(machines.shared()).to_string_lossy()]).ok();
     assert_eq!(outcome.stdout.matches("trained").count(), 3, "{outcome:#?}");
-    let said = said();
+    let registry_log = registry_log();
     let answered = |path: &str| {
-        let lines = said.lines().filter(|line| line.contains("GET") && line.contains(path));
+        let lines = registry_log.lines().filter(|line| line.contains("GET") && line.contains(path));
         lines.filter(|line| line.contains("response completed")).count()
     };
-    assert_eq!((answered("/manifests/latest"), answered("/blobs/")), (1, 2), "{outcome:#?} {said}");
-    registry.kill().expect("it is ours");
-    registry.wait().expect("it is ours");
+    assert_eq!(
+        (answered("/manifests/latest"), answered("/blobs/")),
+        (1, 2),
+        "{outcome:#?} {registry_log}"
+    );
+    registry.kill().expect("the child can be killed");
+    registry.wait().expect("the child can be awaited");
 }

@@ -1,9 +1,9 @@
-//! What the coordinator tells of itself: metrics by the names that rules and dashboard use, and traces.
+//! The coordinator's telemetry: the metrics that the alert rules and the dashboard use, and traces.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
 
-use muster_tests::{Place, Role, until};
+use muster_tests::{Instance, Role, until};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -13,41 +13,41 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-/// Every metric that a file names.
-fn named(text: &str) -> BTreeSet<&str> {
+/// Returns the metric names that occur in `text`.
+fn metric_names(text: &str) -> BTreeSet<&str> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.split(|c| !is_part(c)).filter(|word| word.starts_with("muster_")).collect()
 }
 
 #[test]
 fn rules_and_dashboard_name_metrics_that_exist() {
-    let place = Place::up();
+    let instance = Instance::up();
     let files = ["prometheus/muster.rules.yaml", "grafana/muster.json"];
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
     let texts = files.map(|file| {
         std::fs::read_to_string(format!("{folder}/{file}")).expect("it is a file of the project")
     });
-    let wanted: BTreeSet<&str> = texts.iter().flat_map(|text| named(text)).collect();
+    let wanted: BTreeSet<&str> = texts.iter().flat_map(|text| metric_names(text)).collect();
     assert!(wanted.len() > 10, "{wanted:?}");
-    let mut told = String::new();
+    let mut last_report = String::new();
     until("every metric is there", || {
-        let metrics = place.get_http("/metrics")?;
+        let metrics = instance.get_http("/metrics")?;
         let shown: BTreeSet<&str> = metrics
             .lines()
             .filter(|line| !line.starts_with('#'))
             .filter_map(|line| line.split(['{', ' ']).next())
             .collect();
         let missing: Vec<_> = wanted.difference(&shown).collect();
-        let news = format!("not there: {missing:?}");
-        if news != told {
-            eprintln!("{news}");
-            told = news;
+        let report = format!("not there: {missing:?}");
+        if report != last_report {
+            eprintln!("{report}");
+            last_report = report;
         }
         missing.is_empty().then_some(())
     });
 }
 
-/// A collector that hands on the names of services and spans.
+/// A trace collector that forwards service and span names to the test.
 struct Collector(mpsc::Sender<(String, String)>);
 
 #[tonic::async_trait]
@@ -57,11 +57,11 @@ impl TraceService for Collector {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         for resource in request.into_inner().resource_spans {
-            let attributes = resource.resource.map(|one| one.attributes).unwrap_or_default();
-            let service = attributes.iter().find(|one| one.key == "service.name");
-            let service = format!("{:?}", service.and_then(|one| one.value.clone()));
+            let attributes = resource.resource.map(|source| source.attributes).unwrap_or_default();
+            let service = attributes.iter().find(|attribute| attribute.key == "service.name");
+            let service = format!("{:?}", service.and_then(|attribute| attribute.value.clone()));
             for span in resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-                // Nobody listens any more once the test has seen enough.
+                // The receiver is dropped once the test has seen enough.
                 let _ = self.0.send((service.clone(), span.name));
             }
         }
@@ -82,19 +82,19 @@ fn traces_go_to_the_collector_that_the_environment_names() {
         .add_service(TraceServiceServer::new(Collector(send)))
         .serve_with_incoming(TcpListenerStream::new(listener));
     runtime.spawn(collector);
-    let mut place = Place::new();
-    place.environment = vec![
+    let mut instance = Instance::new();
+    instance.environment = vec![
         ("OTEL_EXPORTER_OTLP_ENDPOINT".into(), format!("http://{address}")),
         ("OTEL_SERVICE_NAME".into(), "muster-of-the-test".into()),
     ];
-    place.start(Role::Coordinator);
-    place.wait_until_ready();
-    place.muster(&["status"]).ok();
-    // What has not been sent is sent at the end.
-    place.stop(Role::Coordinator);
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+    instance.muster(&["status"]).ok();
+    // Pending spans are flushed at shutdown.
+    instance.stop(Role::Coordinator);
     let seen: Vec<_> = spans.try_iter().collect();
     let is_status = |(service, name): &(String, String)| {
         service.contains("muster-of-the-test") && name == "muster.v1.Muster/Status"
     };
-    assert!(seen.iter().any(is_status), "{seen:?}\n{}", place.logs());
+    assert!(seen.iter().any(is_status), "{seen:?}\n{}", instance.logs());
 }

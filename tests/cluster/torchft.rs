@@ -1,11 +1,14 @@
-//! torchft's lighthouse: a training with the real wheel, and single calls in an order that a training cannot force.
+//! The torchft lighthouse: a training with the real wheel, and single calls in orders that a
+//! training cannot force.
 
 use std::process::Command;
 use std::time::Duration;
 
 use muster_proto::torchft::lighthouse_service_client::LighthouseServiceClient;
 use muster_proto::torchft::{HeartbeatRequest, Member, Quorum, QuorumRequest};
-use muster_tests::{Job, Machines, Members, Net, Outcome, Place, Role, is_long_run, skip, until};
+use muster_tests::{
+    Instance, Job, Machines, Members, Net, Outcome, Role, is_long_run, skip, until,
+};
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -19,29 +22,31 @@ const TORCH: &str = "pytorch/pytorch:latest";
 /// Field 99 with the text `new`, as a later torchft might send it.
 const UNKNOWN_FIELD: &[u8] = b"\x9a\x06\x03new";
 
-/// No test waits as long as the heartbeat timeout here, so a group that is left out was seen to die.
-fn annotated(job: Job, more: &Value) -> Job {
+/// Enables the lighthouse for a job. The heartbeat timeout is longer than any test, so a group only
+/// leaves the quorum when its death is detected.
+fn annotated(job: Job, extra_annotations: &Value) -> Job {
     job.each_template(|template| {
         let annotations = &mut template["metadata"]["annotations"];
-        *annotations = more.clone();
+        *annotations = extra_annotations.clone();
         annotations["muster.dev/lighthouse"] = "test".into();
         annotations["muster.dev/lighthouse-heartbeat-timeout"] = "3600".into();
     })
 }
 
-fn submit(place: &Place, job: Job) {
-    place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
+fn submit(instance: &Instance, job: Job) {
+    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
 }
 
-/// The rest of the first line of a job's log with this word.
-fn printed(place: &Place, job: &[&str], word: &str) -> String {
+/// Waits for `word` in a job's log, and returns the rest of that line.
+fn printed(instance: &Instance, job: &[&str], word: &str) -> String {
     until(&format!("{job:?} prints {word}"), || {
-        let log = place.muster(&[&["logs"], job].concat()).stdout;
+        let log = instance.muster(&[&["logs"], job].concat()).stdout;
         Some(log.split_once(word)?.1.lines().next()?.to_owned())
     })
 }
 
-/// Waits for further steps of the group `one` in a quorum of this size. Answers the last, and the weights after it.
+/// Waits for further steps of the group `one` in a quorum of `groups`. Returns the last step and
+/// the weights after it.
 fn further_step(groups: u32, muster: impl Fn(&[&str]) -> Outcome) -> (u64, String) {
     let between = format!(": groups {groups}, weights ");
     let last = || {
@@ -54,20 +59,21 @@ fn further_step(groups: u32, muster: impl Fn(&[&str]) -> Outcome) -> (u64, Strin
 }
 
 /// Waits for a further step of both groups, and checks that they have the same weights after it.
-fn step_together(place: &Place) {
-    let (step, weights) = further_step(2, |arguments| place.muster(arguments));
-    let others = printed(place, &["two"], &format!("step {step}: groups 2, weights "));
+fn step_together(instance: &Instance) {
+    let (step, weights) = further_step(2, |arguments| instance.muster(arguments));
+    let others = printed(instance, &["two"], &format!("step {step}: groups 2, weights "));
     assert!(others.starts_with(&weights), "{weights} and {others}");
 }
 
-/// Answers a folder with torchft, beside the torch of the other tests: an environment with both would take minutes.
-fn install(place: &Place) -> String {
-    let packages = place.data().join("packages").display().to_string();
+/// Installs torchft into a folder and returns its path. This reuses the other tests' torch, because
+/// an environment with both would take minutes to build.
+fn install(instance: &Instance) -> String {
+    let packages = instance.data().join("packages").display().to_string();
     let script = "pip install opentelemetry-exporter-otlp-proto-http==1.39.1 && \
                   pip install --no-deps torchft==0.2.0";
     let install = Job::shell("install", 0, script).image(TORCH).env("PIP_TARGET", &packages);
-    submit(place, install.restart_policy("Never"));
-    place.wait_for_phase("install", "Succeeded");
+    submit(instance, install.restart_policy("Never"));
+    instance.wait_for_phase("install", "Succeeded");
     packages
 }
 
@@ -87,23 +93,23 @@ fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
     step_together(&members.agent);
 
     let leader = members.leader();
-    members.places[leader].kill(Role::Coordinator);
-    let place = &mut members.agent;
-    step_together(place);
-    place.kill(Role::Agent);
-    place.start(Role::Agent);
-    place.wait_for_node();
-    step_together(place);
-    let described = |name| place.muster(&["describe", name]).ok().stdout;
+    members.instances[leader].kill(Role::Coordinator);
+    let instance = &mut members.agent;
+    step_together(instance);
+    instance.kill(Role::Agent);
+    instance.start(Role::Agent);
+    instance.wait_for_node();
+    step_together(instance);
+    let described = |name| instance.muster(&["describe", name]).ok().stdout;
     let two = described("two");
     assert!(two.contains("(0 restarts)") && !two.contains("Left the quorum"), "{two}");
 
-    let pid = printed(place, &["two"], "pid ").parse().ok().and_then(Pid::from_raw);
+    let pid = printed(instance, &["two"], "pid ").parse().ok().and_then(Pid::from_raw);
     kill_process(pid.expect("a pid"), Signal::KILL).expect("it runs");
     until("it has left and joined again", || {
         described("two").split_once("Left the quorum")?.1.find("Joined the quorum")
     });
-    step_together(place);
+    step_together(instance);
     assert!(described("one").contains("(0 restarts)"), "{}", described("one"));
 }
 
@@ -113,12 +119,12 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
         return;
     }
     let Some(machines) = Machines::start(3, 2) else { return };
-    // Where the machines are, nothing can be fetched.
-    let outside = Place::up();
+    // The simulated machines have no package access, so install the packages first.
+    let outside = Instance::up();
     let packages = install(&outside);
-    machines.lead(1);
+    machines.transfer_leadership(1);
     for (name, machine) in [("one", 3), ("two", 4)] {
-        // torchft tells the others its host's name, which these machines share.
+        // torchft advertises its host name, which these machines share.
         let rename = r#"echo $0 > /proc/sys/kernel/hostname && exec "$@""#;
         let wrapper = ["unshare", "--uts", "sh", "-c", rename, &Net::address(machine)];
         let node = format!("node-{machine}");
@@ -130,26 +136,32 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
     }
     let steps = |groups| further_step(groups, |arguments| machines.muster(arguments));
     steps(2);
-    machines.net.part(&[1], &[0, 2, 3, 4]);
+    machines.net.partition(&[1], &[0, 2, 3, 4]);
     steps(2);
-    machines.net.part(&[4], &[0, 2, 3]);
+    machines.net.partition(&[4], &[0, 2, 3]);
     steps(1);
-    machines.net.join(&[4], &[0, 2, 3]);
+    machines.net.heal(&[4], &[0, 2, 3]);
     steps(2);
-    let one = machines.muster(&["describe", "one"]).ok().stdout;
-    assert!(one.contains("(0 restarts)") && !one.contains("Left the quorum"), "{one}");
+    let description = machines.muster(&["describe", "one"]).ok().stdout;
+    assert!(
+        description.contains("(0 restarts)") && !description.contains("Left the quorum"),
+        "{description}"
+    );
 }
 
-/// A connection to the lighthouse of a job that does nothing.
-struct Caller {
+/// A connection to the lighthouse of an idle job.
+struct LighthouseCaller {
     runtime: Runtime,
     client: LighthouseServiceClient<Channel>,
 }
 
 type Call = JoinHandle<Result<Quorum, Status>>;
 
-fn idle(name: &str, more: &Value) -> Job {
-    annotated(Job::shell(name, 0, "echo url=$TORCHFT_LIGHTHOUSE; exec sleep 1000"), more)
+fn idle(name: &str, extra_annotations: &Value) -> Job {
+    annotated(
+        Job::shell(name, 0, "echo url=$TORCHFT_LIGHTHOUSE; exec sleep 1000"),
+        extra_annotations,
+    )
 }
 
 fn member(name: &str, shrink_only: bool) -> Vec<u8> {
@@ -157,17 +169,18 @@ fn member(name: &str, shrink_only: bool) -> Vec<u8> {
     [&known.encode_to_vec(), UNKNOWN_FIELD].concat()
 }
 
-impl Caller {
-    fn of(place: &Place, job: &[&str]) -> Self {
+impl LighthouseCaller {
+    fn of(instance: &Instance, job: &[&str]) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime");
-        let endpoint = Channel::from_shared(printed(place, job, "url=")).expect("a URL");
+        let endpoint = Channel::from_shared(printed(instance, job, "url=")).expect("a URL");
         let channel = runtime.block_on(endpoint.timeout(Duration::from_secs(120)).connect());
         Self { client: LighthouseServiceClient::new(channel.expect("it listens")), runtime }
     }
 
-    /// Returns when the shim has the call: it has refused a later one on the same connection.
-    fn ask(&self, member: Vec<u8>) -> Call {
+    /// Starts a quorum call and returns once the shim has received it, which is proven by the
+    /// refusal of a later call on the same connection.
+    fn start_call(&self, member: Vec<u8>) -> Call {
         let (mut client, mut later) = (self.client.clone(), self.client.clone());
         let call = self.runtime.spawn(async move {
             let reply = client.quorum(QuorumRequest { member: member.into() }).await?;
@@ -180,22 +193,22 @@ impl Caller {
         call
     }
 
-    fn answer(&self, call: Call) -> Result<Quorum, Status> {
+    fn finish_call(&self, call: Call) -> Result<Quorum, Status> {
         self.runtime.block_on(call).expect("no panic")
     }
 
     fn quorum(&self, member: Vec<u8>) -> Quorum {
-        self.answer(self.ask(member)).expect("a quorum")
+        self.finish_call(self.start_call(member)).expect("a quorum")
     }
 }
 
 #[test]
 fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
-    let mut place = Place::up_with(&["--node-name", "near"]);
-    let mut other = Place::new();
+    let mut instance = Instance::up_with(&["--node-name", "near"]);
+    let mut other = Instance::new();
     other.flags = vec!["--node-name".into(), "far".into()];
-    other.servers = Some(place.server());
-    other.token = Some(place.data().join("token"));
+    other.servers = Some(instance.server());
+    other.token = Some(instance.data().join("token"));
     other.start(Role::Agent);
     let settings = json!({
         "muster.dev/lighthouse-min-replicas": "2",
@@ -205,63 +218,65 @@ fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
         let job = idle(name, &settings).each_template(|template| {
             template["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
         });
-        submit(&place, job);
-        Caller::of(&place, &[name])
+        submit(&instance, job);
+        LighthouseCaller::of(&instance, &[name])
     });
-    near.ask(member("a", false));
+    near.start_call(member("a", false));
     let first = far.quorum(member("b", false));
-    // The second round leaves `c` waiting, and shows that the leader has its call.
-    let waiting = far.ask(member("c", false));
-    far.ask(member("b", true));
+    // The second round leaves `c` waiting, and proves that the leader has received its call.
+    let waiting = far.start_call(member("c", false));
+    far.start_call(member("b", true));
     assert_eq!(near.quorum(member("a", false)).id, first.id);
     other.kill(Role::Agent);
     let given = near.quorum(member("a", false));
     assert_eq!(given.members, [member("a", false), member("c", false)]);
-    place.kill(Role::Up);
-    place.start(Role::Up);
+    instance.kill(Role::Up);
+    instance.start(Role::Up);
     other.start(Role::Agent);
-    assert_eq!(far.answer(waiting).expect("a quorum"), given);
+    assert_eq!(far.finish_call(waiting).expect("a quorum"), given);
 }
 
 #[test]
 fn only_changes_are_committed_ids_never_repeat_and_namespaces_are_apart() {
-    let place = Place::up();
-    submit(&place, idle("first", &json!({})));
-    let [one, two] = [(); 2].map(|()| Caller::of(&place, &["first"]));
-    let alone = one.quorum(member("b", false));
-    let applied = || place.applied().expect("it runs").0;
+    let instance = Instance::up();
+    submit(&instance, idle("first", &json!({})));
+    let [first_caller, second_caller] =
+        [(); 2].map(|()| LighthouseCaller::of(&instance, &["first"]));
+    let alone = first_caller.quorum(member("b", false));
+    let applied = || instance.applied().expect("it runs").0;
     let before = applied();
-    assert!((0..100).all(|_| one.quorum(member("b", false)).id == alone.id));
+    assert!((0..100).all(|_| first_caller.quorum(member("b", false)).id == alone.id));
     assert!(applied() < before + 10);
 
-    two.ask(member("a", false));
-    let both = one.quorum(member("b", false));
+    second_caller.start_call(member("a", false));
+    let both = first_caller.quorum(member("b", false));
     assert_eq!(both.members, [member("a", false), member("b", false)]);
-    // As when a process dies under torchrun: its replica goes on.
-    drop(two);
-    let left = one.quorum(member("b", false));
+    // Simulate a process that dies under torchrun while its replica keeps running.
+    drop(second_caller);
+    let left = first_caller.quorum(member("b", false));
 
-    submit(&place, idle("first", &json!({})).with("/metadata/namespace", "other".into()));
-    let stranger = Caller::of(&place, &["first", "-n", "other"]);
+    submit(&instance, idle("first", &json!({})).with("/metadata/namespace", "other".into()));
+    let stranger = LighthouseCaller::of(&instance, &["first", "-n", "other"]);
     assert_eq!(stranger.quorum(member("c", false)).members.len(), 1);
 
-    place.muster(&["delete", "first"]).ok();
-    submit(&place, idle("second", &json!({})));
-    let later = Caller::of(&place, &["second"]).quorum(member("b", false));
+    instance.muster(&["delete", "first"]).ok();
+    submit(&instance, idle("second", &json!({})));
+    let later = LighthouseCaller::of(&instance, &["second"]).quorum(member("b", false));
     assert!(alone.id < both.id && both.id < left.id && left.id < later.id);
 }
 
 #[test]
 fn bad_annotations_bad_calls_and_other_users_are_refused() {
-    let place = Place::up();
+    let instance = Instance::up();
     for key in ["muster.dev/lighthouse-join-timeout", "muster.dev/lighthouse-minimum"] {
-        let path = idle("bad", &json!({key: "soon"})).write(place.data());
-        let refused = place.muster(&["apply", "-f", &path.to_string_lossy()]);
+        let path = idle("bad", &json!({key: "soon"})).write(instance.data());
+        let refused = instance.muster(&["apply", "-f", &path.to_string_lossy()]);
         assert!(refused.code != 0 && refused.stderr.contains(key), "{refused:?}");
     }
-    submit(&place, idle("idle", &json!({})));
-    let caller = Caller::of(&place, &["idle"]);
-    let code = |member| caller.answer(caller.ask(member)).expect_err("it is bad").code();
+    submit(&instance, idle("idle", &json!({})));
+    let caller = LighthouseCaller::of(&instance, &["idle"]);
+    let code =
+        |member| caller.finish_call(caller.start_call(member)).expect_err("it is bad").code();
     assert_eq!(code(vec![0xff]), Code::InvalidArgument);
     assert_eq!(code(member(&"x".repeat(1 << 20), false)), Code::OutOfRange);
     let large = member(&"x".repeat(900_000), false);
@@ -270,12 +285,15 @@ fn bad_annotations_bad_calls_and_other_users_are_refused() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "it takes root to be another user");
     }
-    let url = printed(&place, &["idle"], "url=");
+    let url = printed(&instance, &["idle"], "url=");
     let address = url.trim_start_matches("http://").replace(':', "/");
-    // A server of HTTP/2 speaks first.
+    // An HTTP/2 server sends first, so one byte shows that the connection was accepted.
     let script = format!("exec 3</dev/tcp/{address} && head -c 1 <&3 | wc -c");
     let as_other = ["setpriv", "--reuid=54321", "bash", "-c", &script];
     let outside = Command::new(as_other[0]).args(&as_other[1..]).output().expect("util-linux");
     assert_eq!(outside.stdout, b"0\n");
-    assert_eq!(place.muster(&[&["exec", "idle", "--"], &as_other[..]].concat()).ok().stdout, "1\n");
+    assert_eq!(
+        instance.muster(&[&["exec", "idle", "--"], &as_other[..]].concat()).ok().stdout,
+        "1\n"
+    );
 }

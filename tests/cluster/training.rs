@@ -1,20 +1,20 @@
 //! Real torch.distributed trainings.
 
-use muster_tests::{Job, Place, ddp_script, is_long_run, replica_processes, until};
+use muster_tests::{Instance, Job, is_long_run, replica_processes, script_path, until};
 use serde_json::json;
 
 const EXAMPLE: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/pytorch-ddp/pytorchjob.yaml");
 
-/// A job whose ranks run a script of the tests with torch.
+/// Returns a job whose ranks run `command` with torch.
 fn torch_job(name: &str, workers: u32, command: &[&str]) -> Job {
     Job::new(name, workers, command).image("pytorch/pytorch:latest")
 }
 
 #[test]
 fn the_example_trains_and_its_result_is_the_exit_code() {
-    let place = Place::up();
-    let outcome = place.muster(&["run", EXAMPLE, "-o", "json"]);
+    let instance = Instance::up();
+    let outcome = instance.muster(&["run", EXAMPLE, "-o", "json"]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     let accuracy = outcome.stdout.lines().find_map(|line| {
         line.split_once("test accuracy ")?.1.split(' ').next()?.parse::<f64>().ok()
@@ -23,7 +23,7 @@ fn the_example_trains_and_its_result_is_the_exit_code() {
     for rank in ["master-0", "worker-0", "worker-1", "worker-2"] {
         assert!(outcome.stdout.contains(&format!("[{rank}] rank ")), "{rank} said nothing");
     }
-    let job = place.object("digits");
+    let job = instance.object("digits");
     assert_eq!(job["status"]["replicaStatuses"]["Worker"]["succeeded"], 3);
     let types: Vec<&str> = job["status"]["conditions"]
         .as_array()
@@ -32,22 +32,22 @@ fn the_example_trains_and_its_result_is_the_exit_code() {
         .filter_map(|condition| condition["type"].as_str())
         .collect();
     assert_eq!(types, ["Created", "Running", "Succeeded"]);
-    assert_eq!(replica_processes(place.data()), Vec::<i32>::new());
+    assert_eq!(replica_processes(instance.data()), Vec::<i32>::new());
 }
 
-/// Their environment takes a while to build.
+/// A long run, because the environment is slow to build.
 #[test]
 fn lightning_and_accelerate_find_their_ranks() {
     if !is_long_run("Lightning and accelerate") {
         return;
     }
-    let place = Place::up();
-    let job = torch_job("trainers", 1, &["python", &ddp_script("trainers.py")]);
+    let instance = Instance::up();
+    let job = torch_job("trainers", 1, &["python", &script_path("trainers.py")]);
     let job = job.each_template(|template| {
         template["metadata"]["annotations"] =
             json!({"muster.dev/packages": "lightning, accelerate"});
     });
-    let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok();
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok();
     for trainer in ["lightning", "accelerate"] {
         for rank in 0..2 {
             let line = format!("{trainer}: rank {rank} of 2");
@@ -58,12 +58,12 @@ fn lightning_and_accelerate_find_their_ranks() {
 
 #[test]
 fn torchrun_finds_its_rendezvous_through_muster() {
-    let place = Place::up();
-    let folder = place.data().to_string_lossy().into_owned();
-    let script = ddp_script("steps.py");
+    let instance = Instance::up();
+    let folder = instance.data().to_string_lossy().into_owned();
+    let script = script_path("steps.py");
     let command = ["torchrun", &script, &folder, "3", "0"];
     let job = torch_job("elastic", 1, &command).with("/spec/nprocPerNode", "2".into());
-    let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]);
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     for rank in 0..4 {
         let line = format!("rank {rank} finished all 3 steps");
@@ -73,13 +73,13 @@ fn torchrun_finds_its_rendezvous_through_muster() {
 
 #[test]
 fn muster_can_be_the_launcher_of_several_processes_per_replica() {
-    let place = Place::up();
-    let folder = place.data().to_string_lossy().into_owned();
-    let script = ddp_script("steps.py");
+    let instance = Instance::up();
+    let folder = instance.data().to_string_lossy().into_owned();
+    let script = script_path("steps.py");
     let job = torch_job("agentlaunched", 1, &["python", &script, &folder, "3", "0"])
         .with("/spec/nprocPerNode", "2".into())
         .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}));
-    let outcome = place.muster(&["run", &job.write(place.data()).to_string_lossy()]);
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     for rank in 0..4 {
         assert!(
@@ -91,72 +91,73 @@ fn muster_can_be_the_launcher_of_several_processes_per_replica() {
 
 #[test]
 fn a_job_without_a_master_gets_its_ranks_all_the_same() {
-    let place = Place::up();
-    let folder = place.data().to_string_lossy().into_owned();
-    let script = ddp_script("steps.py");
+    let instance = Instance::up();
+    let folder = instance.data().to_string_lossy().into_owned();
+    let script = script_path("steps.py");
     let command = ["python", &script, &folder, "2", "0"];
-    let path = torch_job("nomaster", 2, &command).without_master().write(place.data());
-    let outcome = place.muster(&["run", &path.to_string_lossy()]);
+    let path = torch_job("nomaster", 2, &command).without_master().write(instance.data());
+    let outcome = instance.muster(&["run", &path.to_string_lossy()]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     assert!(outcome.stdout.contains("[worker-0] rank 0 of 2"), "{outcome:#?}");
 }
 
 #[test]
 fn a_killed_rank_restarts_the_gang_and_the_training_ends_well() {
-    let place = Place::up();
-    let folder = place.data().to_string_lossy().into_owned();
-    let script = ddp_script("steps.py");
+    let instance = Instance::up();
+    let folder = instance.data().to_string_lossy().into_owned();
+    let script = script_path("steps.py");
     let job = torch_job("killed", 2, &["python", &script, &folder, "40", "0.1"]);
-    let path = job.write(place.data());
-    place.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
-    wait_for_steps(&place);
-    let victim = worker_pid(&place, "killed-worker-1");
+    let path = job.write(instance.data());
+    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+    wait_for_steps(&instance);
+    let victim = worker_pid(&instance, "killed-worker-1");
     rustix::process::kill_process(victim, rustix::process::Signal::KILL).expect("it runs");
-    let job = place.wait_for_phase("killed", "Succeeded");
+    let job = instance.wait_for_phase("killed", "Succeeded");
     assert_eq!(job["generation"], 2, "{job:#}");
-    let logs = place.muster(&["logs", "killed"]).ok().stdout;
+    let logs = instance.muster(&["logs", "killed"]).ok().stdout;
     assert!(logs.contains("rank 0 finished all 40 steps"), "{logs}");
     assert!(!logs.contains("starts at step 0"), "it went on from where it was: {logs}");
-    let before = place.muster(&["logs", "killed", "--previous"]).ok().stdout;
+    let before = instance.muster(&["logs", "killed", "--previous"]).ok().stdout;
     assert!(before.contains("starts at step 0"), "{before}");
-    until("nothing is left", || replica_processes(place.data()).is_empty().then_some(()));
+    until("nothing is left", || replica_processes(instance.data()).is_empty().then_some(()));
 }
 
 #[test]
 fn an_elastic_job_goes_on_when_torchrun_has_lost_a_process() {
-    let place = Place::up();
-    let folder = place.data().to_string_lossy().into_owned();
-    let script = ddp_script("steps.py");
+    let instance = Instance::up();
+    let folder = instance.data().to_string_lossy().into_owned();
+    let script = script_path("steps.py");
     let policy = json!({"minReplicas": 2, "maxReplicas": 2, "maxRestarts": 3});
     let job = torch_job("stretch", 2, &["torchrun", &script, &folder, "40", "0.1"])
         .without_master()
         .with("/spec/elasticPolicy", policy);
-    place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
-    wait_for_steps(&place);
-    let victim = worker_pid(&place, "stretch-worker-1");
+    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    wait_for_steps(&instance);
+    let victim = worker_pid(&instance, "stretch-worker-1");
     rustix::process::kill_process(victim, rustix::process::Signal::KILL).expect("it runs");
-    let job = place.wait_for_phase("stretch", "Succeeded");
+    let job = instance.wait_for_phase("stretch", "Succeeded");
     assert_eq!(job["generation"], 1, "torchrun starts its processes again: {job:#}");
-    let logs = place.muster(&["logs", "stretch"]).ok().stdout;
+    let logs = instance.muster(&["logs", "stretch"]).ok().stdout;
     assert!(logs.contains("rank 0 finished all 40 steps"), "{logs}");
 }
 
-fn wait_for_steps(place: &Place) {
+fn wait_for_steps(instance: &Instance) {
     until("the training has begun", || {
-        let written = std::fs::read_to_string(place.data().join("step")).ok()?;
+        let written = std::fs::read_to_string(instance.data().join("step")).ok()?;
         written.parse::<u32>().ok().filter(|now| *now >= 5)
     });
 }
 
-/// The training process of a replica.
-fn worker_pid(place: &Place, replica: &str) -> rustix::process::Pid {
+/// Returns the PID of a replica's training process.
+fn worker_pid(instance: &Instance, replica: &str) -> rustix::process::Pid {
     let wanted = format!("MUSTER_REPLICA={replica}");
     until("the replica runs", || {
-        replica_processes(place.data()).into_iter().find_map(|pid| {
+        replica_processes(instance.data()).into_iter().find_map(|pid| {
             let read =
                 |file: &str| std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
             let environ = read("environ");
-            let has = |one: &[u8]| environ.split(|byte| *byte == 0).any(|other| other == one);
+            let has =
+                |variable: &[u8]| environ.split(|byte| *byte == 0).any(|other| other == variable);
             // torchrun itself has no local rank.
             let ours = has(wanted.as_bytes()) && has(b"LOCAL_RANK=0");
             let python = String::from_utf8_lossy(&read("cmdline")).contains("steps.py");

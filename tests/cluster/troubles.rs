@@ -1,4 +1,5 @@
-//! What machines do to coordinators: slow networks, slow and full disks, clocks that are set. A job trains through each of these.
+//! Machine faults on coordinators: slow networks, slow or full disks, and clock changes. A job
+//! keeps running through all of them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,15 +7,15 @@ use std::process::Command;
 
 use muster_tests::{Job, Machines, is_long_run, skip, until};
 
-/// Applies a job that does nothing, through any coordinator, until it is accepted.
-fn accepted(machines: &Machines, job: &Job) {
+/// Applies a job through any coordinator, retrying until it is accepted.
+fn apply_with_retry(machines: &Machines, job: &Job) {
     let file = job.clone().write(machines.shared()).to_string_lossy().into_owned();
     until("the job is accepted", || {
         (machines.muster(&["apply", "-f", &file]).code == 0).then_some(())
     });
 }
 
-fn nothing(name: &str) -> Job {
+fn noop_job(name: &str) -> Job {
     Job::shell(name, 0, "true")
 }
 
@@ -28,10 +29,11 @@ struct SmallDisk(PathBuf);
 impl SmallDisk {
     fn under(machines: &mut Machines, machine: usize) -> Option<Self> {
         machines.kill(machine);
-        let place = machines.data(machine).join("coordinator");
-        let (aside, here) = (place.with_extension("aside"), place.to_string_lossy().into_owned());
-        fs::rename(&place, &aside).expect("the same file system");
-        fs::create_dir(&place).expect("room");
+        let mount_point = machines.data(machine).join("coordinator");
+        let (aside, here) =
+            (mount_point.with_extension("aside"), mount_point.to_string_lossy().into_owned());
+        fs::rename(&mount_point, &aside).expect("the same file system");
+        fs::create_dir(&mount_point).expect("the file system is writable");
         let is_mounted = succeeds("mount", &["-t", "tmpfs", "-o", "size=88m", "tmpfs", &here]);
         let all = format!("{}/.", aside.display());
         assert!(succeeds("cp", &["-a", "--sparse=never", &all, &here]), "there is room for it");
@@ -39,7 +41,7 @@ impl SmallDisk {
         if !is_mounted {
             skip!(Machine, "a small file system cannot be mounted here");
         }
-        is_mounted.then_some(Self(place))
+        is_mounted.then_some(Self(mount_point))
     }
 
     fn ballast(&self) -> PathBuf {
@@ -48,7 +50,7 @@ impl SmallDisk {
 
     fn fill(&self) {
         let to = format!("of={}", self.ballast().display());
-        // It ends when there is no room.
+        // dd fails when the disk is full.
         assert!(!succeeds("dd", &["if=/dev/zero", "bs=64k", "status=none", &to]));
     }
 }
@@ -59,7 +61,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Where Debian's `faketime` has its library.
+/// Returns the path of Debian's libfaketime.
 fn faketime() -> Option<String> {
     let folders = fs::read_dir("/usr/lib").ok()?.flatten();
     let mut all = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
@@ -67,10 +69,10 @@ fn faketime() -> Option<String> {
 }
 
 fn on_a_slow_network(machines: &mut Machines) {
-    let Some(_slowness) = machines.net.slow(20, 10) else { return };
+    let Some(_delay) = machines.net.delay_packets(20, 10) else { return };
     let leader = machines.leader(&[0, 1, 2]);
     machines.kill(leader);
-    accepted(machines, &nothing("while-slow"));
+    apply_with_retry(machines, &noop_job("while-slow"));
     machines.launch(leader);
     machines.wait_for_phase("while-slow", "Succeeded");
 }
@@ -80,32 +82,32 @@ fn with_a_full_disk(machines: &mut Machines, member: usize) -> Option<SmallDisk>
     let others: Vec<usize> = machines.coordinators().filter(|other| *other != member).collect();
     let mut count = 0;
     until("it refuses changes and says so", || {
-        // Another one may be elected before it is asked.
-        machines.lead(member);
+        // Another member may be elected before the request arrives, so this is retried.
+        machines.transfer_leadership(member);
         disk.fill();
-        // Refused there, and accepted by the member to whom it hands over.
+        // The leader refuses the change and hands over to a member that accepts it.
         count += 1;
-        accepted(machines, &nothing(&format!("while-full-{count}")));
+        apply_with_retry(machines, &noop_job(&format!("while-full-{count}")));
         assert_ne!(machines.leader(&others), member);
         let own = machines.status(member).expect("it answers")["member"].clone();
         until("the others know that its disk is full", || {
             let members = machines.muster(&["members", "-o", "json"]).ok().json();
             let mut members = members["items"].as_array().expect("a list").iter();
-            let is_it = |one: &&serde_json::Value| one["id"] == own;
-            members.find(is_it).filter(|one| one["diskFull"] == true).map(drop)
+            let has_own_id = |entry: &&serde_json::Value| entry["id"] == own;
+            members.find(has_own_id).filter(|entry| entry["diskFull"] == true).map(drop)
         });
         let refused = machines.muster(&["members", "transfer", &own.to_string()]);
         assert!(refused.code != 0 && refused.stderr.contains("is full"), "{refused:?}");
-        fs::remove_file(disk.ballast()).expect("it is there");
+        fs::remove_file(disk.ballast()).expect("it exists");
         machines.log(member).contains("the disk is full; changes are refused").then_some(())
     });
-    machines.lead(member);
-    accepted(machines, &nothing("with-room"));
+    machines.transfer_leadership(member);
+    apply_with_retry(machines, &noop_job("with-room"));
     machines.wait_for_phase("with-room", "Succeeded");
     Some(disk)
 }
 
-/// The leader's disk is slow: it hands over and says so.
+/// A leader with a slow disk hands over leadership and logs why.
 fn with_a_slow_disk(machines: &mut Machines, member: usize) {
     let (library, slow) = (machines.shared().join("slow_disk.so"), machines.shared().join("slow"));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/slow_disk.c");
@@ -114,31 +116,32 @@ fn with_a_slow_disk(machines: &mut Machines, member: usize) {
     machines.kill(member);
     let environment = [("LD_PRELOAD", &*library), ("SLOW_DISK_WHILE", &slow.to_string_lossy())];
     machines.launch_with(member, &environment);
-    machines.lead(member);
-    fs::write(&slow, "").expect("room");
+    machines.transfer_leadership(member);
+    fs::write(&slow, "").expect("the file system is writable");
     let mut count = 0;
     until("it hands over and says why", || {
-        let said = machines.log(member).contains("the disk is slow");
+        let is_logged = machines.log(member).contains("the disk is slow");
         let leads = machines.leader(&[0, 1, 2]) == member;
-        if !said && !leads {
-            // It was silent for so long that another one was elected before.
-            machines.lead(member);
+        if !is_logged && !leads {
+            // The member stalled for so long that another one was elected first.
+            machines.transfer_leadership(member);
         }
         count += 1;
-        accepted(machines, &nothing(&format!("slowly-{count}")));
-        (said && !leads).then_some(())
+        apply_with_retry(machines, &noop_job(&format!("slowly-{count}")));
+        (is_logged && !leads).then_some(())
     });
-    fs::remove_file(&slow).expect("it is there");
+    fs::remove_file(&slow).expect("it exists");
 }
 
-/// The time in an hour less a bit, as objects show it.
+/// Returns the time 50 minutes from now, formatted as in objects.
 fn in_almost_an_hour() -> String {
-    let asked = ["-u", "-d", "+50 minutes", "+%Y-%m-%dT%H:%M:%SZ"];
-    let said = Command::new("date").args(asked).output().expect("date runs");
-    String::from_utf8(said.stdout).expect("it is text").trim().to_owned()
+    let arguments = ["-u", "-d", "+50 minutes", "+%Y-%m-%dT%H:%M:%SZ"];
+    let output = Command::new("date").args(arguments).output().expect("date runs");
+    String::from_utf8(output.stdout).expect("it is text").trim().to_owned()
 }
 
-/// The leader's clock is an hour ahead, and then it is put right. Timers must not wait for that hour.
+/// The leader's clock jumps an hour ahead and is then corrected. Timers must not wait for that
+/// hour.
 fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
     let Some(library) = faketime() else {
         skip!(
@@ -148,7 +151,8 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
         return;
     };
     let clock = machines.shared().join("clock");
-    let set = |offset: &str, clock: &Path| fs::write(clock, offset).expect("room");
+    let set =
+        |offset: &str, clock: &Path| fs::write(clock, offset).expect("the file system is writable");
     set("+0", &clock);
     machines.kill(member);
     let environment = [
@@ -159,21 +163,21 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
         ("NO_FAKE_STAT", "1"),
     ];
     machines.launch_with(member, &environment);
-    machines.lead(member);
+    machines.transfer_leadership(member);
     set("+3600", &clock);
     let mut count = 0;
     until("the cluster's time is an hour ahead", || {
-        machines.lead(member);
+        machines.transfer_leadership(member);
         count += 1;
         let name = format!("ahead-{count}");
-        accepted(machines, &nothing(&name));
+        apply_with_retry(machines, &noop_job(&name));
         let job = machines.muster(&["get", "pytorchjob", &name, "-o", "json"]).ok().json();
         let created = job["metadata"]["creationTimestamp"].as_str().expect("a time").to_owned();
         (created > in_almost_an_hour()).then_some(())
     });
     set("+0", &clock);
-    let short = nothing("short").with("/spec/runPolicy/ttlSecondsAfterFinished", 1.into());
-    accepted(machines, &short);
+    let short = noop_job("short").with("/spec/runPolicy/ttlSecondsAfterFinished", 1.into());
+    apply_with_retry(machines, &short);
     until("it is deleted a second after its end", || {
         (machines.muster(&["get", "pytorchjob", "short"]).code == 3).then_some(())
     });
@@ -191,22 +195,22 @@ fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_se
         gate.display(),
         count.display()
     );
-    accepted(&machines, &Job::shell("counting", 1, &script));
+    apply_with_retry(&machines, &Job::shell("counting", 1, &script));
     machines.wait_for_phase("counting", "Running");
     let ticks = || fs::read_to_string(&count).map_or(0, |text| text.lines().count());
-    let goes_on = || {
+    let wait_for_progress = || {
         let before = ticks();
         until("the job goes on", || (ticks() > before + 8).then_some(()));
     };
     on_a_slow_network(&mut machines);
-    goes_on();
+    wait_for_progress();
     let _disk = with_a_full_disk(&mut machines, 1);
-    goes_on();
+    wait_for_progress();
     with_a_slow_disk(&mut machines, 0);
-    goes_on();
+    wait_for_progress();
     while_a_clock_is_set(&mut machines, 2);
-    goes_on();
-    fs::write(&gate, "").expect("room");
+    wait_for_progress();
+    fs::write(&gate, "").expect("the file system is writable");
     machines.wait_for_phase("counting", "Succeeded");
     let job = machines.muster(&["explain", "counting", "-o", "json"]).ok().json();
     assert_eq!(job["restarts"], 0, "no rank was started anew");

@@ -1,4 +1,4 @@
-//! Who is let in, as what, and who is not.
+//! Authentication and authorization.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,116 +6,119 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use muster_tests::{Job, Outcome, Place, muster, skip, until};
+use muster_tests::{Instance, Job, Outcome, muster, skip, until};
 
-/// A coordinator with an agent in one process that speaks TLS.
-struct Secure {
-    place: Place,
+/// A coordinator and an agent in one process, with TLS.
+struct TlsInstance {
+    instance: Instance,
 }
 
-impl Secure {
+impl TlsInstance {
     fn up() -> Self {
-        let mut place = Place::new();
-        place.flags = vec!["--tls".into()];
-        place.speak_tls();
-        place.start(muster_tests::Role::Up);
-        place.wait_until_ready();
-        Self { place }
+        let mut instance = Instance::new();
+        instance.flags = vec!["--tls".into()];
+        instance.use_tls();
+        instance.start(muster_tests::Role::Up);
+        instance.wait_until_ready();
+        Self { instance }
     }
 
-    /// Makes a token and puts it into a file.
+    /// Creates a token and writes it to a file.
     fn token(&self, name: &str, arguments: &[&str]) -> PathBuf {
-        let made = self.place.muster(&[&["token", "create"], arguments].concat()).ok();
-        private(&self.place.data().join(name), &made.stdout)
+        let created = self.instance.muster(&[&["token", "create"], arguments].concat()).ok();
+        write_private(&self.instance.data().join(name), &created.stdout)
     }
 
-    /// The name of the node in the same process.
+    /// Returns the name of the built-in agent's node.
     fn own_node(&self) -> String {
-        let nodes = self.place.muster(&["nodes", "-o", "json"]).ok().json();
+        let nodes = self.instance.muster(&["nodes", "-o", "json"]).ok().json();
         nodes["items"][0]["metadata"]["name"].as_str().expect("a node").to_owned()
     }
 
-    /// A command of a user.
+    /// Runs a command with a user's token.
     fn as_user(&self, token: &Path, arguments: &[&str]) -> Outcome {
         let mut command = muster();
-        command.env("MUSTER_SERVER", self.place.server()).env("MUSTER_TOKEN_FILE", token);
+        command.env("MUSTER_SERVER", self.instance.server()).env("MUSTER_TOKEN_FILE", token);
         Outcome::of(command.args(arguments).output().expect("muster runs"))
     }
 
-    /// Lets an agent try to join, and tells what it said before it gave up.
-    fn agent_gives_up(&self, data: &Path, token: Option<&Path>) -> String {
+    /// Runs an agent that must fail to join, and returns its standard error.
+    fn failed_join_output(&self, data: &Path, token: Option<&Path>) -> String {
         let mut command = muster();
-        command.env("MUSTER_DATA_DIR", data).env("MUSTER_SERVER", self.place.server());
+        command.env("MUSTER_DATA_DIR", data).env("MUSTER_SERVER", self.instance.server());
         command.args(["agent", "--node-name", "second", "--address", "127.0.0.1"]);
         command.args(["--run-as", "root"]);
         if let Some(token) = token {
             command.arg("--join-token-file").arg(token);
         }
         let outcome = Outcome::of(command.output().expect("muster runs"));
-        // A token is refused; without one the agent cannot start.
+        // A bad token is refused, and without a token the agent cannot start.
         assert_eq!(outcome.code, if token.is_some() { 3 } else { 4 }, "{outcome:#?}");
         outcome.stderr
     }
 }
 
-fn private(path: &Path, text: &str) -> PathBuf {
-    fs::write(path, text).expect("room");
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("ours");
+fn write_private(path: &Path, text: &str) -> PathBuf {
+    fs::write(path, text).expect("the file system is writable");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))
+        .expect("the permissions can be set");
     path.to_owned()
 }
 
 #[test]
 fn tokens_that_are_forged_expired_used_up_or_for_another_role_let_nobody_in() {
-    let secure = Secure::up();
+    let secure = TlsInstance::up();
     let folder = tempfile::tempdir().expect("a directory");
     let data = folder.path();
     let good = secure.token("good", &["--role", "agent"]);
-    let text = fs::read_to_string(&good).expect("it is there");
-    let says = |token: &Path, words: &str| {
-        let said = secure.agent_gives_up(data, Some(token));
-        assert!(said.contains("M1012") && said.contains(words), "{words}: {said}");
+    let text = fs::read_to_string(&good).expect("it exists");
+    let assert_join_fails = |token: &Path, words: &str| {
+        let stderr = secure.failed_join_output(data, Some(token));
+        assert!(stderr.contains("M1012") && stderr.contains(words), "{words}: {stderr}");
     };
-    assert!(secure.agent_gives_up(data, None).contains("token create --role agent"));
-    // The secret of another token, a letter too few, a letter changed, another cluster's fingerprint.
+    assert!(secure.failed_join_output(data, None).contains("token create --role agent"));
+    // Forged tokens: another token's secret, an unknown ID, a truncated secret, another cluster's
+    // fingerprint.
     let parts: Vec<&str> = text.trim().split('.').collect();
-    let other =
-        fs::read_to_string(secure.token("other", &["--role", "agent"])).expect("it is there");
+    let other = fs::read_to_string(secure.token("other", &["--role", "agent"])).expect("it exists");
     let others: Vec<&str> = other.trim().split('.').collect();
     let with = |index: usize, part: &str| {
         let mut parts = parts.clone();
         parts[index] = part;
-        private(&data.join("forged"), &parts.join("."))
+        write_private(&data.join("forged"), &parts.join("."))
     };
-    says(&with(2, others[2]), "the token is unknown");
-    says(&with(1, "aaaaaaaa"), "the token is unknown");
-    says(&with(2, &parts[2][1..]), "damaged");
-    says(&with(3, &"0".repeat(64)), "another cluster");
-    says(&private(&data.join("short"), &text[..40]), "cut short");
-    says(&secure.token("member", &["--role", "member"]), "another role");
-    says(&secure.token("ada", &["--user", "ada", "--grant", "admin"]), "mst1");
+    assert_join_fails(&with(2, others[2]), "the token is unknown");
+    assert_join_fails(&with(1, "aaaaaaaa"), "the token is unknown");
+    assert_join_fails(&with(2, &parts[2][1..]), "damaged");
+    assert_join_fails(&with(3, &"0".repeat(64)), "another cluster");
+    assert_join_fails(&write_private(&data.join("short"), &text[..40]), "cut short");
+    assert_join_fails(&secure.token("member", &["--role", "member"]), "another role");
+    assert_join_fails(&secure.token("ada", &["--user", "ada", "--grant", "admin"]), "mst1");
     let short = secure.token("expired", &["--role", "agent", "--ttl", "1s"]);
-    let made = Instant::now();
-    // Whoever asks before would join.
-    until("its second is over", || (made.elapsed() > Duration::from_millis(1_100)).then_some(()));
-    says(&short, "has expired");
-    // None of this has used the good one up; the second machine does not get in with it.
+    let created_at = Instant::now();
+    // The token is still valid until its TTL has passed.
+    until("its second is over", || {
+        (created_at.elapsed() > Duration::from_millis(1_100)).then_some(())
+    });
+    assert_join_fails(&short, "has expired");
+    // The failed attempts have not used up the valid token. It admits one agent, but not a second.
     let mut first = muster();
-    first.env("MUSTER_DATA_DIR", data.join("first")).env("MUSTER_SERVER", secure.place.server());
+    first.env("MUSTER_DATA_DIR", data.join("first")).env("MUSTER_SERVER", secure.instance.server());
     first.args(["agent", "--node-name", "first", "--address", "127.0.0.1", "--run-as", "root"]);
     first.arg("--join-token-file");
     let mut first = first.arg(&good).stderr(Stdio::null()).spawn().expect("muster runs");
     until("the first agent is in", || {
-        secure.place.muster(&["nodes"]).stdout.contains("first ").then_some(())
+        secure.instance.muster(&["nodes"]).stdout.contains("first ").then_some(())
     });
-    says(&good, "used as often as allowed");
-    first.kill().expect("it is ours");
-    first.wait().expect("it is our child");
+    assert_join_fails(&good, "used as often as allowed");
+    first.kill().expect("the child can be killed");
+    first.wait().expect("the child can be awaited");
 }
 
 #[test]
 fn a_user_may_do_what_was_granted_and_nothing_else() {
-    let secure = Secure::up();
-    let data = secure.place.data();
+    let secure = TlsInstance::up();
+    let data = secure.instance.data();
     let ada =
         secure.token("ada", &["--user", "ada", "--grant", "viewer", "--grant", "editor:team"]);
     let job = Job::shell("mine", 0, "true").write(data);
@@ -151,16 +154,16 @@ fn a_user_may_do_what_was_granted_and_nothing_else() {
     assert_eq!(secure.as_user(&bob, &["get"]).code, 3);
     assert_eq!(secure.as_user(&bob, &["get", "-A"]).code, 3);
     assert_eq!(secure.as_user(&bob, &["nodes"]).code, 3);
-    // A token that was removed is worth nothing.
-    secure.place.muster(&["token", "remove", "user-ada"]).ok();
+    // A removed token is rejected.
+    secure.instance.muster(&["token", "remove", "user-ada"]).ok();
     let gone = secure.as_user(&ada, &["get"]);
     assert!(gone.code == 3 && gone.stderr.contains("M1009"), "{gone:#?}");
 }
 
 #[test]
 fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
-    let secure = Secure::up();
-    let data = secure.place.data();
+    let secure = TlsInstance::up();
+    let data = secure.instance.data();
     let ada = secure.token("ada", &["--user", "ada", "--grant", "viewer"]);
     let home = tempfile::tempdir().expect("a directory");
     let at_home = |arguments: &[&str]| {
@@ -169,11 +172,11 @@ fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
         Outcome::of(command.output().expect("muster runs"))
     };
     let token = ada.to_string_lossy().into_owned();
-    at_home(&["login", &secure.place.server(), "--token-file", &token]).ok();
+    at_home(&["login", &secure.instance.server(), "--token-file", &token]).ok();
     assert_eq!(at_home(&["whoami", "-o", "name"]).ok().stdout.trim(), "ada");
     assert_eq!(at_home(&["get"]).code, 0);
     let kept = home.path().join(".config/muster/login.json");
-    let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
+    let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
     assert_eq!(mode(&kept), 0o600);
     at_home(&["logout"]).ok();
     assert!(!kept.exists());
@@ -181,11 +184,11 @@ fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
         assert_eq!(mode(&data.join("trust").join(secret)), 0o600, "{secret}");
     }
     assert_eq!(mode(data), 0o700);
-    // Neither in logs nor on command lines.
-    let text = fs::read_to_string(&ada).expect("it is there");
+    // The secret appears neither in logs nor on command lines.
+    let text = fs::read_to_string(&ada).expect("it exists");
     let secret = text.split('.').nth(2).expect("a token has four parts");
-    assert!(!secure.place.logs().contains(secret));
-    for process in fs::read_dir("/proc").expect("it is there").flatten() {
+    assert!(!secure.instance.logs().contains(secret));
+    for process in fs::read_dir("/proc").expect("it exists").flatten() {
         let line = fs::read(process.path().join("cmdline")).unwrap_or_default();
         assert!(!String::from_utf8_lossy(&line).contains(secret));
     }
@@ -193,7 +196,7 @@ fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
 
 #[test]
 fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
-    let secure = Secure::up();
+    let secure = TlsInstance::up();
     let ada = secure.token("ada", &["--user", "ada", "--grant", "viewer"]);
     let home = tempfile::tempdir().expect("a directory");
     let at_home = |arguments: &[&str]| {
@@ -203,16 +206,16 @@ fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
     };
     let token = ada.to_string_lossy().into_owned();
     let log_in = || {
-        let server = secure.place.server();
+        let server = secure.instance.server();
         at_home(&["login", &server, "--token-file", &token, "--certificate"]).ok();
     };
     log_in();
     let kept = home.path().join(".config/muster");
-    let text = fs::read_to_string(&ada).expect("it is there");
+    let text = fs::read_to_string(&ada).expect("it exists");
     let secret = text.split('.').nth(2).expect("a token has four parts");
     for file in ["login.json", "login.pem"] {
         let path = kept.join(file);
-        let mode = fs::metadata(&path).expect("it is there").permissions().mode();
+        let mode = fs::metadata(&path).expect("it exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{file}");
         assert!(!fs::read_to_string(&path).expect("it is ours").contains(secret), "{file}");
     }
@@ -220,16 +223,17 @@ fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
     at_home(&["get"]).ok();
     let refused = at_home(&["nodes", "cordon", "any"]);
     assert!(refused.code == 3 && refused.stderr.contains("M1014"), "{refused:#?}");
-    // The certificate is taken back; the token is not, and gives another one. Times in certificates are whole seconds.
-    secure.place.muster(&["token", "revoke", "user/ada"]).ok();
+    // Revoke the certificate. The token stays valid and yields a new one, after up to a second
+    // because certificate times are whole seconds.
+    secure.instance.muster(&["token", "revoke", "user/ada"]).ok();
     let refused = at_home(&["get"]);
     assert!(refused.code == 3 && refused.stderr.contains("was revoked"), "{refused:#?}");
     until("a new certificate counts", || {
         log_in();
         (at_home(&["get"]).code == 0).then_some(())
     });
-    // Without the token it is worth nothing.
-    secure.place.muster(&["token", "remove", "user-ada"]).ok();
+    // Removing the token also invalidates the certificate.
+    secure.instance.muster(&["token", "remove", "user-ada"]).ok();
     let refused = at_home(&["get"]);
     assert!(refused.code == 3 && refused.stderr.contains("M1009"), "{refused:#?}");
     at_home(&["logout"]).ok();
@@ -238,7 +242,7 @@ fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
 
 #[test]
 fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster_never_was() {
-    let secure = Secure::up();
+    let secure = TlsInstance::up();
     let folder = tempfile::tempdir().expect("a directory");
     let log = folder.path().join("log");
     let start = |server: &str, token: Option<&Path>| {
@@ -249,28 +253,31 @@ fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster
         if let Some(token) = token {
             command.arg("--join-token-file").arg(token);
         }
-        command.stderr(fs::File::create(&log).expect("room")).spawn().expect("muster runs")
+        command
+            .stderr(fs::File::create(&log).expect("the file system is writable"))
+            .spawn()
+            .expect("muster runs")
     };
-    let said = |words: &str| {
+    let wait_for_log = |words: &str| {
         until(words, || fs::read_to_string(&log).unwrap_or_default().contains(words).then_some(()));
     };
     let token = secure.token("join", &["--role", "agent"]);
-    let mut agent = start(&secure.place.server(), Some(&token));
-    said("session with the coordinator opened");
-    let logs = secure.place.logs();
+    let mut agent = start(&secure.instance.server(), Some(&token));
+    wait_for_log("session with the coordinator opened");
+    let logs = secure.instance.logs();
     let subject = logs.split("subject=").nth(1).expect("its name is in the log");
     let subject = subject.split_whitespace().next().expect("its name").to_owned();
     assert!(subject.starts_with("agent/second/"), "{subject}");
-    secure.place.muster(&["token", "revoke", &subject]).ok();
-    said("the certificate of agent/second/");
-    agent.kill().expect("it is ours");
-    agent.wait().expect("it is our child");
-    // Another cluster does not know it, and it does not believe the other cluster.
-    let other = Secure::up();
-    let mut agent = start(&other.place.server(), None);
-    said("another cluster");
-    agent.kill().expect("it is ours");
-    agent.wait().expect("it is our child");
+    secure.instance.muster(&["token", "revoke", &subject]).ok();
+    wait_for_log("was revoked");
+    agent.kill().expect("the child can be killed");
+    agent.wait().expect("the child can be awaited");
+    // The agent and another cluster do not trust each other.
+    let other = TlsInstance::up();
+    let mut agent = start(&other.instance.server(), None);
+    wait_for_log("another cluster");
+    agent.kill().expect("the child can be killed");
+    agent.wait().expect("the child can be awaited");
 }
 
 #[test]
@@ -279,30 +286,33 @@ fn ranks_run_as_the_user_that_root_names_and_not_as_root() {
         skip!(Machine, "only root can start an agent as somebody else");
         return;
     }
-    let secure = Secure::up();
+    let secure = TlsInstance::up();
     let folder = tempfile::tempdir().expect("a directory");
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("ours");
+    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+        .expect("the permissions can be set");
     let data = folder.path().join("agent");
     let token = secure.token("join", &["--role", "agent"]);
     let start = |as_whom: Option<&str>| {
         let mut command = muster();
-        command.env("MUSTER_DATA_DIR", &data).env("MUSTER_SERVER", secure.place.server());
+        command.env("MUSTER_DATA_DIR", &data).env("MUSTER_SERVER", secure.instance.server());
         command.args(["agent", "--node-name", "second", "--address", "127.0.0.1"]);
         command.arg("--join-token-file").arg(&token);
         command.args(as_whom.into_iter().flat_map(|user| ["--run-as", user]));
-        command.stderr(fs::File::create(folder.path().join("log")).expect("room"));
+        command.stderr(
+            fs::File::create(folder.path().join("log")).expect("the file system is writable"),
+        );
         command.spawn().expect("muster runs")
     };
-    let refused = start(None).wait().expect("it is our child");
+    let refused = start(None).wait().expect("the child can be awaited");
     assert_eq!(refused.code(), Some(2));
-    let said = fs::read_to_string(folder.path().join("log")).expect("it is there");
-    assert!(said.contains("--run-as"), "{said}");
+    let log = fs::read_to_string(folder.path().join("log")).expect("it exists");
+    assert!(log.contains("--run-as"), "{log}");
     let mut agent = start(Some("nobody"));
-    secure.place.muster(&["nodes", "cordon", &secure.own_node()]).ok();
+    secure.instance.muster(&["nodes", "cordon", &secure.own_node()]).ok();
     let job = Job::shell("who", 0, "id -un; echo home $HOME; cat /etc/shadow || echo closed");
-    let outcome = secure.place.muster(&["run", &job.write(folder.path()).to_string_lossy()]);
-    agent.kill().expect("it is ours");
-    agent.wait().expect("it is our child");
+    let outcome = secure.instance.muster(&["run", &job.write(folder.path()).to_string_lossy()]);
+    agent.kill().expect("the child can be killed");
+    agent.wait().expect("the child can be awaited");
     assert_eq!(outcome.code, 0, "{outcome:#?}");
     for words in ["] nobody\n", "] closed\n"] {
         assert!(outcome.stdout.contains(words), "{words}: {outcome:#?}");

@@ -1,52 +1,53 @@
-//! What upstream's users have: the training operator's examples and its SDK's end-to-end tests, on a machine without a container
-//! engine. Images come from a registry of the tests' own, under the names that upstream gives them.
+//! The training operator's examples and its SDK's end-to-end tests, on a machine without a
+//! container engine. A local registry serves the images under their upstream names.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Outcome, Place, Role, is_long_run, skip};
+use muster_tests::{Instance, Outcome, Role, is_long_run, skip};
 use serde_json::{Value, json};
 
 use crate::images::Registry;
 use crate::kubernetes::{Clients, cache};
 
-/// A place whose agent runs every container from its image. Its images are deleted with it.
+/// An instance whose agent runs every container from its image. The pulled images are deleted with
+/// it.
 struct Upstream {
-    place: Place,
+    instance: Instance,
     _registry: Registry,
 }
 
 impl Upstream {
-    /// `None`, and a word why, where images cannot be made.
-    fn begin() -> Option<Self> {
+    /// Records a skip and returns `None` if the images cannot be built.
+    fn start() -> Option<Self> {
         if !is_long_run("jobs from upstream's images") {
             return None;
         }
         let images = cache().join("upstream-images");
-        fs::create_dir_all(&images).expect("room");
+        fs::create_dir_all(&images).expect("the file system is writable");
         let registry = Registry::of(&images)?;
-        if let Err(why) = publish(&images, &registry) {
-            skip!(Package, "upstream's images cannot be made: {why}");
+        if let Err(reason) = publish(&images, &registry) {
+            skip!(Package, "upstream's images cannot be made: {reason}");
             return None;
         }
-        let mut place = Place::new();
+        let mut instance = Instance::new();
         let at = registry.address();
         let (docker, google) = (format!("docker.io={at}"), format!("gcr.io={at}"));
         let flags = ["--runtime", "container", "--engine", "/none", "--insecure-registry", &at];
-        // Upstream's jobs are made for machines with more processors than some that run tests.
+        // Upstream's jobs request more CPUs than some test machines have.
         let mirrors =
             ["--registry-mirror", &docker, "--registry-mirror", &google, "--capacity", "cpu=4"];
-        place.flags = [flags, mirrors].concat().into_iter().map(str::to_owned).collect();
-        let environments = place.data().join("environments").to_string_lossy().into_owned();
-        place.environment.push(("MUSTER_ENVIRONMENTS".into(), environments));
-        place.start(Role::Up);
-        place.wait_until_ready();
-        Some(Self { place, _registry: registry })
+        instance.flags = [flags, mirrors].concat().into_iter().map(str::to_owned).collect();
+        let environments = instance.data().join("environments").to_string_lossy().into_owned();
+        instance.environment.push(("MUSTER_ENVIRONMENTS".into(), environments));
+        instance.start(Role::Up);
+        instance.wait_until_ready();
+        Some(Self { instance, _registry: registry })
     }
 
-    /// Runs a job whose roles differ in number only, and answers what it said.
-    fn runs(&self, kind: &str, specs: &str, roles: &[(&str, u32)], container: &Value) -> String {
+    /// Runs a job whose roles all use the same container, and returns its output.
+    fn run_job(&self, kind: &str, specs: &str, roles: &[(&str, u32)], container: &Value) -> String {
         let template = json!({"spec": {"containers": [container]}});
         let role = |(role, count): &(&str, u32)| {
             (
@@ -55,15 +56,15 @@ impl Upstream {
             )
         };
         let roles: serde_json::Map<String, Value> = roles.iter().map(role).collect();
-        self.runs_whole(&json!({
+        self.run_manifest(&json!({
             "apiVersion": "kubeflow.org/v1", "kind": kind, "metadata": {"name": "example"}, "spec": {specs: roles},
         }))
     }
 
-    fn runs_whole(&self, manifest: &Value) -> String {
-        let path = self.place.data().join("example.json");
-        fs::write(&path, manifest.to_string()).expect("room");
-        self.place.muster(&["run", &path.to_string_lossy()]).ok().stdout
+    fn run_manifest(&self, manifest: &Value) -> String {
+        let path = self.instance.data().join("example.json");
+        fs::write(&path, manifest.to_string()).expect("the file system is writable");
+        self.instance.muster(&["run", &path.to_string_lossy()]).ok().stdout
     }
 }
 
@@ -73,9 +74,9 @@ fn file(name: &str) -> PathBuf {
 
 /// Builds the images, unless the registry has them from the same sources.
 fn publish(images: &Path, registry: &Registry) -> Result<(), String> {
-    let lock = File::create(images.with_extension("lock")).expect("room");
+    let lock = File::create(images.with_extension("lock")).expect("the file system is writable");
     lock.lock().expect("nobody keeps it for ever");
-    let stages = fs::read_to_string(file("tests/images/Dockerfile")).expect("it is there");
+    let stages = fs::read_to_string(file("tests/images/Dockerfile")).expect("it exists");
     let copied =
         stages.split_whitespace().filter(|word| word.ends_with(".py") && file(word).exists());
     let sources = ["tests/images/Dockerfile", "tests/images/build.sh"].into_iter().chain(copied);
@@ -91,50 +92,60 @@ fn publish(images: &Path, registry: &Registry) -> Result<(), String> {
     if built.code != 0 {
         return Err(built.stderr.lines().last().unwrap_or_default().to_owned());
     }
-    fs::write(complete, sources).expect("room");
+    fs::write(complete, sources).expect("the file system is writable");
     Ok(())
 }
 
-/// Fails unless every line is there.
-fn says(said: &str, lines: &[&str]) {
+/// Asserts that `stdout` contains every line.
+fn assert_contains_all(stdout: &str, lines: &[&str]) {
     for line in lines {
-        assert!(said.contains(line), "{line:?} is missing: {said}");
+        assert!(stdout.contains(line), "{line:?} is missing: {stdout}");
     }
 }
 
 #[test]
 fn examples_run_from_images_built_after_upstreams_dockerfiles() {
-    let Some(upstream) = Upstream::begin() else { return };
+    let Some(upstream) = Upstream::start() else { return };
 
     let args = ["--job_type=Train", "--n_estimators=10", "--learning_rate=0.1"];
     let image = "docker.io/kubeflow/xgboost-dist-iris:latest";
     let container = json!({"name": "xgboost", "image": image, "args": args});
-    let said =
-        upstream.runs("XGBoostJob", "xgbReplicaSpecs", &[("Master", 1), ("Worker", 2)], &container);
-    says(&said, &["rank 0 of 3: loss", "rank 1 of 3: loss", "rank 2 of 3: loss"]);
+    let stdout = upstream.run_job(
+        "XGBoostJob",
+        "xgbReplicaSpecs",
+        &[("Master", 1), ("Worker", 2)],
+        &container,
+    );
+    assert_contains_all(&stdout, &["rank 0 of 3: loss", "rank 1 of 3: loss", "rank 2 of 3: loss"]);
 
     let command = ["python3", "train.py"];
     let image = "docker.io/kubeflow/jaxjob-simple:latest";
     let container =
         json!({"name": "jax", "image": image, "command": command, "imagePullPolicy": "Always"});
-    let said = upstream.runs("JAXJob", "jaxReplicaSpecs", &[("Worker", 2)], &container);
-    says(&said, &["process 0 of 2: y = 3.00 x + 1.00", "process 1 of 2: y = 3.00 x + 1.00"]);
+    let stdout = upstream.run_job("JAXJob", "jaxReplicaSpecs", &[("Worker", 2)], &container);
+    assert_contains_all(
+        &stdout,
+        &["process 0 of 2: y = 3.00 x + 1.00", "process 1 of 2: y = 3.00 x + 1.00"],
+    );
 
     let container = json!({"name": "tensorflow", "image": "kubeflow/tf-dist-mnist-test:latest"});
-    let said = upstream.runs("TFJob", "tfReplicaSpecs", &[("Worker", 2)], &container);
-    says(&said, &["worker 0 of 2: y = 3.00 x + 1.00", "worker 1 of 2: y = 3.00 x + 1.00"]);
+    let stdout = upstream.run_job("TFJob", "tfReplicaSpecs", &[("Worker", 2)], &container);
+    assert_contains_all(
+        &stdout,
+        &["worker 0 of 2: y = 3.00 x + 1.00", "worker 1 of 2: y = 3.00 x + 1.00"],
+    );
 
     let image = "kubeflow/pytorch-dist-mnist:latest";
     let container = json!({"name": "pytorch", "image": image, "args": ["--backend", "gloo"]});
-    let said = upstream.runs(
+    let stdout = upstream.run_job(
         "PyTorchJob",
         "pytorchReplicaSpecs",
         &[("Master", 1), ("Worker", 1)],
         &container,
     );
-    says(&said, &["rank 0 of 2: accuracy=", "rank 1 of 2: accuracy="]);
+    assert_contains_all(&stdout, &["rank 0 of 2: accuracy=", "rank 1 of 2: accuracy="]);
 
-    // As mpi-operator's: its user is not root, and its workers would start sshd.
+    // As in mpi-operator's example, the user is not root and the workers would start sshd.
     let role = |replicas: u32, program: &[&str], args: &[&str]| {
         let container = json!({
             "name": "mpi", "image": "mpioperator/mpi-pi:openmpi", "securityContext": {"runAsUser": 1000},
@@ -142,19 +153,19 @@ fn examples_run_from_images_built_after_upstreams_dockerfiles() {
         });
         json!({"replicas": replicas, "template": {"spec": {"containers": [container]}}})
     };
-    let said = upstream.runs_whole(&json!({
+    let stdout = upstream.run_manifest(&json!({
         "apiVersion": "kubeflow.org/v2beta1", "kind": "MPIJob", "metadata": {"name": "pi"},
         "spec": {"slotsPerWorker": 1, "sshAuthMountPath": "/home/mpiuser/.ssh", "mpiReplicaSpecs": {
             "Launcher": role(1, &["mpirun"], &["-n", "2", "python", "/home/mpiuser/pi.py"]),
             "Worker": role(2, &["/usr/sbin/sshd"], &["-De", "-f", "/home/mpiuser/.sshd_config"]),
         }},
     }));
-    says(&said, &["pi is about 3.141592653590, say 2 ranks"]);
+    assert_contains_all(&stdout, &["pi is about 3.141592653590, say 2 ranks"]);
 }
 
 #[test]
 fn the_training_sdk_runs_the_jobs_of_its_end_to_end_tests() {
-    let Some(Upstream { place, _registry }) = Upstream::begin() else { return };
-    let Some(clients) = Clients::of(place) else { return };
+    let Some(Upstream { instance, _registry }) = Upstream::start() else { return };
+    let Some(clients) = Clients::of(instance) else { return };
     clients.python_script("training_sdk.py", &[]);
 }

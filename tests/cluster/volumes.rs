@@ -1,18 +1,18 @@
-//! What jobs take from objects beside them: ConfigMaps, Secrets, claims.
+//! Jobs that use ConfigMaps, Secrets and PersistentVolumeClaims.
 
-use muster_tests::{Job, Place, skip};
+use muster_tests::{Instance, Job, skip};
 use serde_json::json;
 
 /// Writes objects into one file.
-fn write(place: &Place, name: &str, objects: &[String]) -> String {
-    let path = place.data().join(name);
+fn write(instance: &Instance, name: &str, objects: &[String]) -> String {
+    let path = instance.data().join(name);
     std::fs::write(&path, objects.concat()).expect("the manifest can be written");
     path.to_string_lossy().into_owned()
 }
 
 #[test]
 fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
-    let place = Place::up();
+    let instance = Instance::up();
     let settings = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"},
         "data": {"lr": "0.1", "train.yaml": "epochs: 3\n"},
@@ -42,17 +42,21 @@ fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
         let key = json!({"secretKeyRef": {"name": "token", "key": "token"}});
         container["env"] = json!([{"name": "TOKEN", "valueFrom": key}]);
     });
-    let job = std::fs::read_to_string(job.write(place.data())).expect("it was written");
-    let all = write(&place, "all.json", &[settings.to_string(), claim.to_string(), job]);
-    let applied = place.muster(&["apply", "-f", &all]).ok().stdout;
+    let job = std::fs::read_to_string(job.write(instance.data())).expect("it was written");
+    let all = write(&instance, "all.json", &[settings.to_string(), claim.to_string(), job]);
+    let applied = instance.muster(&["apply", "-f", &all]).ok().stdout;
     let expected = "configmap/settings created\npersistentvolumeclaim/shared created\npytorchjob/reads created\n";
     assert_eq!(applied, expected);
     assert!(
-        place.muster(&["apply", "-f", &all]).ok().stdout.contains("configmap/settings unchanged")
+        instance
+            .muster(&["apply", "-f", &all])
+            .ok()
+            .stdout
+            .contains("configmap/settings unchanged")
     );
 
     let waiting = muster_tests::until("the job says what it waits for", || {
-        let shown = place.muster(&["describe", "reads"]).ok().stdout;
+        let shown = instance.muster(&["describe", "reads"]).ok().stdout;
         shown.contains("Secret token does not exist in namespace default").then_some(shown)
     });
     assert!(waiting.contains("as soon as"), "{waiting}");
@@ -61,43 +65,45 @@ fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "token"},
         "stringData": {"token": "hunter2"},
     });
-    let secret = write(&place, "secret.json", &[secret.to_string()]);
-    place.muster(&["apply", "-f", &secret]).ok();
+    let secret = write(&instance, "secret.json", &[secret.to_string()]);
+    instance.muster(&["apply", "-f", &secret]).ok();
     let ended = muster_tests::until("the job ends", || {
-        let phase = place.muster(&["get", "pytorchjob", "reads", "-o", "json"]).ok().json();
+        let phase = instance.muster(&["get", "pytorchjob", "reads", "-o", "json"]).ok().json();
         let conditions = phase["status"]["conditions"].as_array().cloned().unwrap_or_default();
         let holds = |kind: &str| {
-            conditions.iter().any(|one| one["type"] == kind && one["status"] == "True")
+            conditions
+                .iter()
+                .any(|condition| condition["type"] == kind && condition["status"] == "True")
         };
         (holds("Succeeded") || holds("Failed")).then(|| (holds("Succeeded"), phase))
     });
-    let events = place.muster(&["describe", "reads"]).ok().stdout;
+    let events = instance.muster(&["describe", "reads"]).ok().stdout;
     if events.contains("mount namespace") {
         skip!(Machine, "mount namespaces are not permitted here");
         return;
     }
     assert!(ended.0, "{events}");
-    let logs = place.wait_for_logs("reads", "from rank 0", 1);
+    let logs = instance.wait_for_logs("reads", "from rank 0", 1);
     assert_eq!(logs.matches("epochs: 3").count(), 2, "{logs}");
     assert_eq!(logs.matches("lr=0.1").count(), 2, "{logs}");
     assert_eq!(logs.matches("a token of 7").count(), 2, "{logs}");
 
-    // What is secret stands in no place where jobs are looked at.
-    let bundle = place.data().join("bundle");
-    place.muster(&["debug", "bundle", &bundle.to_string_lossy()]).ok();
+    // The secret must not appear in the debug bundle, the job or its events.
+    let bundle = instance.data().join("bundle");
+    instance.muster(&["debug", "bundle", &bundle.to_string_lossy()]).ok();
     for entry in std::fs::read_dir(&bundle).expect("the bundle is there") {
         let path = entry.expect("an entry").path();
         let text = String::from_utf8_lossy(&std::fs::read(&path).expect("a file")).into_owned();
         assert!(!text.contains("hunter2") && !text.contains("aHVudGVyMg"), "{}", path.display());
     }
     assert!(!ended.1.to_string().contains("hunter2") && !events.contains("hunter2"));
-    let deleted = place.muster(&["delete", "-f", &all]).ok().stdout;
+    let deleted = instance.muster(&["delete", "-f", &all]).ok().stdout;
     assert!(deleted.contains("configmap/settings deleted"), "{deleted}");
 }
 
 #[test]
 fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names_is_deleted() {
-    let place = Place::up();
+    let instance = Instance::up();
     let runtime = json!({
         "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "ClusterTrainingRuntime",
         "metadata": {"name": "own"},
@@ -120,35 +126,37 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
         format!("\n---\n{job}")
     };
     let mistyped = runtime.to_string().replace("numNodes", "numNods").replace("command", "comand");
-    let refused = place.muster(&["apply", "-f", &write(&place, "mistyped.yaml", &[mistyped])]);
+    let refused =
+        instance.muster(&["apply", "-f", &write(&instance, "mistyped.yaml", &[mistyped])]);
     for meant in ["numNodes", "command"] {
         assert!(
             refused.code != 0 && refused.stderr.contains(&format!("did you mean {meant:?}")),
             "{refused:?}"
         );
     }
-    let apart = |file, text: String| write(&place, file, &[text.replace("\"own\"", "\"apart\"")]);
+    let apart =
+        |file, text: String| write(&instance, file, &[text.replace("\"own\"", "\"apart\"")]);
     let (first, second) = (apart("1.yaml", runtime.to_string()), apart("2.yaml", job("apart")));
-    place.muster(&["apply", "-f", &first, "-f", &second]).ok();
-    place.muster(&["delete", "-f", &second]).ok();
-    let all = write(&place, "all.yaml", &[runtime.to_string(), job("team")]);
-    let applied = place.muster(&["apply", "-f", &all]).ok().stdout;
+    instance.muster(&["apply", "-f", &first, "-f", &second]).ok();
+    instance.muster(&["delete", "-f", &second]).ok();
+    let all = write(&instance, "all.yaml", &[runtime.to_string(), job("team")]);
+    let applied = instance.muster(&["apply", "-f", &all]).ok().stdout;
     assert_eq!(applied, "clustertrainingruntime/own created\ntrainjob/refers created\n");
-    let other = write(&place, "other.yaml", &[job("default")]);
-    place.muster(&["apply", "-f", &other]).ok();
-    let deleted = place.muster(&["delete", "-f", &all]).ok().stdout;
+    let other = write(&instance, "other.yaml", &[job("default")]);
+    instance.muster(&["apply", "-f", &other]).ok();
+    let deleted = instance.muster(&["delete", "-f", &all]).ok().stdout;
     assert_eq!(deleted, "clustertrainingruntime/own deleted\ntrainjob/refers deleted\n");
-    // The one of the same name in the namespace that the command works in is another job.
-    place.muster(&["get", "trainjob", "refers"]).ok();
-    assert_ne!(place.muster(&["-n", "team", "get", "trainjob", "refers"]).code, 0);
+    // The job with the same name in the default namespace is not deleted.
+    instance.muster(&["get", "trainjob", "refers"]).ok();
+    assert_ne!(instance.muster(&["-n", "team", "get", "trainjob", "refers"]).code, 0);
 }
 
 #[test]
 fn the_example_with_settings_a_key_and_data_runs_as_it_stands() {
-    let place = Place::up();
+    let instance = Instance::up();
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/volumes/job.yaml");
     for run in ["run 2 with", "run 4 with"] {
-        let outcome = place.muster(&["run", example]);
+        let outcome = instance.muster(&["run", example]);
         if outcome.stderr.contains("mount namespace") {
             skip!(Machine, "mount namespaces are not permitted here");
             return;

@@ -1,34 +1,34 @@
-//! A Python that starts warm is, to its program and to Muster, what a fresh one is.
+//! A warm-started Python behaves like a fresh one, both for its program and for Muster.
 
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Job, Outcome, Place, Role, ddp_script, is_long_run, until};
+use muster_tests::{Instance, Job, Outcome, Role, is_long_run, script_path, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// No fresh Python has imported them. The second reads `PYTHONTZPATH` then.
-const MODULES: &str = "wave, zoneinfo";
+/// Modules that a fresh Python does not import. `zoneinfo` reads `PYTHONTZPATH` on import.
+const PRELOADED_MODULES: &str = "wave, zoneinfo";
 
-/// A job of one rank; `$PROGRAM` is `warm.py`.
+/// Returns a job with one rank, in which `$PROGRAM` is `warm.py`.
 fn job(name: &str, warm: &str, script: &str) -> Job {
     let job = Job::shell(name, 0, script).image("python").restart_policy("Never");
-    job.env("PROGRAM", &ddp_script("warm.py")).each_template(|template| {
+    job.env("PROGRAM", &script_path("warm.py")).each_template(|template| {
         template["metadata"]["annotations"] = json!({"muster.dev/warm": warm});
         template["spec"]["terminationGracePeriodSeconds"] = 100.into();
         template["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "300Mi"}});
     })
 }
 
-fn run(place: &Place, job: Job) -> Outcome {
-    place.muster(&["run", &job.write(place.data()).to_string_lossy()])
+fn run(instance: &Instance, job: Job) -> Outcome {
+    instance.muster(&["run", &job.write(instance.data()).to_string_lossy()])
 }
 
-/// The pids that the program has printed, once it has.
-fn start(place: &Place, name: &str) -> Vec<i32> {
-    let file = job(name, MODULES, "exec python $PROGRAM stay").write(place.data());
-    place.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
-    let log = place.wait_for_logs(name, "pids ", 1);
+/// Starts the program and returns the PIDs that it prints.
+fn start(instance: &Instance, name: &str) -> Vec<i32> {
+    let file = job(name, PRELOADED_MODULES, "exec python $PROGRAM stay").write(instance.data());
+    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    let log = instance.wait_for_logs(name, "pids ", 1);
     assert!(log.contains("warm=True"), "{log}");
     let pids = log.split_once("pids ").expect("it was waited for").1.split_whitespace();
     pids.map_while(|pid| pid.parse().ok()).collect()
@@ -41,49 +41,53 @@ fn wait_until_gone(pids: &[i32]) {
 
 #[test]
 fn what_a_program_sees_and_how_it_ends_is_the_same() {
-    let place = Place::up();
+    let instance = Instance::up();
     let script =
         "umask 027; ulimit -n 500; cd /tmp; touch own; cp $PROGRAM mod.py; export SHELL_PID=$$$$
         echo input | python $PROGRAM look 'a b'; PYTHONTZPATH=/zones nohup python3 -u -m mod look
         for how in exit raise segv; do python $PROGRAM $how; echo $how: $?; done
         cat unclosed; exec python -c 'import os; os.kill(os.getpid(), 15)'";
-    let [cold, warm] = ["false", MODULES].map(|warm| {
-        let ended = run(&place, job("same", warm, &format!("exec 2>&1; {script}")));
+    let [cold, warm] = ["false", PRELOADED_MODULES].map(|warm| {
+        let ended = run(&instance, job("same", warm, &format!("exec 2>&1; {script}")));
         assert!(ended.code == 1 && ended.stderr.contains("SIGTERM"), "{ended:#?}");
         ended.stdout.replace(" (core dumped)", "")
     });
     assert_eq!(warm.matches("warm=True").count(), 5, "{warm}");
     assert_eq!(warm.replace("warm=True", "warm=False"), cold);
-    for told in ["exit: 7", "raise: 1", "segv: 139", "/zones", "'isolated': True", "was flushed"] {
-        assert!(warm.contains(told), "{told}: {warm}");
+    for expected in
+        ["exit: 7", "raise: 1", "segv: 139", "/zones", "'isolated': True", "was flushed"]
+    {
+        assert!(warm.contains(expected), "{expected}: {warm}");
     }
-    let [cold, warm] = ["false", MODULES]
-        .map(|warm| run(&place, job("large", warm, "exec python $PROGRAM memory")));
+    let [cold, warm] = ["false", PRELOADED_MODULES]
+        .map(|warm| run(&instance, job("large", warm, "exec python $PROGRAM memory")));
     let how = |ended: &Outcome| (ended.code, ended.stderr.contains("out of memory"));
     assert_eq!(how(&warm), how(&cold), "{warm:#?}");
 
-    fs::write(place.data().join("wave.py"), "print('my own')").expect("room");
-    let shadowed = run(&place, job("own", MODULES, "python -c 'import wave'")).ok().stdout;
+    fs::write(instance.data().join("wave.py"), "print('my own')")
+        .expect("the file system is writable");
+    let shadowed =
+        run(&instance, job("own", PRELOADED_MODULES, "python -c 'import wave'")).ok().stdout;
     assert!(shadowed.contains("no warm start") && shadowed.contains("my own"), "{shadowed}");
 }
 
 #[test]
 fn stops_and_kills_reach_all_of_its_processes() {
-    let mut place = Place::up();
-    let pids = start(&place, "stopped");
-    // It needs neither the agent nor the server any more.
-    place.kill(Role::Up);
-    place.start(Role::Up);
-    place.wait_until_ready();
-    place.muster(&["suspend", "stopped"]).ok();
-    place.wait_for_logs("stopped", "saved after its parent ended", 1);
+    let mut instance = Instance::up();
+    let pids = start(&instance, "stopped");
+    // The running program needs neither the agent nor the fork server.
+    instance.kill(Role::Up);
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    instance.muster(&["suspend", "stopped"]).ok();
+    instance.wait_for_logs("stopped", "saved after its parent ended", 1);
     wait_until_gone(&pids);
 
-    // The process that stands for it, and the one that watches over it.
+    // Kill the client process that stands in for the program, and then its watcher.
     for (name, which) in [("client", 0), ("watcher", 1)] {
-        let pids = start(&place, name);
+        let pids = start(&instance, name);
         kill_process(Pid::from_raw(pids[which]).expect("a pid"), Signal::KILL).expect("it runs");
-        place.wait_for_phase(name, "Failed");
+        instance.wait_for_phase(name, "Failed");
         wait_until_gone(&pids);
     }
 }
@@ -93,12 +97,12 @@ fn ranks_of_torch_meet_and_draw_numbers_of_their_own() {
     if !is_long_run("torch from a fork server") {
         return;
     }
-    let place = Place::up();
-    let job = Job::new("ranks", 1, &["python", &ddp_script("warm.py"), "torch"])
+    let instance = Instance::up();
+    let job = Job::new("ranks", 1, &["python", &script_path("warm.py"), "torch"])
         .image("pytorch/pytorch:latest");
     let warm = |template: &mut Value| {
         template["metadata"]["annotations"] = json!({"muster.dev/warm": "true"})
     };
-    let told = run(&place, job.each_template(warm)).ok().stdout;
-    assert!(told.contains("imported before: True, different numbers: 6"), "{told}");
+    let stdout = run(&instance, job.each_template(warm)).ok().stdout;
+    assert!(stdout.contains("imported before: True, different numbers: 6"), "{stdout}");
 }

@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
-/// The `muster` binary of this checkout, built when it is first asked for, optimised where the caller is.
+/// Returns the path of this checkout's `muster` binary. Builds it on first use, in release mode if
+/// the caller is.
 pub fn muster_binary() -> &'static PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
@@ -23,8 +24,9 @@ pub fn muster_binary() -> &'static PathBuf {
         if !cfg!(debug_assertions) {
             build.arg("--release");
         }
-        // What cargo tells a test of its crate would reach build scripts, and ring's runs again when it changes: then
-        // almost everything would be built anew for each crate with tests, and for each build by hand.
+        // The variables that cargo sets for a test would reach build scripts, and ring's reruns
+        // when they change. That would rebuild almost everything for each crate with tests, and
+        // again for each manual build.
         for (name, _) in std::env::vars_os() {
             let name = name.to_string_lossy();
             if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
@@ -37,7 +39,7 @@ pub fn muster_binary() -> &'static PathBuf {
             .output()
             .expect("cargo runs");
         assert!(built.status.success(), "muster does not build");
-        let text = String::from_utf8(built.stdout).expect("cargo speaks UTF-8");
+        let text = String::from_utf8(built.stdout).expect("cargo prints UTF-8");
         let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let executables = messages.filter(|message| message["target"]["name"] == "muster");
         let mut paths =
@@ -46,19 +48,19 @@ pub fn muster_binary() -> &'static PathBuf {
     })
 }
 
-/// What a command left behind.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Its exit code; -1 when a signal ended it.
+    /// The exit code, or -1 if a signal ended the command.
     pub code: i32,
-    /// Its standard output.
+    /// The standard output.
     pub stdout: String,
-    /// Its standard error.
+    /// The standard error.
     pub stderr: String,
 }
 
 impl Outcome {
-    /// From a finished process.
+    /// Converts the output of a finished process.
     #[must_use]
     pub fn of(output: Output) -> Self {
         Self {
@@ -80,7 +82,7 @@ impl Outcome {
         self
     }
 
-    /// The standard output as JSON.
+    /// Parses the standard output as JSON.
     #[must_use]
     #[track_caller]
     pub fn json(&self) -> Value {
@@ -88,13 +90,13 @@ impl Outcome {
     }
 }
 
-/// A `muster` command that knows nothing of the machine's own Muster.
+/// Returns a `muster` command that is isolated from any Muster installation on this machine.
 #[must_use]
 pub fn muster() -> Command {
     command_of(muster_binary())
 }
 
-/// As [`muster`], of another binary.
+/// Like [`muster`], but runs the given binary.
 pub(crate) fn command_of(binary: &Path) -> Command {
     let mut command = Command::new(binary);
     for name in
@@ -102,9 +104,9 @@ pub(crate) fn command_of(binary: &Path) -> Command {
     {
         command.env_remove(name);
     }
-    // Tests reach nothing but the package index.
+    // Tests must not access any network service except the package index.
     command.env("UV_PYTHON_DOWNLOADS", "never");
-    // The machine may have a container engine, which is none of the tests' business.
+    // Ignore any container engine that is installed on this machine.
     command.env("MUSTER_RUNTIME", "process").env_remove("MUSTER_ENGINE").stdin(Stdio::null());
     command
 }

@@ -1,4 +1,4 @@
-//! Headless Chromium, driven over its pipe: messages of the DevTools protocol, each ended by a zero byte.
+//! Headless Chromium, driven through its pipe with NUL-terminated DevTools protocol messages.
 
 use std::cell::{Cell, RefCell};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -25,11 +25,11 @@ const FLAGS: [&str; 15] = [
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
-    // Its own hidden pages would take more than half of its time.
+    // Chromium's hidden built-in pages would use more than half of its CPU time.
     "--disable-extensions",
     "--disable-component-extensions-with-background-pages",
     "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
-    // It reaches nothing but this machine, which has one more name.
+    // Resolve only loopback, with `other.test` as a second name for it.
     "--host-resolver-rules=MAP other.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
 ];
 
@@ -44,7 +44,7 @@ pub struct Browser {
     _profile: TempDir,
 }
 
-/// One of its tabs.
+/// A tab of a [`Browser`].
 #[derive(Debug)]
 pub struct Tab<'b> {
     browser: &'b Browser,
@@ -52,7 +52,7 @@ pub struct Tab<'b> {
 }
 
 impl Browser {
-    /// Starts `chromium`; `None`, with a word on why, where there is none.
+    /// Starts `chromium`. Records a skip and returns `None` if it is not installed.
     #[must_use]
     pub fn start() -> Option<Self> {
         if !crate::has_programs(&["chromium"]) {
@@ -70,8 +70,8 @@ impl Browser {
         let output = BufReader::new(process.stdout.take().expect("a pipe"));
         let (sender, messages) = mpsc::channel();
         std::thread::spawn(move || {
-            let mut all = output.split(0).map_while(Result::ok);
-            all.try_for_each(|bytes| {
+            let mut frames = output.split(0).map_while(Result::ok);
+            frames.try_for_each(|bytes| {
                 sender.send(serde_json::from_slice(&bytes).unwrap_or_default())
             })
         });
@@ -79,7 +79,7 @@ impl Browser {
         Some(Self { process, messages, last_id, errors, expected, _profile: profile })
     }
 
-    /// Opens a tab in front of the others.
+    /// Opens a tab in the foreground.
     #[must_use]
     pub fn open(&self, url: &str) -> Tab<'_> {
         let call = |method, params| {
@@ -96,7 +96,8 @@ impl Browser {
         tab
     }
 
-    /// From now on errors with this text are part of the test, such as the browser's note of a refused request.
+    /// Ignores later console errors that contain `text`, such as the browser's report of a rejected
+    /// request.
     pub fn expect_errors(&self, text: &'static str) {
         self.expected.borrow_mut().push(text);
     }
@@ -107,17 +108,17 @@ impl Browser {
         let mut input = self.process.stdin.as_ref().expect("a pipe");
         input.write_all(format!("{message}\0").as_bytes()).expect("the browser runs");
         loop {
-            let heard =
+            let reply =
                 self.messages.recv_timeout(Duration::from_secs(300)).expect("the browser answers");
-            if heard["id"] == message["id"] {
-                return heard;
+            if reply["id"] == message["id"] {
+                return reply;
             }
-            let event = &heard["params"];
+            let event = &reply["params"];
             let is_error = event["exceptionDetails"].is_object()
                 || event["entry"]["level"] == "error"
                 || event["type"] == "error";
             let text = event.to_string();
-            if is_error && !self.expected.borrow().iter().any(|one| text.contains(one)) {
+            if is_error && !self.expected.borrow().iter().any(|pattern| text.contains(pattern)) {
                 self.errors.borrow_mut().push(text);
             }
         }
@@ -160,12 +161,12 @@ impl Tab<'_> {
         }
     }
 
-    /// Goes to an address.
+    /// Navigates to a URL.
     pub fn load(&self, url: &str) {
         self.call("Page.navigate", json!({"url": url}));
     }
 
-    /// Goes to a route of the page, and waits until the page before is not shown any more.
+    /// Navigates to a route of the web page, and waits until the previous view is gone.
     pub fn go(&self, route: &str) {
         let route = json!(route);
         self.run(&format!(
@@ -176,7 +177,7 @@ impl Tab<'_> {
         ));
     }
 
-    /// The value of a script.
+    /// Evaluates a script and returns its value.
     #[track_caller]
     pub fn run(&self, script: &str) -> Value {
         self.evaluate(script).unwrap_or_else(|error| panic!("{script:.200}: {error}"))
@@ -190,17 +191,18 @@ impl Tab<'_> {
 
     /// Waits until an element with this selector shows a text.
     #[track_caller]
-    pub fn sees(&self, selector: &str, text: &str) {
+    pub fn wait_for_text(&self, selector: &str, text: &str) {
         self.wait(&format!("{} != null", element(selector, text)));
     }
 
-    /// Waits for an element with this selector and text, and clicks it. It is one step, because a live page moves.
+    /// Waits for an element with this selector and text, and clicks it. Both happen in one script,
+    /// because a live page may change in between.
     #[track_caller]
     pub fn click(&self, selector: &str, text: &str) {
         self.wait(&format!("{}.click(), true", element(selector, text)));
     }
 
-    /// Types a text in place of what a field has.
+    /// Replaces the content of an input field with `text`.
     pub fn fill(&self, selector: &str, text: &str) {
         self.wait(&format!(
             "{}.focus(), document.activeElement.select(), true",
@@ -236,7 +238,7 @@ impl Tab<'_> {
 
 impl Drop for Tab<'_> {
     fn drop(&mut self) {
-        // A browser that has died cannot be asked.
+        // A dead browser cannot report the page's content.
         let is_alive = || self.browser.messages.try_recv() != Err(mpsc::TryRecvError::Disconnected);
         if std::thread::panicking() && is_alive() {
             let shown = std::panic::AssertUnwindSafe(|| {

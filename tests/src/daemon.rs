@@ -1,4 +1,4 @@
-//! Coordinators and agents of a test.
+//! Runs coordinators and agents for a test.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use crate::orphans::replica_processes;
 use crate::port::free_port;
 use crate::wait::until;
 
-/// What a daemon is.
+/// The role that a daemon runs in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Both in one process.
+    /// A coordinator and an agent in one process.
     Up,
     /// A coordinator.
     Coordinator,
@@ -31,61 +31,63 @@ pub struct Daemon {
     role: Role,
 }
 
-/// A data directory and what runs on it.
+/// A Muster instance under test: a temporary data directory and the daemons that run on it.
 #[derive(Debug)]
-pub struct Place {
+pub struct Instance {
     directory: Option<TempDir>,
     data: PathBuf,
     grpc: u16,
     http: u16,
     daemons: Vec<Daemon>,
-    /// The binary of daemons, at the next start, and of commands, if not the one under test.
+    /// Overrides the binary under test, for commands and for daemons started later.
     pub binary: Option<PathBuf>,
-    /// Further flags of the agent, at the next start.
+    /// Extra flags for the agent's next start.
     pub flags: Vec<String>,
-    /// Further flags of the coordinator, at the next start.
+    /// Extra flags for the coordinator's next start.
     pub coordinator_flags: Vec<String>,
-    /// Further variables in the environment of daemons, at the next start.
+    /// Extra environment variables for daemons started later.
     pub environment: Vec<(String, String)>,
-    /// The members that clients and the agent know, if not only the one of this place.
+    /// The coordinator addresses that clients and the agent use. Defaults to this instance's
+    /// coordinator.
     pub servers: Option<String>,
-    /// The token of another place.
+    /// The token file of another instance, used instead of this instance's.
     pub token: Option<PathBuf>,
     keep: bool,
     scheme: &'static str,
 }
 
-/// Environments are shared between tests, and with the machine's own Muster: they are large.
+/// Returns the directory of Python environments. They are large, so tests share them with each
+/// other and with any Muster installation on this machine.
 #[must_use]
 pub fn environments() -> PathBuf {
-    let named = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|path| !path.is_empty());
+    let configured = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|path| !path.is_empty());
     let home = || {
         let home = std::env::var_os("HOME").expect("a home directory");
         Path::new(&home).join(".local/share/muster/environments")
     };
-    named.map_or_else(home, PathBuf::from)
+    configured.map_or_else(home, PathBuf::from)
 }
 
 impl Daemon {
-    /// Kills it with SIGKILL and waits until it is gone.
+    /// Kills the daemon with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) {
-        self.child.kill().expect("it is ours");
-        self.child.wait().expect("it is our child");
+        self.child.kill().expect("the child can be killed");
+        self.child.wait().expect("the child can be awaited");
     }
 
-    /// Its pid.
+    /// Returns the process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it is.
+    /// Returns the daemon's role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the daemon.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).expect("a pid");
         kill_process(pid, signal).expect("it runs");
@@ -94,15 +96,15 @@ impl Daemon {
     fn terminate(&mut self) {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         if let Some(pid) = pid {
-            // A daemon that has ended by itself needs no signal.
+            // The daemon may have exited already.
             let _ = kill_process(pid, Signal::TERM);
         }
         let _ = self.child.wait();
     }
 }
 
-impl Place {
-    /// An empty data directory.
+impl Instance {
+    /// Creates an instance with an empty data directory and no daemons.
     #[must_use]
     pub fn new() -> Self {
         let directory = tempfile::Builder::new().prefix("muster-test-").tempdir();
@@ -125,60 +127,60 @@ impl Place {
         }
     }
 
-    /// A place with a coordinator and an agent in one process, ready.
+    /// Starts a coordinator and an agent in one process, and waits until they are ready.
     #[must_use]
     pub fn up() -> Self {
-        let mut place = Self::new();
-        place.start(Role::Up);
-        place.wait_until_ready();
-        place
+        let mut instance = Self::new();
+        instance.start(Role::Up);
+        instance.wait_until_ready();
+        instance
     }
 
-    /// As [`Place::up`], with further flags for the agent.
+    /// Like [`Instance::up`], with extra flags for the agent.
     #[must_use]
     pub fn up_with(flags: &[&str]) -> Self {
-        let mut place = Self::new();
-        place.flags = flags.iter().map(ToString::to_string).collect();
-        place.start(Role::Up);
-        place.wait_until_ready();
-        place
+        let mut instance = Self::new();
+        instance.flags = flags.iter().map(ToString::to_string).collect();
+        instance.start(Role::Up);
+        instance.wait_until_ready();
+        instance
     }
 
-    /// A place with a coordinator and an agent in two processes, ready.
+    /// Starts a coordinator and an agent as separate processes, and waits until they are ready.
     #[must_use]
-    pub fn apart() -> Self {
-        let mut place = Self::new();
-        place.start(Role::Coordinator);
-        place.wait_until_ready();
-        place.start(Role::Agent);
-        place.wait_for_node();
-        place
+    pub fn up_separately() -> Self {
+        let mut instance = Self::new();
+        instance.start(Role::Coordinator);
+        instance.wait_until_ready();
+        instance.start(Role::Agent);
+        instance.wait_for_node();
+        instance
     }
 
-    /// The data directory.
+    /// Returns the data directory.
     #[must_use]
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// The coordinator here speaks TLS.
-    pub fn speak_tls(&mut self) {
+    /// Makes clients connect to this instance's coordinator with TLS.
+    pub fn use_tls(&mut self) {
         self.scheme = "https";
     }
 
-    /// The gRPC address.
+    /// Returns the gRPC addresses that clients use, separated by commas.
     #[must_use]
     pub fn server(&self) -> String {
         self.servers.clone().unwrap_or_else(|| self.own_server())
     }
 
-    /// The address of this place's own coordinator.
+    /// Returns the gRPC address of this instance's coordinator.
     #[must_use]
     pub fn own_server(&self) -> String {
         format!("{}://127.0.0.1:{}", self.scheme, self.grpc)
     }
 
-    /// Up to which entry this place's coordinator has applied the log, and the digest of what came of it.
+    /// Returns the coordinator's last applied log index and the digest of its state.
     #[must_use]
     pub fn applied(&self) -> Option<(u64, String)> {
         let outcome = self.muster(&["status", "-o", "json"]);
@@ -186,7 +188,7 @@ impl Place {
         Some((status["appliedIndex"].as_u64()?, status["digest"].as_str()?.to_owned()))
     }
 
-    /// The HTTP address.
+    /// Returns the HTTP address.
     #[must_use]
     pub fn http(&self) -> String {
         format!("127.0.0.1:{}", self.http)
@@ -196,7 +198,7 @@ impl Place {
         self.binary.as_deref().map_or_else(muster, command_of)
     }
 
-    /// A command against this place's coordinator.
+    /// Builds a client command for this instance's coordinator.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.program();
@@ -211,13 +213,13 @@ impl Place {
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs a client command to completion.
     #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Outcome {
         Outcome::of(self.command(arguments).output().expect("muster runs"))
     }
 
-    /// A daemon's command line.
+    /// Builds the command that starts a daemon.
     fn daemon_command(&self, role: Role) -> Command {
         let mut command = self.program();
         command.env("MUSTER_DATA_DIR", &self.data).env("MUSTER_ENVIRONMENTS", environments());
@@ -260,10 +262,10 @@ impl Place {
         self.daemons.push(Daemon { child, role });
     }
 
-    /// The daemon of a role.
+    /// Returns the daemon with the given role.
     ///
     /// # Panics
-    /// When none was started.
+    /// Panics if no such daemon was started.
     pub fn daemon(&mut self, role: Role) -> &mut Daemon {
         let found = self.daemons.iter_mut().find(|daemon| daemon.role == role);
         found.expect("it was started")
@@ -274,7 +276,7 @@ impl Place {
         self.daemon(role).kill();
     }
 
-    /// Asks a daemon to stop and waits until it has.
+    /// Stops a daemon with SIGTERM and waits for it to exit.
     pub fn stop(&mut self, role: Role) {
         self.daemon(role).terminate();
     }
@@ -294,7 +296,7 @@ impl Place {
         until("the agent is connected", || (self.sessions()? == 1).then_some(()));
     }
 
-    /// How many agents are connected. Only the member that leads knows, whichever it is by now.
+    /// Returns the number of connected agents. Queries every member, because only the leader knows.
     #[must_use]
     pub fn sessions(&self) -> Option<u64> {
         self.server().split(',').find_map(|server| {
@@ -303,7 +305,7 @@ impl Place {
         })
     }
 
-    /// Waits until every rank of a job runs, and not its master alone.
+    /// Waits until every rank of a job is running, not just the master.
     pub fn wait_for_ranks(&self, name: &str) -> Value {
         until(&format!("all ranks of {name} run"), || {
             let job = self.job(name)?;
@@ -312,27 +314,27 @@ impl Place {
         })
     }
 
-    /// The body of an HTTP answer with status 200.
+    /// Sends an HTTP GET request, and returns the body if the status is 200.
     #[must_use]
     pub fn get_http(&self, path: &str) -> Option<String> {
         use std::io::{Read, Write};
         let mut stream = std::net::TcpStream::connect(self.http()).ok()?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             .ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         head.starts_with("HTTP/1.1 200").then(|| body.to_owned())
     }
 
-    /// A job's summary as `explain` gives it.
+    /// Returns a job's summary from `muster explain`.
     #[must_use]
     pub fn job(&self, name: &str) -> Option<Value> {
         let outcome = self.muster(&["explain", name, "-o", "json"]);
         (outcome.code == 0).then(|| outcome.json())
     }
 
-    /// A job's object.
+    /// Returns the PyTorchJob object with this name.
     #[must_use]
     pub fn object(&self, name: &str) -> Value {
         self.muster(&["get", "pytorchjob", name, "-o", "json"]).ok().json()
@@ -343,26 +345,27 @@ impl Place {
         until(&format!("{name} is {phase}"), || {
             let job = self.job(name)?;
             let ended = matches!(job["phase"].as_str(), Some("Succeeded" | "Failed"));
-            assert!(!ended || job["phase"] == phase, "{name} has ended otherwise: {job:#}");
+            assert!(!ended || job["phase"] == phase, "{name} ended in another phase: {job:#}");
             (job["phase"] == phase).then_some(job)
         })
     }
 
-    /// Waits until the logs of a job hold a text so many times, and answers them. A job may have succeeded before
-    /// the last of its ranks has spoken: it is its master's end that counts.
+    /// Waits until a job's logs contain `text` exactly `times` times, and returns them. A job
+    /// succeeds when its master exits, which may be before the other ranks have written their
+    /// output.
     pub fn wait_for_logs(&self, name: &str, text: &str, times: usize) -> String {
-        until(&format!("{name} has said {text:?} {times} times"), || {
+        until(&format!("{name} has logged {text:?} {times} times"), || {
             let logs = self.muster(&["logs", name]).stdout;
             (logs.matches(text).count() == times).then_some(logs)
         })
     }
 
-    /// Leaves the directory behind, to be looked at.
+    /// Keeps the data directory after the test, for inspection.
     pub fn keep(&mut self) {
         self.keep = true;
     }
 
-    /// Every daemon's log, for failure messages.
+    /// Returns the logs of all daemons, for failure messages.
     #[must_use]
     pub fn logs(&self) -> String {
         let mut text = String::new();
@@ -375,13 +378,13 @@ impl Place {
     }
 }
 
-impl Default for Place {
+impl Default for Instance {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Drop for Place {
+impl Drop for Instance {
     fn drop(&mut self) {
         if std::thread::panicking() && !self.daemons.is_empty() {
             let pods = self.muster(&["get", "pods,events", "-A", "-o", "wide"]);
@@ -390,14 +393,14 @@ impl Drop for Place {
         for daemon in &mut self.daemons {
             daemon.terminate();
         }
-        // What a failed test left running must not disturb the next one.
+        // Processes left by a failed test must not disturb the next test.
         for pid in replica_processes(&self.data) {
             if let Some(pid) = Pid::from_raw(pid) {
                 let _ = kill_process(pid, Signal::KILL);
             }
         }
         if self.keep || std::thread::panicking() {
-            eprintln!("left for a look: {}\n{}", self.data.display(), self.logs());
+            eprintln!("kept for inspection: {}\n{}", self.data.display(), self.logs());
             if let Some(directory) = self.directory.take() {
                 let _ = directory.keep();
             }

@@ -1,4 +1,5 @@
-//! A real kube-apiserver with its etcd, to hold Muster's API against. Nothing runs jobs or pods there.
+//! Runs a real kube-apiserver and etcd to compare Muster's API with. No controllers or kubelets
+//! run.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,21 +12,21 @@ use crate::binary::Outcome;
 use crate::port::free_port;
 use crate::wait::until;
 
-/// The variable that names its binary.
-const BINARY: &str = "MUSTER_KUBE_APISERVER";
+/// The environment variable that holds the path of the kube-apiserver binary.
+const BINARY_ENV_VAR: &str = "MUSTER_KUBE_APISERVER";
 
 /// A running kube-apiserver, on loopback.
 #[derive(Debug)]
 pub struct KubeApiserver {
     directory: TempDir,
-    /// Where it listens, HOST:PORT.
+    /// The listen address, as HOST:PORT.
     pub address: String,
-    /// What its administrator shows.
+    /// The administrator's bearer token.
     pub token: String,
     daemons: Vec<Child>,
 }
 
-/// Runs openssl in a directory, and answers what it prints.
+/// Runs openssl in a directory and returns its output.
 fn openssl(directory: &Path, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new("openssl").args(arguments).current_dir(directory).output();
     let output = output.map_err(|error| format!("openssl: {error}"))?;
@@ -33,20 +34,22 @@ fn openssl(directory: &Path, arguments: &[&str]) -> Result<String, String> {
 }
 
 impl KubeApiserver {
-    /// One that is ready.
+    /// Starts etcd and kube-apiserver. [`KubeApiserver::config`] waits until they are ready.
     ///
     /// # Errors
-    /// What this machine lacks for it.
+    /// Fails if a required program is missing.
     ///
     /// # Panics
-    /// When it does not start.
+    /// Panics if the keys or configuration files cannot be created.
     pub fn start() -> Result<Self, String> {
-        let binary = std::env::var_os(BINARY).ok_or(format!("{BINARY} names no kube-apiserver"))?;
+        let binary = std::env::var_os(BINARY_ENV_VAR)
+            .ok_or(format!("{BINARY_ENV_VAR} names no kube-apiserver"))?;
         let directory = tempfile::tempdir().expect("a temporary directory");
         let token = openssl(directory.path(), &["rand", "-hex", "16"])?;
         openssl(directory.path(), &["genrsa", "-out", "accounts.key", "2048"])?;
         let users = format!("{token},admin,1,system:masters\n");
-        std::fs::write(directory.path().join("users.csv"), users).expect("room for a file");
+        std::fs::write(directory.path().join("users.csv"), users)
+            .expect("the file system is writable");
         let address = format!("127.0.0.1:{}", free_port());
         let mut server = Self { directory, address, token, daemons: Vec::new() };
 
@@ -64,7 +67,7 @@ impl KubeApiserver {
             .args(["--service-account-issuer=https://kubernetes.default.svc"])
             .args(["--service-account-key-file=accounts.key"])
             .args(["--service-account-signing-key-file=accounts.key"])
-            // No controller makes the accounts that this plugin wants for pods.
+            // This plugin requires service accounts for pods, and no controller creates them here.
             .args(["--disable-admission-plugins=ServiceAccount"]);
         server.spawn(kube, "kube-apiserver.log")?;
         Ok(server)
@@ -72,23 +75,26 @@ impl KubeApiserver {
 
     fn spawn(&mut self, mut command: Command, log: &str) -> Result<(), String> {
         let name = command.get_program().to_string_lossy().into_owned();
-        let log = File::create(self.directory.path().join(log)).expect("room for a log");
+        let log =
+            File::create(self.directory.path().join(log)).expect("the file system is writable");
         command.current_dir(self.directory.path()).stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(log).spawn().map_err(|error| format!("{name}: {error}"))?;
         self.daemons.push(child);
         Ok(())
     }
 
-    /// The file with its certificate, which it has made itself, and that of its authority. It is there a while after the start.
+    /// Returns the file with the server's self-generated certificate and its CA. It appears shortly
+    /// after startup.
     #[must_use]
     pub fn certificates(&self) -> PathBuf {
         self.directory.path().join("certificates/apiserver.crt")
     }
 
-    /// Writes a configuration for its administrator, and waits until `kubectl` finds it ready with that.
+    /// Writes a kubeconfig for the administrator, waits until `kubectl` can use it, and returns its
+    /// path.
     ///
     /// # Panics
-    /// When it ends instead.
+    /// Panics if etcd or kube-apiserver exits first.
     pub fn config(&mut self, kubectl: &Path) -> PathBuf {
         let path = self.directory.path().join("kubeconfig");
         let server = format!("https://{}", self.address);
@@ -98,10 +104,10 @@ impl KubeApiserver {
             "users": [{"name": "it", "user": {"token": self.token}}],
             "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}],
         });
-        std::fs::write(&path, config.to_string()).expect("room for a file");
+        std::fs::write(&path, config.to_string()).expect("the file system is writable");
         until("the kube-apiserver is ready", || {
             for daemon in &mut self.daemons {
-                let ended = daemon.try_wait().expect("it is our child");
+                let ended = daemon.try_wait().expect("the child can be awaited");
                 let log =
                     || std::fs::read_to_string(self.directory.path().join("kube-apiserver.log"));
                 assert!(ended.is_none(), "{}", log().unwrap_or_default());
@@ -117,7 +123,7 @@ impl KubeApiserver {
 impl Drop for KubeApiserver {
     fn drop(&mut self) {
         for daemon in self.daemons.iter_mut().rev() {
-            // One that has ended by itself needs no signal.
+            // The process may have exited already.
             let _ = daemon.kill();
             let _ = daemon.wait();
         }

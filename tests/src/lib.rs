@@ -1,7 +1,7 @@
-//! L3: the harness of the whole-system tests: the real binary, real processes, real kills.
+//! L3: the harness for end-to-end tests, which run the real binary and kill real processes.
 //!
-//! A test owns a data directory and everything that runs on it. When it ends, well or badly, all of
-//! that is stopped, and it is an error when a process of a replica is left.
+//! Each test owns a data directory and the processes that run on it. They are all stopped when the
+//! test ends, whether it passes or fails.
 
 mod binary;
 mod browser;
@@ -21,13 +21,13 @@ mod wait;
 pub use binary::{Outcome, muster, muster_binary};
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;
-pub use daemon::{Daemon, Place, Role, environments};
+pub use daemon::{Daemon, Instance, Role, environments};
 pub use kube_apiserver::KubeApiserver;
 pub use machines::Machines;
-pub use manifest::{Job, ddp_script};
+pub use manifest::{Job, script_path};
 pub use members::Members;
-pub use net::{Net, Slowness};
-pub use orphans::{MARK, replica_processes};
+pub use net::{DelayGuard, Net};
+pub use orphans::{MARKER_ENV_VAR, replica_processes};
 pub use podman::{PODMAN_IMAGE, Podman};
 pub use port::free_port;
 pub use skip::{SkipCause, has_programs, is_long_run, record_skip};

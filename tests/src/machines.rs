@@ -1,4 +1,4 @@
-//! A cluster on machines of its own, made as the documentation says: TLS, and everybody joins with a token.
+//! A cluster across simulated machines, set up as documented: with TLS and join tokens.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -15,30 +15,31 @@ use crate::net::Net;
 use crate::orphans::replica_processes;
 use crate::wait::until;
 
-const PORT: u16 = 7450;
+const COORDINATOR_PORT: u16 = 7450;
 
-/// A cluster whose coordinators are machines 0 .. C and whose agents are the machines after them.
+/// A cluster in network namespaces. The first machines run coordinators and the rest run agents.
 #[derive(Debug)]
 pub struct Machines {
-    /// The network.
+    /// The network that connects the machines.
     pub net: Net,
     directory: TempDir,
     coordinators: usize,
     agents: usize,
     daemons: Vec<Option<Child>>,
-    /// Further flags of coordinators, at the next start.
+    /// Extra flags for coordinators started later.
     pub coordinator_flags: Vec<String>,
     agent_flags: Vec<String>,
 }
 
 impl Machines {
-    /// So many coordinators and agents, all connected; `None` where that is not permitted.
+    /// Starts the coordinators and agents and waits until all are connected. Records a skip and
+    /// returns `None` if network namespaces cannot be created.
     #[must_use]
     pub fn start(coordinators: usize, agents: usize) -> Option<Self> {
         Self::start_with(coordinators, &[], agents, &[])
     }
 
-    /// As [`Machines::start`], with further flags for the coordinators and for the agents.
+    /// Like [`Machines::start`], with extra flags for the coordinators and the agents.
     #[must_use]
     pub fn start_with(
         coordinators: usize,
@@ -62,42 +63,42 @@ impl Machines {
             (machines.at(0, &["status"]).code == 0).then_some(())
         });
         for machine in 1..coordinators {
-            machines.token(machine, "member");
+            machines.create_join_token(machine, "member");
             machines.launch(machine);
         }
-        machines.wait_for_votes();
+        machines.wait_for_voters();
         for machine in machines.agents() {
-            machines.token(machine, "agent");
+            machines.create_join_token(machine, "agent");
             machines.launch(machine);
         }
         until("all agents are connected", || {
-            // Only the one that leads knows.
-            let statuses = machines.coordinators().filter_map(|one| machines.status(one));
+            // Only the leader reports sessions.
+            let statuses = machines.coordinators().filter_map(|machine| machines.status(machine));
             let connected = statuses.filter_map(|status| status["sessions"].as_u64()).next()?;
             (connected == machines.agents as u64).then_some(())
         });
         Some(machines)
     }
 
-    /// The machines with agents.
+    /// Returns the indices of the machines that run agents.
     #[must_use]
     pub fn agents(&self) -> std::ops::Range<usize> {
         self.coordinators..self.coordinators + self.agents
     }
 
-    /// The machines with coordinators.
+    /// Returns the indices of the machines that run coordinators.
     #[must_use]
     pub fn coordinators(&self) -> std::ops::Range<usize> {
         0..self.coordinators
     }
 
-    /// A machine's data directory.
+    /// Returns a machine's data directory.
     #[must_use]
     pub fn data(&self, machine: usize) -> PathBuf {
         self.directory.path().join(format!("m{machine}"))
     }
 
-    /// Where files of the test itself lie, for all machines.
+    /// Returns a directory for the test's own files, which all machines share.
     #[must_use]
     pub fn shared(&self) -> &Path {
         self.directory.path()
@@ -107,24 +108,27 @@ impl Machines {
         self.directory.path().join(format!("join-{machine}"))
     }
 
-    /// Makes a join token for a machine.
-    fn token(&self, machine: usize, role: &str) {
-        let made = self.at(0, &["token", "create", "--role", role]).ok();
+    /// Creates a join token for a machine and writes it to the machine's token file.
+    fn create_join_token(&self, machine: usize, role: &str) {
+        let created = self.at(0, &["token", "create", "--role", role]).ok();
         let file = self.token_file(machine);
-        fs::write(&file, made.stdout).expect("room");
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("ours");
+        fs::write(&file, created.stdout).expect("the file system is writable");
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600))
+            .expect("the permissions can be set");
     }
 
     fn address(machine: usize) -> String {
-        format!("{}:{PORT}", Net::address(machine))
+        format!("{}:{COORDINATOR_PORT}", Net::address(machine))
     }
 
-    /// All coordinators, as clients name them.
+    /// Returns the URLs of all coordinators, separated by commas.
     #[must_use]
     pub fn servers(&self) -> String {
-        let all: Vec<String> =
-            self.coordinators().map(|one| format!("https://{}", Self::address(one))).collect();
-        all.join(",")
+        let urls: Vec<String> = self
+            .coordinators()
+            .map(|machine| format!("https://{}", Self::address(machine)))
+            .collect();
+        urls.join(",")
     }
 
     /// Starts a machine's daemon.
@@ -132,10 +136,10 @@ impl Machines {
         self.launch_with(machine, &[]);
     }
 
-    /// As [`Machines::launch`], with further variables in its environment.
+    /// Like [`Machines::launch`], with extra environment variables.
     pub fn launch_with(&mut self, machine: usize, environment: &[(&str, &str)]) {
         let token = self.token_file(machine).to_string_lossy().into_owned();
-        let mut command = self.own(machine);
+        let mut command = self.base_command(machine);
         command.envs(environment.iter().copied());
         if machine < self.coordinators {
             command.args(["coordinator", "--listen", &Self::address(machine)]);
@@ -163,8 +167,8 @@ impl Machines {
         self.daemons[machine] = Some(child);
     }
 
-    /// Muster on a machine's data directory.
-    fn own(&self, machine: usize) -> Command {
+    /// Builds a `muster` command that uses a machine's data directory.
+    fn base_command(&self, machine: usize) -> Command {
         let mut command = muster();
         command
             .env("MUSTER_DATA_DIR", self.data(machine))
@@ -172,10 +176,10 @@ impl Machines {
         command
     }
 
-    /// Runs a command on a coordinator's machine against that very coordinator.
+    /// Runs a command on a coordinator's machine, against only that coordinator.
     #[must_use]
     pub fn at(&self, machine: usize, arguments: &[&str]) -> Outcome {
-        let mut command = self.own(machine);
+        let mut command = self.base_command(machine);
         command.args(arguments);
         Outcome::of(self.net.on(machine, &command).output().expect("muster runs"))
     }
@@ -183,40 +187,41 @@ impl Machines {
     /// Runs a command on the first machine, with a client that knows all coordinators.
     #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Outcome {
-        self.from(0, arguments)
+        self.muster_on(0, arguments)
     }
 
-    /// Runs a command on some machine, with a client that knows all coordinators.
+    /// Runs a command on the given machine, with a client that knows all coordinators.
     #[must_use]
-    pub fn from(&self, machine: usize, arguments: &[&str]) -> Outcome {
-        // Agents have no credentials for users.
-        let mut command = self.own(if machine < self.coordinators { machine } else { 0 });
+    pub fn muster_on(&self, machine: usize, arguments: &[&str]) -> Outcome {
+        // Agent machines have no user credentials, so use those of the first coordinator.
+        let mut command = self.base_command(if machine < self.coordinators { machine } else { 0 });
         command.env("MUSTER_SERVER", self.servers()).args(arguments);
         Outcome::of(self.net.on(machine, &command).output().expect("muster runs"))
     }
 
-    fn wait_for_votes(&self) {
+    fn wait_for_voters(&self) {
         until("all members vote", || {
             let list = self.at(0, &["members", "-o", "json"]);
             let items = (list.code == 0).then(|| list.json()["items"].as_array().cloned())??;
-            let votes = |one: &&Value| matches!(one["role"].as_str(), Some("Leader" | "Voter"));
-            (items.iter().filter(votes).count() == self.coordinators).then_some(())
+            let is_voter =
+                |member: &&Value| matches!(member["role"].as_str(), Some("Leader" | "Voter"));
+            (items.iter().filter(is_voter).count() == self.coordinators).then_some(())
         });
     }
 
-    /// What one coordinator says of itself, if it answers.
+    /// Returns a coordinator's status, or `None` if it does not respond.
     #[must_use]
     pub fn status(&self, machine: usize) -> Option<Value> {
         let status = self.at(machine, &["status", "-o", "json"]);
         (status.code == 0).then(|| status.json())
     }
 
-    /// The coordinator that leads, among some that may be looked at.
+    /// Waits until one of the given coordinators is the leader, and returns it.
     #[must_use]
     pub fn leader(&self, among: &[usize]) -> usize {
-        until("somebody leads", || {
-            among.iter().copied().find(|one| {
-                let status = self.status(*one);
+        until("a leader is elected", || {
+            among.iter().copied().find(|machine| {
+                let status = self.status(*machine);
                 status.is_some_and(|status| {
                     status["member"] == status["leader"] && status["leader"] != 0
                 })
@@ -224,26 +229,27 @@ impl Machines {
         })
     }
 
-    /// Lets a coordinator lead.
-    pub fn lead(&self, machine: usize) {
-        until("it leads", || {
+    /// Transfers leadership to a coordinator.
+    pub fn transfer_leadership(&self, machine: usize) {
+        until("leadership is transferred", || {
             let status = self.status(machine)?;
             if status["member"] == status["leader"] {
                 return Some(());
             }
-            // Refused as long as it has not caught up.
+            // The transfer is rejected until the target has caught up.
             let _ = self.muster(&["members", "transfer", &status["member"].to_string()]);
             None
         });
     }
 
-    /// Waits until all coordinators have applied the same, and checks that it is the same.
+    /// Waits until all coordinators have applied the same log index, and asserts that their state
+    /// digests match.
     pub fn wait_for_agreement(&self) {
         until("all coordinators agree", || {
             let states: Option<Vec<(u64, String)>> = self
                 .coordinators()
-                .map(|one| {
-                    let status = self.status(one)?;
+                .map(|machine| {
+                    let status = self.status(machine)?;
                     Some((status["appliedIndex"].as_u64()?, status["digest"].as_str()?.to_owned()))
                 })
                 .collect();
@@ -258,7 +264,7 @@ impl Machines {
         });
     }
 
-    /// Waits until a job is in a phase, as seen from a machine.
+    /// Waits until a job is in a phase.
     pub fn wait_for_phase(&self, name: &str, phase: &str) -> Value {
         until(&format!("{name} is {phase}"), || {
             let outcome = self.muster(&["explain", name, "-o", "json"]);
@@ -267,7 +273,7 @@ impl Machines {
             let logs = || self.muster(&["logs", name]).stdout;
             assert!(
                 !ended || job["phase"] == phase,
-                "{name} has ended otherwise: {job:#}\n{}",
+                "{name} ended in another phase: {job:#}\n{}",
                 logs()
             );
             (job["phase"] == phase).then_some(job)
@@ -293,17 +299,17 @@ impl Machines {
     /// Kills a machine's daemon with SIGKILL.
     pub fn kill(&mut self, machine: usize) {
         let mut child = self.daemons[machine].take().expect("it was started");
-        child.kill().expect("it is ours");
-        child.wait().expect("it is our child");
+        child.kill().expect("the child can be killed");
+        child.wait().expect("the child can be awaited");
     }
 
-    /// What runs of replicas on a machine.
+    /// Returns the PIDs of the replica processes on a machine.
     #[must_use]
     pub fn replica_processes(&self, machine: usize) -> Vec<i32> {
         replica_processes(&self.data(machine))
     }
 
-    /// What a machine's daemons have logged.
+    /// Returns a machine's daemon log.
     #[must_use]
     pub fn log(&self, machine: usize) -> String {
         let path = self.directory.path().join(format!("m{machine}.log"));
@@ -322,7 +328,7 @@ impl Drop for Machines {
             eprintln!("{}", self.logs());
         }
         for child in self.daemons.iter_mut().flatten() {
-            // One that has ended by itself needs none of this.
+            // The daemon may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

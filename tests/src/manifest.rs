@@ -1,12 +1,12 @@
-//! Manifests of the tests.
+//! Builds manifests for tests.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::orphans::MARK;
+use crate::orphans::MARKER_ENV_VAR;
 
-/// A PyTorchJob.
+/// A builder for a PyTorchJob manifest.
 #[derive(Debug, Clone)]
 pub struct Job {
     value: Value,
@@ -25,7 +25,7 @@ fn replicas(count: u32, command: &[&str]) -> Value {
 }
 
 impl Job {
-    /// A master and some workers that run a command of the machine.
+    /// Creates a job with a master and `workers` workers that run `command` on the host.
     #[must_use]
     pub fn new(name: &str, workers: u32, command: &[&str]) -> Self {
         let mut specs = json!({"Master": replicas(1, command)});
@@ -41,22 +41,22 @@ impl Job {
         Self { value }
     }
 
-    /// The same in shell.
+    /// Like [`Job::new`], but runs a shell script.
     #[must_use]
     pub fn shell(name: &str, workers: u32, script: &str) -> Self {
         Self::new(name, workers, &["sh", "-c", script])
     }
 
-    /// Sets the value at a JSON pointer, making objects on the way.
+    /// Sets the value at a JSON pointer, creating missing parent objects.
     #[must_use]
     pub fn with(mut self, pointer: &str, value: Value) -> Self {
-        let mut place = &mut self.value;
+        let mut target = &mut self.value;
         for part in pointer.trim_start_matches('/').split('/') {
             let part = part.replace("~1", "/");
-            if place.is_null() {
-                *place = json!({});
+            if target.is_null() {
+                *target = json!({});
             }
-            place = match place {
+            target = match target {
                 Value::Array(items) => {
                     let index: usize = part.parse().expect("an index into a list");
                     &mut items[index]
@@ -64,11 +64,11 @@ impl Job {
                 object => &mut object[&part],
             };
         }
-        *place = value;
+        *target = value;
         self
     }
 
-    /// Does something to the pod template of every role.
+    /// Applies `change` to the pod template of every role.
     #[must_use]
     pub fn each_template(mut self, change: impl Fn(&mut Value)) -> Self {
         let specs = self.value["spec"]["pytorchReplicaSpecs"].as_object_mut();
@@ -78,13 +78,13 @@ impl Job {
         self
     }
 
-    /// Gives every container an image.
+    /// Sets the container image of every role.
     #[must_use]
     pub fn image(self, image: &str) -> Self {
         self.each_template(|template| template["spec"]["containers"][0]["image"] = image.into())
     }
 
-    /// Gives every container a variable.
+    /// Adds an environment variable to the container of every role.
     #[must_use]
     pub fn env(self, name: &str, value: &str) -> Self {
         self.each_template(|template| {
@@ -108,7 +108,7 @@ impl Job {
         self
     }
 
-    /// A job of workers only.
+    /// Removes the master, leaving only workers.
     #[must_use]
     pub fn without_master(mut self) -> Self {
         let specs = self.value["spec"]["pytorchReplicaSpecs"].as_object_mut();
@@ -116,10 +116,11 @@ impl Job {
         self
     }
 
-    /// Writes it to a file in a directory, with the mark by which a test finds its processes.
+    /// Writes the manifest into `data` and returns its path. Adds the marker variable that
+    /// identifies the test's processes.
     #[must_use]
     pub fn write(self, data: &Path) -> PathBuf {
-        let marked = self.env(MARK, &data.to_string_lossy());
+        let marked = self.env(MARKER_ENV_VAR, &data.to_string_lossy());
         let name = marked.value["metadata"]["name"].as_str().unwrap_or("job").to_owned();
         let path = data.join(format!("{name}.json"));
         std::fs::write(&path, marked.value.to_string()).expect("the manifest can be written");
@@ -127,8 +128,8 @@ impl Job {
     }
 }
 
-/// A script of this folder, by its absolute path.
+/// Returns the absolute path of a script in `tests/scripts`.
 #[must_use]
-pub fn ddp_script(name: &str) -> String {
+pub fn script_path(name: &str) -> String {
     format!("{}/scripts/{name}", env!("CARGO_MANIFEST_DIR"))
 }

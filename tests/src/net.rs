@@ -1,7 +1,8 @@
-//! Machines of a test: network namespaces around a router.
+//! Simulated machines: network namespaces connected by a router.
 //!
-//! Each machine has a network of its own (10.77.N.0/30), and all its packets go through the router, where they can be held
-//! back in either direction. Only iproute2 and util-linux are needed, for loss nftables, and for delay Python.
+//! Each machine has its own subnet (10.77.N.0/30). All its packets pass through the router, which
+//! can drop or delay them in either direction. This needs iproute2 and util-linux, plus nftables
+//! for packet loss and Python for delay.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -9,14 +10,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::skip;
 
-/// A router and some machines.
+/// A router and the machines connected to it.
 #[derive(Debug)]
 pub struct Net {
     prefix: String,
     count: usize,
 }
 
-static MADE: AtomicU32 = AtomicU32::new(0);
+static NEXT_NET_ID: AtomicU32 = AtomicU32::new(0);
 
 fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program)
@@ -27,8 +28,8 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(format!("{program} {}: {said}", arguments.join(" ")))
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(format!("{program} {}: {stderr}", arguments.join(" ")))
 }
 
 fn ip(line: &str) -> Result<(), String> {
@@ -36,18 +37,19 @@ fn ip(line: &str) -> Result<(), String> {
 }
 
 impl Net {
-    /// A router and so many machines; `None`, with a word on why, where that is not permitted.
+    /// Creates a router and `count` machines. Records a skip and returns `None` if that is not
+    /// permitted.
     #[must_use]
     pub fn new(count: usize) -> Option<Self> {
         if !crate::has_programs(&["ip", "nsenter"]) {
             return None;
         }
-        let made = MADE.fetch_add(1, Ordering::Relaxed);
-        let net = Self { prefix: format!("mt{}-{made}", std::process::id()), count };
+        let id = NEXT_NET_ID.fetch_add(1, Ordering::Relaxed);
+        let net = Self { prefix: format!("mt{}-{id}", std::process::id()), count };
         match net.build() {
             Ok(()) => Some(net),
-            Err(why) => {
-                skip!(Machine, "no network namespaces can be made here ({why})");
+            Err(reason) => {
+                skip!(Machine, "no network namespaces can be made here ({reason})");
                 None
             }
         }
@@ -57,13 +59,13 @@ impl Net {
         format!("{}-r", self.prefix)
     }
 
-    /// The name of a machine's namespace.
+    /// Returns the name of a machine's network namespace.
     #[must_use]
     pub fn namespace(&self, machine: usize) -> String {
         format!("{}-{machine}", self.prefix)
     }
 
-    /// The address of a machine.
+    /// Returns the IP address of a machine.
     #[must_use]
     pub fn address(machine: usize) -> String {
         format!("10.77.{machine}.2")
@@ -73,7 +75,6 @@ impl Net {
         let router = self.router();
         ip(&format!("netns add {router}"))?;
         self.inside(&router, &["sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;
-        // Above the main table, so that what is held back is looked up first.
         for machine in 0..self.count {
             let namespace = self.namespace(machine);
             ip(&format!("netns add {namespace}"))?;
@@ -95,20 +96,20 @@ impl Net {
         run("nsenter", &[&[net.as_str(), "--"], arguments].concat())
     }
 
-    /// Runs `command` on a machine.
+    /// Wraps `command` so that it runs on a machine.
     #[must_use]
     pub fn on(&self, machine: usize, command: &Command) -> Command {
-        let mut there = Command::new("nsenter");
-        there.arg(format!("--net=/run/netns/{}", self.namespace(machine))).arg("--");
-        there.arg(command.get_program()).args(command.get_args());
+        let mut wrapped = Command::new("nsenter");
+        wrapped.arg(format!("--net=/run/netns/{}", self.namespace(machine))).arg("--");
+        wrapped.arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
-                Some(value) => there.env(name, value),
-                None => there.env_remove(name),
+                Some(value) => wrapped.env(name, value),
+                None => wrapped.env_remove(name),
             };
         }
-        there.stdin(Stdio::null());
-        there
+        wrapped.stdin(Stdio::null());
+        wrapped
     }
 
     fn rule(&self, verb: &str, from: usize, to: usize) {
@@ -117,39 +118,39 @@ impl Net {
         ip(&format!("-n {router} rule {verb} from {from} to {to} blackhole")).expect("a rule");
     }
 
-    /// Packets from one machine do not reach another any more, without a word to anybody.
+    /// Silently drops all packets from one machine to another.
     pub fn silence(&self, from: usize, to: usize) {
         self.rule("add", from, to);
     }
 
-    /// They do again.
+    /// Undoes [`Net::silence`].
     pub fn restore(&self, from: usize, to: usize) {
         self.rule("del", from, to);
     }
 
-    /// No packets go between any of these and any of those, in either direction.
-    pub fn part(&self, these: &[usize], those: &[usize]) {
-        self.each(these, those, |from, to| self.silence(from, to));
+    /// Partitions the network: drops all packets between the two groups, in both directions.
+    pub fn partition(&self, left: &[usize], right: &[usize]) {
+        self.for_each_direction(left, right, |from, to| self.silence(from, to));
     }
 
-    /// Takes a [`Net::part`] back.
-    pub fn join(&self, these: &[usize], those: &[usize]) {
-        self.each(these, those, |from, to| self.restore(from, to));
+    /// Undoes [`Net::partition`].
+    pub fn heal(&self, left: &[usize], right: &[usize]) {
+        self.for_each_direction(left, right, |from, to| self.restore(from, to));
     }
 
-    fn each(&self, these: &[usize], those: &[usize], act: impl Fn(usize, usize)) {
-        for this in these {
-            for that in those {
-                act(*this, *that);
-                act(*that, *this);
+    fn for_each_direction(&self, left: &[usize], right: &[usize], action: impl Fn(usize, usize)) {
+        for left_machine in left {
+            for right_machine in right {
+                action(*left_machine, *right_machine);
+                action(*right_machine, *left_machine);
             }
         }
     }
 
-    /// So many of a hundred packets are lost on their way through the router; `false`, with a word, where that is not
-    /// possible.
+    /// Makes the router drop `percent` percent of all packets. Records a skip and returns `false`
+    /// if it cannot.
     #[must_use]
-    pub fn lose(&self, percent: u32) -> bool {
+    pub fn drop_packets(&self, percent: u32) -> bool {
         if !crate::has_programs(&["nft"]) {
             return false;
         }
@@ -161,64 +162,67 @@ impl Net {
         );
         match self.inside(&router, &["nft", &rule]) {
             Ok(()) => true,
-            Err(why) => {
-                skip!(Machine, "no packets can be lost here ({why})");
+            Err(reason) => {
+                skip!(Machine, "no packets can be lost here ({reason})");
                 false
             }
         }
     }
 }
 
-/// A slow network; dropping it makes it quick again.
+/// A guard that delays all packets until it is dropped.
 #[derive(Debug)]
-pub struct Slowness(Child);
+pub struct DelayGuard(Child);
 
-/// The device through which a slow network's packets go, and the routing table that leads there.
-const SLOW: (&str, &str) = ("slow", "77");
+/// The TUN device that delays packets, and the routing table that sends them to it.
+const DELAY_DEVICE_AND_TABLE: (&str, &str) = ("slow", "77");
 
 impl Net {
-    /// Every packet takes so many milliseconds longer, give or take the second number; `None`, with a word, where that is not
-    /// possible. The kernels of many test machines lack netem, so that the packets are held back by a process.
+    /// Delays every packet by `delay` milliseconds, plus or minus `jitter`. Records a skip and
+    /// returns `None` if that is not possible. A relay process does this, because many test
+    /// machines have no netem in their kernel.
     #[must_use]
-    pub fn slow(&self, delay: u32, jitter: u32) -> Option<Slowness> {
-        let (router, (device, table)) = (self.router(), SLOW);
+    pub fn delay_packets(&self, delay: u32, jitter: u32) -> Option<DelayGuard> {
+        let (router, (device, table)) = (self.router(), DELAY_DEVICE_AND_TABLE);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/slow_network.py");
         let mut relay = Command::new("nsenter");
         relay.arg(format!("--net=/run/netns/{router}")).args(["--", "python3", script, device]);
         relay.args([delay.to_string(), jitter.to_string()]);
         relay.stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut slowness = Slowness(relay.spawn().expect("nsenter was found before"));
-        let mut said = String::new();
-        let out = slowness.0.stdout.take().expect("a pipe");
-        BufReader::new(out).read_line(&mut said).expect("it is text");
-        if said != "ready\n" {
+        let mut guard = DelayGuard(relay.spawn().expect("nsenter was found before"));
+        let mut line = String::new();
+        let out = guard.0.stdout.take().expect("a pipe");
+        BufReader::new(out).read_line(&mut line).expect("the relay prints text");
+        if line != "ready\n" {
             skip!(
                 Machine,
                 "no packets can be held back here (python3 and /dev/net/tun are needed)"
             );
             return None;
         }
-        // Packets come back with the sender's address from a device that does not lead to him.
+        // Disable reverse path filtering: packets return from the device with their original source
+        // address.
         let settings = format!(
-            "for one in all {device}; do echo 0 > /proc/sys/net/ipv4/conf/$one/rp_filter; done"
+            "for name in all {device}; do echo 0 > /proc/sys/net/ipv4/conf/$name/rp_filter; done"
         );
-        self.inside(&router, &["sh", "-c", &settings]).expect("it is there");
-        ip(&format!("-n {router} link set {device} up")).expect("it was made");
+        self.inside(&router, &["sh", "-c", &settings]).expect("rp_filter can be disabled");
+        ip(&format!("-n {router} link set {device} up")).expect("the relay created the device");
         ip(&format!("-n {router} route replace default dev {device} table {table}"))
             .expect("a route");
         for machine in 0..self.count {
             let rule = format!("iif v{machine} lookup {table}");
-            // Without the device the table leads nowhere, and the next one counts.
+            // A rule from an earlier call may remain. It is harmless, because the table is empty
+            // without the device.
             let _ = ip(&format!("-n {router} rule del {rule}"));
             ip(&format!("-n {router} rule add {rule}")).expect("a rule");
         }
-        Some(slowness)
+        Some(guard)
     }
 }
 
-impl Drop for Slowness {
+impl Drop for DelayGuard {
     fn drop(&mut self) {
-        // The device goes with the process, and the route with the device.
+        // The device disappears with the process, and the route with the device.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -227,7 +231,7 @@ impl Drop for Slowness {
 impl Drop for Net {
     fn drop(&mut self) {
         for machine in 0..self.count {
-            // One that was never made cannot be removed.
+            // The namespace may not exist if the setup failed.
             let _ = ip(&format!("netns del {}", self.namespace(machine)));
         }
         let _ = ip(&format!("netns del {}", self.router()));

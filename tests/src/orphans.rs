@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::Path;
 
-/// A variable with which a test marks the processes of its replicas; its value is the data directory.
-pub const MARK: &str = "MUSTER_TEST_MARK";
+/// The environment variable that marks a test's replica processes. Its value is the data directory.
+pub const MARKER_ENV_VAR: &str = "MUSTER_TEST_MARK";
 
-/// The pids of all processes that a replica of an agent on this data directory has started, however
-/// indirectly, and of its shims.
+/// Returns the PIDs of the shims of the agent on this data directory, and of all processes that its
+/// replicas started, directly or indirectly.
 #[must_use]
 pub fn replica_processes(data: &Path) -> Vec<i32> {
-    let mark = format!("{MARK}={}", data.display());
+    let mark = format!("{MARKER_ENV_VAR}={}", data.display());
     let replicas = data.join("agent/replicas").to_string_lossy().into_owned();
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {

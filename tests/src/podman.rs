@@ -1,5 +1,5 @@
-//! Podman for tests: a service with storage, socket and an image of its own. Nothing is fetched: the image is the
-//! machine's busybox.
+//! A Podman service for tests, with its own storage, socket and image. The image is built from this
+//! machine's busybox, so nothing is downloaded.
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -15,42 +15,42 @@ use crate::port::free_port;
 use crate::skip;
 use crate::wait::until_within;
 
-/// The image.
+/// The name of the test image.
 pub const PODMAN_IMAGE: &str = "localhost/muster-test:1";
 
-const REGISTRIES: &str = "registries.conf";
+const REGISTRIES_FILE: &str = "registries.conf";
 
-/// A running service.
+/// A running Podman service.
 #[derive(Debug)]
 pub struct Podman {
     service: Mutex<Child>,
-    /// The port of this machine at which a registry may speak without TLS.
+    /// The local port on which Podman accepts a registry without TLS.
     pub registry: u16,
     folder: TempDir,
 }
 
 impl Podman {
-    /// A new one. Where there can be none it says why.
+    /// Starts a service. Records a skip and returns `None` if this machine cannot run one.
     #[must_use]
-    pub fn begin() -> Option<Self> {
+    pub fn start() -> Option<Self> {
         if !crate::has_programs(&["podman", "runc", BUSYBOX]) {
             return None;
         }
-        let started = Self::start();
-        if let Err(why) = &started {
-            skip!(Machine, "containers cannot be tested here: {why}");
+        let started = Self::spawn();
+        if let Err(reason) = &started {
+            skip!(Machine, "containers cannot be tested here: {reason}");
         }
         started.ok()
     }
 
-    fn start() -> Result<Self, String> {
+    fn spawn() -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
-            return Err("it takes root".into());
+            return Err("root is required".into());
         }
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let registry = free_port();
         let text = format!("[[registry]]\nlocation = \"127.0.0.1:{registry}\"\ninsecure = true\n");
-        fs::write(folder.path().join(REGISTRIES), text).expect("the folder is new");
+        fs::write(folder.path().join(REGISTRIES_FILE), text).expect("the folder is new");
         import(folder.path())?;
         let socket = format!("unix://{}", socket(folder.path()).display());
         let service = podman(folder.path())
@@ -58,7 +58,7 @@ impl Podman {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("it has just run");
+            .expect("podman starts");
         let socket = self::socket(folder.path());
         until_within(Duration::from_secs(60), "podman listens", || {
             UnixStream::connect(&socket).ok()
@@ -66,20 +66,20 @@ impl Podman {
         Ok(Self { service: Mutex::new(service), registry, folder })
     }
 
-    /// Calls podman with the service's storage.
+    /// Builds a `podman` command that uses the service's storage.
     #[must_use]
     pub fn command(&self) -> Command {
         podman(self.folder.path())
     }
 
-    /// Ends the service. What runs goes on.
+    /// Stops the service. Its containers keep running.
     pub fn stop(&self) {
         let mut service = self.service.lock();
         let _ = service.kill();
         let _ = service.wait();
     }
 
-    /// Where it listens.
+    /// Returns the path of the service's socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         socket(self.folder.path())
@@ -96,10 +96,11 @@ fn socket(folder: &Path) -> PathBuf {
     folder.join("podman.sock")
 }
 
-/// A call of podman with everything of its own in `folder`. Without overlays: they would be mounts to clean up.
+/// Builds a `podman` command that keeps all state in `folder`. It uses the vfs driver, because
+/// overlay mounts would need cleaning up.
 fn podman(folder: &Path) -> Command {
     let mut command = Command::new("podman");
-    command.current_dir(folder).env("CONTAINERS_REGISTRIES_CONF", folder.join(REGISTRIES));
+    command.current_dir(folder).env("CONTAINERS_REGISTRIES_CONF", folder.join(REGISTRIES_FILE));
     for (flag, name) in [("--root", "root"), ("--runroot", "run"), ("--tmpdir", "tmp")] {
         command.arg(flag).arg(folder.join(name));
     }
@@ -107,7 +108,7 @@ fn podman(folder: &Path) -> Command {
     command
 }
 
-/// Makes the image.
+/// Imports the test image.
 fn import(folder: &Path) -> Result<(), String> {
     let archive = busybox::file_system(folder)?;
     let imported = podman(folder)

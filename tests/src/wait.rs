@@ -2,32 +2,38 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a condition may take. Four ranks of torch on two busy cores need more than two minutes.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// How often it is looked at.
-const LOOK: Duration = Duration::from_millis(20);
+/// The default timeout. Four torch ranks on two busy cores need more than two minutes.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits until `look` finds something.
+/// Polls until `poll` returns a value.
 ///
 /// # Panics
-/// When it does not within five minutes.
+/// Panics after five minutes.
 #[track_caller]
-pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    until_within(PATIENCE, what, look)
+pub fn until<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
+    until_within(DEFAULT_TIMEOUT, description, poll)
 }
 
-/// Waits until `look` finds something.
+/// Polls until `poll` returns a value.
 ///
 /// # Panics
-/// When it does not within the given time.
+/// Panics after `timeout`.
 #[track_caller]
-pub fn until_within<T>(patience: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + patience;
+pub fn until_within<T>(
+    timeout: Duration,
+    description: &str,
+    mut poll: impl FnMut() -> Option<T>,
+) -> T {
+    let deadline = Instant::now() + timeout;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {patience:?} in vain until {what}");
-        std::thread::park_timeout(LOOK);
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {timeout:?} waiting until {description}"
+        );
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }

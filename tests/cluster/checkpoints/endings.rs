@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use muster_tests::{Job, Outcome, Place};
+use muster_tests::{Instance, Job, Outcome};
 use serde_json::json;
 
 use super::{JOB, Training, contains};
 
-fn run(place: &Place, job: Job) -> Outcome {
-    place.muster(&["run", &job.restart_policy("Never").write(place.data()).to_string_lossy()])
+fn run(instance: &Instance, job: Job) -> Outcome {
+    instance.muster(&["run", &job.restart_policy("Never").write(instance.data()).to_string_lossy()])
 }
 
 fn python(workers: u32, script: &str) -> Job {
@@ -21,8 +21,8 @@ fn in_one_replica(job: Job) -> Job {
         .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}))
 }
 
-fn read(place: &Place, path: &str) -> String {
-    fs::read_to_string(Training(place).folder().join(path)).expect("the file was kept")
+fn read(instance: &Instance, path: &str) -> String {
+    fs::read_to_string(Training(instance).folder().join(path)).expect("the file was kept")
 }
 
 #[test]
@@ -39,15 +39,18 @@ assert save('final/merged', 'the model to ship')
 assert save('state', 'to go on from')
 assert not save('state', 'another state')
 ";
-    let place = Place::up();
-    let outcome = run(&place, python(1, script)).ok();
+    let instance = Instance::up();
+    let outcome = run(&instance, python(1, script)).ok();
     for rank in 0..2 {
-        assert_eq!(read(&place, &format!("latest/final/merged{rank}")), "the model to ship");
-        assert_eq!(read(&place, &format!("latest/state{rank}")), "to go on from");
-        assert_eq!(read(&place, &format!(".unused-step-00000010-g1/state{rank}")), "another state");
+        assert_eq!(read(&instance, &format!("latest/final/merged{rank}")), "the model to ship");
+        assert_eq!(read(&instance, &format!("latest/state{rank}")), "to go on from");
+        assert_eq!(
+            read(&instance, &format!(".unused-step-00000010-g1/state{rank}")),
+            "another state"
+        );
         contains(&outcome.stdout, &format!("already has another version of state{rank}"));
     }
-    place.muster(&["checkpoints", "verify", JOB]).ok();
+    instance.muster(&["checkpoints", "verify", JOB]).ok();
 }
 
 #[test]
@@ -63,9 +66,9 @@ if os.environ['RANK'] == '0':
     assert not ckpt.committed
 ";
     for job in [in_one_replica(python(0, script)), python(1, script)] {
-        let place = Place::up();
-        let outcome = run(&place, job).ok();
-        assert_eq!(read(&place, ".staging-step-00000005-g1/model"), "three days of training");
+        let instance = Instance::up();
+        let outcome = run(&instance, job).ok();
+        assert_eq!(read(&instance, ".staging-step-00000005-g1/model"), "three days of training");
         contains(&outcome.stdout, ".staging-step-00000005-g1 until a later checkpoint");
         let last_line = outcome.stderr.lines().last().expect("a result");
         contains(last_line, "its last checkpoint (step 5) was aborted");
@@ -87,9 +90,9 @@ assert kept == ['3-g1/model', '4-g1/model', '5-g1/model'], kept
 with muster.checkpoint(6) as ckpt:
     ckpt.path('model').write_text('whole')
 ";
-    let place = Place::up();
-    let outcome = run(&place, python(0, script)).ok();
-    assert_eq!(Training(&place).entries(), ["latest", "step-00000006-g1"]);
+    let instance = Instance::up();
+    let outcome = run(&instance, python(0, script)).ok();
+    assert_eq!(Training(&instance).entries(), ["latest", "step-00000006-g1"]);
     assert!(!outcome.stderr.contains("its last checkpoint"), "{outcome:#?}");
 }
 
@@ -125,11 +128,11 @@ with muster.checkpoint(3) as ckpt:
     dcp.async_save(state, checkpoint_id=ckpt.shared('state')).result()
 torch.distributed.destroy_process_group()
 ";
-    let place = Place::up();
+    let instance = Instance::up();
     let job = Job::new(JOB, 0, &["python", "-c", script]).image("pytorch/pytorch:latest");
-    let outcome = run(&place, job).ok();
+    let outcome = run(&instance, job).ok();
     let advice = "wait there for an asynchronous save";
     assert_eq!(outcome.stdout.matches(advice).count(), 2, "{outcome:#?}");
-    assert_eq!(Training(&place).kept(), [3]);
-    place.muster(&["checkpoints", "verify", JOB]).ok();
+    assert_eq!(Training(&instance).committed_steps(), [3]);
+    instance.muster(&["checkpoints", "verify", JOB]).ok();
 }

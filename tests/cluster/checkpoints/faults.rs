@@ -1,19 +1,19 @@
-//! One DDP training on separate machines, through one fault after the other.
+//! A DDP training on separate machines that goes through a sequence of faults.
 
 use std::fs;
 
-use muster_tests::{Job, Machines, Place, is_long_run, until};
+use muster_tests::{Instance, Job, Machines, is_long_run, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::folders::Disk;
 use super::frameworks::example;
-use super::{JOB, contains, send};
+use super::{JOB, contains, send_signal};
 
 struct Ddp(Machines);
 
-/// A checkpoint, and a loss that came after it.
-struct Mark {
+/// A checkpoint and a loss printed after it, to compare with after a restart.
+struct Baseline {
     path: String,
     step: u64,
     generations: usize,
@@ -21,11 +21,12 @@ struct Mark {
 }
 
 impl Ddp {
-    fn shown(&self) -> Value {
+    fn listing(&self) -> Value {
         self.0.muster(&["checkpoints", "ls", JOB, "-o", "json"]).ok().json()
     }
 
-    /// The rest of a line in the log of the current generation.
+    /// Waits for a line containing `start` in the current generation's log, and returns the rest of
+    /// it.
     fn printed(&self, start: &str) -> String {
         until(start, || {
             let logs = self.0.muster(&["logs", JOB]).stdout;
@@ -37,25 +38,25 @@ impl Ddp {
         self.printed(&format!("step {}: loss ", step / 10 * 10 + 20))
     }
 
-    fn mark(&self) -> Mark {
+    fn baseline(&self) -> Baseline {
         let path = self.0.muster(&["checkpoint", JOB]).ok().stdout.trim().to_owned();
-        let generations = self.shown()["generations"].as_array().expect("a list").clone();
+        let generations = self.listing()["generations"].as_array().expect("a list").clone();
         let step = generations.last().and_then(|last| last["savedStep"].as_u64()).expect("a step");
-        Mark { path, step, generations: generations.len(), loss: self.loss_after(step) }
+        Baseline { path, step, generations: generations.len(), loss: self.loss_after(step) }
     }
 
-    fn goes_on_from(&self, mark: &Mark) {
+    fn assert_resumes_from(&self, baseline: &Baseline) {
         let next = until("a later generation steps", || {
-            let shown = self.shown();
-            let last = shown["generations"].as_array()?[mark.generations..].last()?;
+            let listing = self.listing();
+            let last = listing["generations"].as_array()?[baseline.generations..].last()?;
             last["lastStep"].is_u64().then(|| last.clone())
         });
-        assert_eq!(next["resumedStep"], mark.step);
-        assert_eq!(self.loss_after(mark.step), mark.loss);
+        assert_eq!(next["resumedStep"], baseline.step);
+        assert_eq!(self.loss_after(baseline.step), baseline.loss);
     }
 
     fn signal_worker(&self, signal: Signal) {
-        send(self.printed("rank 1 (pid ").split(')').next().expect("a pid"), signal);
+        send_signal(self.printed("rank 1 (pid ").split(')').next().expect("a pid"), signal);
     }
 
     fn machine_of_worker(&self) -> usize {
@@ -80,9 +81,9 @@ fn after_each_fault_the_loss_goes_on_from_the_committed_step() {
     }
     let Some(disk) = Disk::new() else { return };
     let Some(machines) = Machines::start(3, 3) else { return };
-    // Where the machines are, nothing can be fetched.
-    Place::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
-    let cpus = std::thread::available_parallelism().expect("some").get();
+    // The simulated machines have no package access, so build the environment first.
+    Instance::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
+    let cpus = std::thread::available_parallelism().expect("the CPU count is known").get();
     let command = [
         "python",
         &example("train.py"),
@@ -98,28 +99,28 @@ fn after_each_fault_the_loss_goes_on_from_the_committed_step() {
     let job = job.env("OMP_NUM_THREADS", "1").write(machines.shared());
     machines.muster(&["apply", "-f", &job.to_string_lossy()]).ok();
     let mut ddp = Ddp(machines);
-    until("it steps", || ddp.shown()["generations"][0]["lastStep"].as_u64());
+    until("it steps", || ddp.listing()["generations"][0]["lastStep"].as_u64());
 
-    let mark = ddp.mark();
+    let baseline = ddp.baseline();
     let killed = [ddp.0.leader(&[0, 1, 2]), ddp.machine_of_worker()];
     ddp.signal_worker(Signal::KILL);
     killed.iter().for_each(|machine| ddp.0.kill(*machine));
     killed.iter().for_each(|machine| ddp.0.launch(*machine));
-    ddp.goes_on_from(&mark);
+    ddp.assert_resumes_from(&baseline);
 
-    let (mark, torn) = (ddp.mark(), ddp.mark());
-    fs::write(format!("{}/state.pt", torn.path), "PK").expect("room");
+    let (baseline, torn) = (ddp.baseline(), ddp.baseline());
+    fs::write(format!("{}/state.pt", torn.path), "PK").expect("the file system is writable");
     ddp.signal_worker(Signal::STOP);
-    ddp.goes_on_from(&mark);
+    ddp.assert_resumes_from(&baseline);
 
-    let (mark, ballast) = (ddp.mark(), disk.fill());
+    let (baseline, ballast) = (ddp.baseline(), disk.fill());
     contains(&ddp.0.muster(&["checkpoint", JOB]).stderr, "no checkpoint was committed");
-    ddp.goes_on_from(&mark);
+    ddp.assert_resumes_from(&baseline);
     drop(ballast);
 
-    let (mark, lost) = (ddp.mark(), ddp.machine_of_worker());
-    ddp.0.net.part(&[lost], &(0..6).filter(|other| *other != lost).collect::<Vec<_>>());
-    ddp.goes_on_from(&mark);
+    let (baseline, lost) = (ddp.baseline(), ddp.machine_of_worker());
+    ddp.0.net.partition(&[lost], &(0..6).filter(|other| *other != lost).collect::<Vec<_>>());
+    ddp.assert_resumes_from(&baseline);
     assert_ne!(ddp.machine_of_worker(), lost);
     ddp.0.muster(&["checkpoints", "verify", JOB]).ok();
 }

@@ -1,25 +1,25 @@
 //! The examples, with the real frameworks.
 
-use muster_tests::{Job, Place, is_long_run, until};
+use muster_tests::{Instance, Job, is_long_run, until};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::storage::Nodes;
-use super::{JOB, Training, contains, send};
+use super::{JOB, Training, contains, send_signal};
 
 pub(super) fn example(name: &str) -> String {
     format!("{}/../examples/checkpoints/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn kill_second_rank(place: &Place) {
-    let logs = place.wait_for_logs(JOB, "starts at step", 2);
+fn kill_second_rank(instance: &Instance) {
+    let logs = instance.wait_for_logs(JOB, "starts at step", 2);
     let pid = logs.split("rank 1 (pid ").nth(1).and_then(|rest| rest.split(')').next());
-    send(pid.expect("it has printed its pid"), Signal::KILL);
+    send_signal(pid.expect("it has printed its pid"), Signal::KILL);
 }
 
 #[test]
 fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
-    let place = Place::up();
+    let instance = Instance::up();
     let job = Job::new(
         JOB,
         0,
@@ -34,20 +34,20 @@ fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
     .image("pytorch/pytorch:latest")
     .with("/spec/nprocPerNode", "2".into())
     .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}));
-    let training = Training::submit(&place, job);
-    until("it steps", || training.shown()["generations"][0]["lastStep"].as_u64());
+    let training = Training::submit(&instance, job);
+    until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
     let step = training.save();
     let later = format!("step {}: loss ", step / 10 * 10 + 20);
     let loss = || {
-        // The line after it proves that it is complete.
-        let logs = place.wait_for_logs(JOB, &format!("step {}: ", step / 10 * 10 + 30), 1);
+        // Wait for the following line, to be sure that the wanted line is complete.
+        let logs = instance.wait_for_logs(JOB, &format!("step {}: ", step / 10 * 10 + 30), 1);
         logs.lines()
             .find_map(|line| Some(line.split_once(&later)?.1.to_owned()))
             .expect("it was printed")
     };
     let before = loss();
-    kill_second_rank(&place);
-    place.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);
+    kill_second_rank(&instance);
+    instance.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);
     assert_eq!(loss(), before);
 }
 
@@ -64,24 +64,24 @@ fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
         ("python", "with_lightning.py"),
         ("python", "with_transformers.py"),
     ] {
-        let place = Place::up();
+        let instance = Instance::up();
         let job = Job::new(JOB, 1, &[launcher, &example(script)]).image("pytorch/pytorch:latest");
         let job = job.with("/spec/nprocPerNode", "1".into()).each_template(|template| {
             template["metadata"]["annotations"] =
                 json!({"muster.dev/packages": "lightning, accelerate, transformers, keras"});
         });
-        let training = Training::submit(&place, job);
-        until("it steps", || training.shown()["generations"][0]["lastStep"].as_u64());
+        let training = Training::submit(&instance, job);
+        until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
         let step = training.save();
-        assert!(training.shown()["checkpoints"][0]["bytes"].as_u64() > Some(1000));
-        kill_second_rank(&place);
-        until("it steps again", || training.shown()["generations"][1]["lastStep"].as_u64());
+        assert!(training.listing()["checkpoints"][0]["bytes"].as_u64() > Some(1000));
+        kill_second_rank(&instance);
+        until("it steps again", || training.listing()["generations"][1]["lastStep"].as_u64());
         contains(
-            &place.wait_for_logs(JOB, "starts at step", 2),
+            &instance.wait_for_logs(JOB, "starts at step", 2),
             &format!("starts at step {}\n", step + 1),
         );
         assert!(training.save() > step);
-        place.muster(&["checkpoints", "verify", JOB]).ok();
+        instance.muster(&["checkpoints", "verify", JOB]).ok();
     }
 }
 
@@ -99,9 +99,9 @@ fn torch_distributed_checkpoint_resumes_from_the_disks_of_two_nodes() {
         .image("pytorch/pytorch:latest")
         .with("/spec/nprocPerNode", "1".into());
     let training = nodes.submit(job.env("MUSTER_CHECKPOINT_UPLOAD", "../storage"));
-    until("it steps", || training.shown()["generations"][0]["lastStep"].as_u64());
+    until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
     let step = training.save_until("uploaded");
-    std::fs::rename(training.folder(), nodes.path("lost")).expect("it is there");
-    kill_second_rank(&nodes.place);
-    nodes.place.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);
+    std::fs::rename(training.folder(), nodes.path("lost")).expect("it exists");
+    kill_second_rank(&nodes.instance);
+    nodes.instance.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);
 }

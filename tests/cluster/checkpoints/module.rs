@@ -4,16 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Job, Outcome, Place, ddp_script, image_archive, skip, until};
+use muster_tests::{Instance, Job, Outcome, image_archive, script_path, skip, until};
 use serde_json::json;
 
-use super::{JOB, Training, contains, saving};
+use super::{JOB, Training, contains, saving_job};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[test]
 fn it_passes_ruff_and_mypy() {
-    let place = Place::up();
+    let instance = Instance::up();
     let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
                  worker/agent/src/runtime/process/warm";
     let all = format!(
@@ -31,14 +31,14 @@ fn it_passes_ruff_and_mypy() {
                 json!({"muster.dev/packages": "ruff==0.17.8, mypy==2.5.0"});
         });
     contains(
-        &place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok().stdout,
+        &instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok().stdout,
         "no issues found",
     );
 }
 
 #[test]
 fn outside_muster_a_checkpoint_is_a_plain_folder() {
-    let folder = tempfile::tempdir().expect("room");
+    let folder = tempfile::tempdir().expect("the file system is writable");
     let script = "import muster\nassert muster.init() is None\nmuster.step(1, loss=2)\n\
                   assert not muster.should_save() and not muster.should_stop()\n\
                   with muster.checkpoint(1) as ckpt: ckpt.path('model').write_text('x')";
@@ -53,57 +53,59 @@ fn outside_muster_a_checkpoint_is_a_plain_folder() {
 
 #[test]
 fn wrong_calls_are_refused_and_harm_no_checkpoint() {
-    let place = Place::up();
-    let job = Job::new(JOB, 0, &["python3", &ddp_script("wrong_calls.py")]).restart_policy("Never");
-    place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok();
-    assert_eq!(Training(&place).kept(), [3, 5]);
-    place.muster(&["checkpoints", "verify", JOB]).ok();
-    contains(&place.muster(&["checkpoints", "rm", JOB, "4"]).stderr, "has no checkpoint 4");
+    let instance = Instance::up();
+    let job =
+        Job::new(JOB, 0, &["python3", &script_path("wrong_calls.py")]).restart_policy("Never");
+    instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok();
+    assert_eq!(Training(&instance).committed_steps(), [3, 5]);
+    instance.muster(&["checkpoints", "verify", JOB]).ok();
+    contains(&instance.muster(&["checkpoints", "rm", JOB, "4"]).stderr, "has no checkpoint 4");
 }
 
 #[test]
 fn a_file_that_two_ranks_write_is_never_committed() {
-    let place = Place::up();
+    let instance = Instance::up();
     let script = "import muster\nmuster.init()\nwith muster.checkpoint(1) as ckpt: ckpt.path('model').write_text('x')";
     let job = Job::new(JOB, 1, &["python3", "-c", script]).restart_policy("Never");
-    place.muster(&["apply", "-f", &job.write(place.data()).to_string_lossy()]).ok();
+    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
     until("the checkpoint is aborted", || {
-        place
+        instance
             .muster(&["describe", JOB])
             .ok()
             .stdout
             .contains("another rank has written model")
             .then_some(())
     });
-    assert!(Training(&place).kept().is_empty());
+    assert!(Training(&instance).committed_steps().is_empty());
 }
 
 #[test]
 fn a_folder_that_cannot_be_made_fails_the_job_before_its_first_step() {
-    let place = Place::up();
-    fs::write(place.data().join("file"), "").expect("room");
+    let instance = Instance::up();
+    fs::write(instance.data().join("file"), "").expect("the file system is writable");
     let training =
-        Training::submit(&place, saving(&json!({"folder": "file"})).restart_policy("Never"));
-    let end =
-        until("it fails", || training.shown()["generations"][0]["end"].as_str().map(String::from));
+        Training::submit(&instance, saving_job(&json!({"folder": "file"})).restart_policy("Never"));
+    let end = until("it fails", || {
+        training.listing()["generations"][0]["end"].as_str().map(String::from)
+    });
     contains(&end, "give muster.init() a folder that the job can write to");
 }
 
 #[test]
 fn the_user_of_an_image_reaches_module_socket_and_copier() {
-    let folder = tempfile::tempdir().expect("room");
+    let folder = tempfile::tempdir().expect("the file system is writable");
     let config = json!({"Env": ["PATH=/bin", "PYTHONPATH=/app"], "User": "1234"});
     let (true, Ok(image)) =
         (rustix::process::geteuid().is_root(), image_archive(folder.path(), config))
     else {
         return skip!(Machine, "images take root and busybox-static");
     };
-    let place = Place::up_with(&["--runtime", "auto", "--engine", "/none"]);
+    let instance = Instance::up_with(&["--runtime", "auto", "--engine", "/none"]);
     let script = "$MUSTER_BINARY --version && test -w $MUSTER_SOCKET && cat ${PYTHONPATH#/app:}/muster/__init__.py";
     let job = Job::shell(JOB, 0, script).image(&image.to_string_lossy()).restart_policy("Never");
     let job = job.env("MUSTER_CHECKPOINT_UPLOAD", "/storage");
     contains(
-        &place.muster(&["run", &job.write(place.data()).to_string_lossy()]).ok().stdout,
+        &instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok().stdout,
         "def should_save",
     );
 }

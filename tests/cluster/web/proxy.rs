@@ -1,16 +1,16 @@
-//! `muster web` for a coordinator elsewhere, with the rights of a user.
+//! `muster web` as a proxy for a remote coordinator, with a user's permissions.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Browser, Job, Members, Outcome, Place, Role, Tab, free_port, muster};
+use muster_tests::{Browser, Instance, Job, Members, Outcome, Role, Tab, free_port, muster};
 use serde_json::json;
 
 use super::{FAILED_REQUEST, submit, with_gpus};
 
-/// `muster web` of the user ada, who has logged in at one member.
+/// A `muster web` process of the user ada, who has logged in at one member.
 struct Proxy {
     process: Child,
     link: String,
@@ -18,7 +18,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    fn start(member: &Place, grant: &str) -> Self {
+    fn start(member: &Instance, grant: &str) -> Self {
         let home = tempfile::tempdir().expect("a directory");
         let at_home = |arguments: &[&str]| -> Command {
             let mut command = muster();
@@ -29,9 +29,10 @@ impl Proxy {
             command
         };
         let token = home.path().join("token");
-        let made = member.muster(&["token", "create", "--user", "ada", "--grant", grant]).ok();
-        fs::write(&token, made.stdout).expect("room");
-        fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).expect("ours");
+        let created = member.muster(&["token", "create", "--user", "ada", "--grant", grant]).ok();
+        fs::write(&token, created.stdout).expect("the file system is writable");
+        fs::set_permissions(&token, fs::Permissions::from_mode(0o600))
+            .expect("the permissions can be set");
         let mut login =
             at_home(&["login", &member.server(), "--token-file", &token.to_string_lossy()]);
         muster_tests::until("this member knows the token", || {
@@ -55,9 +56,9 @@ impl Drop for Proxy {
     }
 }
 
-/// Neither what the page was sent has the name of another team, nor has the page a button.
+/// Asserts that the page received no names of other teams and shows no action buttons.
 #[track_caller]
-fn assert_only_looks(tab: &Tab<'_>) {
+fn assert_read_only_view(tab: &Tab<'_>) {
     let sent = tab.run("import('/assets/connection.js').then(({connection}) => connection.view)");
     assert!(sent.is_object() && !sent.to_string().contains("hidden"), "{sent}");
     assert_eq!(tab.run("/Suspend|Delete|Submit|Nodes/.test(document.body.innerText)"), false);
@@ -66,11 +67,11 @@ fn assert_only_looks(tab: &Tab<'_>) {
 #[test]
 fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
     let Some(browser) = Browser::start() else { return };
-    let mut place = Place::new();
-    place.flags = ["--tls", "--capacity", "nvidia.com/gpu=4"].map(String::from).into();
-    place.speak_tls();
-    place.start(Role::Up);
-    place.wait_until_ready();
+    let mut instance = Instance::new();
+    instance.flags = ["--tls", "--capacity", "nvidia.com/gpu=4"].map(String::from).into();
+    instance.use_tls();
+    instance.start(Role::Up);
+    instance.wait_until_ready();
     for (namespace, name, gpus) in [
         ("hidden", "hidden-a", 2),
         ("team", "ours", 1),
@@ -78,11 +79,11 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
         ("team", "next", 4),
     ] {
         let job = with_gpus(Job::shell(name, 0, "echo hello; exec sleep 3000"), gpus);
-        submit(&place, job.with("/metadata/namespace", json!(namespace)));
+        submit(&instance, job.with("/metadata/namespace", json!(namespace)));
     }
-    let proxy = Proxy::start(&place, "viewer:team");
+    let proxy = Proxy::start(&instance, "viewer:team");
     let tab = browser.open(&proxy.link);
-    tab.sees("h1", "3 of 4 GPUs in use, 2 jobs wait");
+    tab.wait_for_text("h1", "3 of 4 GPUs in use, 2 jobs wait");
     for (route, text) in [
         ("/", "other teams"),
         ("/queue", "2 jobs wait, 1 of other teams"),
@@ -92,13 +93,13 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
         ("/nodes", "You may not see this"),
     ] {
         tab.go(route);
-        tab.sees("main", text);
-        assert_only_looks(&tab);
+        tab.wait_for_text("main", text);
+        assert_read_only_view(&tab);
     }
     tab.go("/PyTorchJob/hidden/hidden-a");
-    tab.sees("h1", "You may not see this");
+    tab.wait_for_text("h1", "You may not see this");
     tab.go("/submit?kind=PyTorchJob&namespace=team&name=ours");
-    tab.sees(".warns", "needs the role editor");
+    tab.wait_for_text(".warns", "needs the role editor");
 
     browser.expect_errors("status of 403");
     for (method, call) in [
@@ -119,8 +120,8 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
             "{call}"
         );
     }
-    place.muster(&["token", "remove", "user-ada"]).ok();
-    tab.sees("main", "the user token is not known here");
+    instance.muster(&["token", "remove", "user-ada"]).ok();
+    tab.wait_for_text("main", "the user token is not known here");
 }
 
 #[test]
@@ -129,21 +130,21 @@ fn a_page_goes_on_when_the_leader_dies_that_the_user_has_logged_in_at() {
     browser.expect_errors(FAILED_REQUEST);
     let mut members = Members::start_secure(3);
     let leader = members.leader();
-    let proxy = Proxy::start(&members.places[leader], "admin");
+    let proxy = Proxy::start(&members.instances[leader], "admin");
     let tab = browser.open(&proxy.link);
-    tab.sees("h2", "No jobs yet");
-    members.places[leader].kill(Role::Coordinator);
+    tab.wait_for_text("h2", "No jobs yet");
+    members.instances[leader].kill(Role::Coordinator);
     let job = Job::shell("later", 0, "true").with("/spec/runPolicy/suspend", json!(true));
-    let survivor = &members.places[(leader + 1) % 3];
+    let survivor = &members.instances[(leader + 1) % 3];
     muster_tests::until("another member leads", || {
         (survivor.muster(&["get"]).code == 0).then_some(())
     });
     submit(survivor, job);
-    tab.sees("td", "later");
-    // One of the two does not lead, and passes its own page on.
+    tab.wait_for_text("td", "later");
+    // One of the two is a follower, which forwards its page's requests to the leader.
     for other in [1, 2] {
         tab.load("about:blank");
-        tab.load(&super::link(&members.places[(leader + other) % 3], &["later"]));
-        tab.sees("h1", "later is suspended");
+        tab.load(&super::link(&members.instances[(leader + other) % 3], &["later"]));
+        tab.wait_for_text("h1", "later is suspended");
     }
 }

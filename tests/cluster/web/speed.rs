@@ -1,17 +1,18 @@
-//! Sizes and times. Each figure is printed beside its goal; the test fails at a multiple of it, for busy machines.
+//! Page sizes and timings. Each measurement is printed beside its goal, and only fails at a
+//! multiple of it, to allow for busy machines.
 
 use std::io::{BufRead as _, Read as _, Write as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use muster_tests::{Browser, Job, Place, Role, Tab, is_long_run};
+use muster_tests::{Browser, Instance, Job, Role, Tab, is_long_run};
 use serde_json::{Value, json};
 
 use super::{apply, four_gpus, log_in, manifest, request, send, session, submit, with_gpus};
 
-const ROOM: f64 = 10.0;
+const TOLERANCE_FACTOR: f64 = 10.0;
 
-/// Notes when the heading has changed, and the frames that took more than 50 ms.
+/// A script that records when the heading changes, and the longest frame above 50 ms.
 const OBSERVER: &str = "
     window.headings = {};
     new MutationObserver(() => {
@@ -24,7 +25,7 @@ const OBSERVER: &str = "
 
 fn check(what: &str, figure: f64, goal: f64) {
     eprintln!("{what}: {figure:.1} (goal {goal:.0})");
-    assert!(figure <= goal * ROOM, "{what}");
+    assert!(figure <= goal * TOLERANCE_FACTOR, "{what}");
 }
 
 fn median(count: usize, measure: impl FnMut(usize) -> f64) -> f64 {
@@ -38,7 +39,7 @@ fn number(tab: &Tab<'_>, script: &str) -> f64 {
     tab.run(script).as_f64().expect("a number")
 }
 
-fn first_picture(tab: &Tab<'_>) -> f64 {
+fn time_to_first_render(tab: &Tab<'_>) -> f64 {
     median(5, |_| {
         tab.run("window.headings = null");
         tab.call("Page.reload", json!({}));
@@ -53,17 +54,17 @@ fn longest_frame(tab: &Tab<'_>, during: impl FnOnce()) -> f64 {
     number(tab, "longest")
 }
 
-fn many(place: &Place, job: Job, count: usize) {
-    let text = manifest(place, job);
+fn apply_copies(instance: &Instance, job: Job, count: usize) {
+    let text = manifest(instance, job);
     let all: Vec<String> = (0..count).map(|n| text.replace("NUMBER", &n.to_string())).collect();
-    all.chunks(250).for_each(|some| apply(place, &some.join("\n---\n")));
+    all.chunks(250).for_each(|chunk| apply(instance, &chunk.join("\n---\n")));
 }
 
 fn suspended(name: &str, workers: u32, suspend: bool) -> Job {
     with_gpus(Job::shell(name, workers, "true"), 1).with("/spec/runPolicy/suspend", json!(suspend))
 }
 
-/// Forty columns of 25 steps, of which none finds a node.
+/// Returns a run with forty columns of 25 steps, none of which can be scheduled.
 fn large_run() -> Value {
     let tasks = (0..1000_u32).map(|n| {
         let after: Vec<String> = n
@@ -90,19 +91,19 @@ fn the_page_stays_quick_with_ten_thousand_jobs() {
         return;
     }
     let Some(browser) = Browser::start() else { return };
-    let mut place = four_gpus();
-    let tab = log_in(&browser, &place);
+    let mut instance = four_gpus();
+    let tab = log_in(&browser, &instance);
     tab.resize(1440);
     tab.call("Page.addScriptToEvaluateOnNewDocument", json!({"source": OBSERVER}));
-    check("first picture, quiet, ms", first_picture(&tab), 300.0);
+    check("first picture, quiet, ms", time_to_first_render(&tab), 300.0);
 
-    many(&place, suspended("old-NUMBER", 0, true), 10_000);
+    apply_copies(&instance, suspended("old-NUMBER", 0, true), 10_000);
     let frame = longest_frame(&tab, || {
-        many(&place, suspended("gang-NUMBER", 99, false), 20);
-        tab.sees("h1", "20 jobs wait");
+        apply_copies(&instance, suspended("gang-NUMBER", 99, false), 20);
+        tab.wait_for_text("h1", "20 jobs wait");
     });
     check("longest frame, 2,000 pods at once, ms", frame, 50.0);
-    check("first picture, 10,000 jobs, ms", first_picture(&tab), 500.0);
+    check("first picture, 10,000 jobs, ms", time_to_first_render(&tab), 500.0);
     let files = number(
         &tab,
         "performance.getEntries().reduce((sum, one) => sum + (one.transferSize ?? 0), 0)",
@@ -113,24 +114,24 @@ fn the_page_stays_quick_with_ten_thousand_jobs() {
     assert!(loaded <= 200_000.0);
     let delay = median(9, |n| {
         tab.run("headings = {}");
-        place.muster(&["suspend", &format!("gang-{n}")]).ok();
+        instance.muster(&["suspend", &format!("gang-{n}")]).ok();
         let committed = UNIX_EPOCH.elapsed().expect("a clock").as_secs_f64() * 1000.0;
         number(&tab, &format!("headings['0 of 4 GPUs in use, {} jobs wait']", 19 - n)) - committed
     });
     check("from a commit to the page, ms", delay, 100.0);
-    large_pages(&place, &tab);
+    large_pages(&instance, &tab);
     let session = session(&tab);
     tab.load("about:blank");
-    hundred_pages(&mut place, &session);
+    hundred_pages(&mut instance, &session);
 }
 
-fn large_pages(place: &Place, tab: &Tab<'_>) {
-    submit(place, suspended("wide", 999, false));
-    apply(place, &large_run().to_string());
+fn large_pages(instance: &Instance, tab: &Tab<'_>) {
+    submit(instance, suspended("wide", 999, false));
+    apply(instance, &large_run().to_string());
     let open = |route, selector, text| {
         longest_frame(tab, || {
             tab.go(route);
-            tab.sees(selector, text);
+            tab.wait_for_text(selector, text);
         })
     };
     check(
@@ -140,7 +141,7 @@ fn large_pages(place: &Place, tab: &Tab<'_>) {
     );
     let frame = longest_frame(tab, || {
         tab.click(".head button", "Suspend");
-        tab.sees("h1", "wide is suspended");
+        tab.wait_for_text("h1", "wide is suspended");
     });
     check("later frames, 1,000 ranks, ms", frame, 50.0);
     check(
@@ -150,38 +151,38 @@ fn large_pages(place: &Place, tab: &Tab<'_>) {
     );
     let frame = longest_frame(tab, || {
         tab.run("document.querySelector('.graph').scrollTo(1e5, 1e5)");
-        tab.sees(".step", "s99");
+        tab.wait_for_text(".step", "s99");
     });
     check("later frames, 1,000 steps, ms", frame, 50.0);
 
-    let flag = place.data().join("flag");
+    let flag = instance.data().join("flag");
     let script = format!(
         "echo ready; until [ -e {} ]; do sleep 0.1; done; seq -f %0999g 100000; echo done; exec sleep 3000",
         flag.display()
     );
-    submit(place, Job::shell("loud", 0, &script));
+    submit(instance, Job::shell("loud", 0, &script));
     open("/PyTorchJob/default/loud", ".log", "ready");
     let frame = longest_frame(tab, || {
-        std::fs::write(flag, "").expect("room");
-        tab.sees(".log", "done");
+        std::fs::write(flag, "").expect("the file system is writable");
+        tab.wait_for_text(".log", "done");
     });
     check("longest frame, 100 MB of log, ms", frame, 50.0);
 }
 
-fn hundred_pages(place: &mut Place, session: &str) {
-    let pid = place.daemon(Role::Up).pid();
+fn hundred_pages(instance: &mut Instance, session: &str) {
+    let pid = instance.daemon(Role::Up).pid();
     let commit = || {
         median(41, |n| {
             let began = Instant::now();
-            place.muster(&["nodes", "label", "gpu-1", &format!("n={n}"), "--overwrite"]).ok();
+            instance.muster(&["nodes", "label", "gpu-1", &format!("n={n}"), "--overwrite"]).ok();
             began.elapsed().as_secs_f64() * 1000.0
         })
     };
     let alone = commit();
-    // No two share a view, which is the worst case.
+    // No two pages share a view, which is the worst case.
     let open = |n| {
         let (_, mut answer) =
-            send(place, &request(&format!("GET /web/stream?page=cluster&tab={n}"), session));
+            send(instance, &request(&format!("GET /web/stream?page=cluster&tab={n}"), session));
         assert!(answer.by_ref().lines().map_while(Result::ok).any(|line| line.contains("totals")));
         answer
     };
@@ -200,14 +201,15 @@ fn hundred_pages(place: &mut Place, session: &str) {
 
 #[test]
 fn large_answers_of_the_http_api_are_compressed_for_those_who_accept_it() {
-    let place = Place::up();
+    let instance = Instance::up();
     let mut run = large_run();
     run["spec"]["description"] = "words ".repeat(20_000).into();
     run["spec"]["terminate"] = true.into();
-    apply(&place, &run.to_string());
+    apply(&instance, &run.to_string());
     let get = |path: &str, accepted: &str| {
         let head = request(&format!("GET /apis/v2beta1/{path}"), "");
-        let (status, mut answer) = send(&place, &format!("{head}Accept-Encoding: {accepted}\r\n"));
+        let (status, mut answer) =
+            send(&instance, &format!("{head}Accept-Encoding: {accepted}\r\n"));
         assert_eq!(status, 200);
         let headers =
             answer.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());

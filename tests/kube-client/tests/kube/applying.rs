@@ -1,4 +1,4 @@
-//! Configurations that the server applies, by managers that disagree.
+//! Server-side apply with conflicting field managers.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::Cluster;
 
-/// The fields that others hold.
+/// Returns the fields named in a conflict error.
 fn conflicts<T: std::fmt::Debug>(answer: Result<T, Error>) -> Vec<String> {
     let Err(Error::Api(status)) = answer else { panic!("no conflict: {answer:?}") };
     assert!(status.is_conflict() && status.code == 409, "{status:?}");
@@ -20,23 +20,24 @@ fn conflicts<T: std::fmt::Debug>(answer: Result<T, Error>) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_of_fields_hear_of_conflicts_and_can_take_fields_over() {
     let cluster = Cluster::open().await;
-    let (one, other) = (PatchParams::apply("one"), PatchParams::apply("other"));
+    let (first, other) = (PatchParams::apply("one"), PatchParams::apply("other"));
 
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let map =
         |data: Value| Patch::Apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "data": data}));
-    let made = maps.patch("shared", &one, &map(json!({"a": "1", "b": "1"}))).await;
-    let made = made.expect("applying makes what is not there");
-    let same = maps.patch("shared", &one, &map(json!({"a": "1", "b": "1"}))).await;
-    assert_eq!(same.expect("it is the same").resource_version(), made.resource_version());
+    let created = maps.patch("shared", &first, &map(json!({"a": "1", "b": "1"}))).await;
+    let created = created.expect("applying makes what is not there");
+    let same = maps.patch("shared", &first, &map(json!({"a": "1", "b": "1"}))).await;
+    assert_eq!(same.expect("it is the same").resource_version(), created.resource_version());
     let refused = maps.patch("shared", &other, &map(json!({"a": "2", "c": "2"}))).await;
     assert_eq!(conflicts(refused), [".data.a"]);
     let taken =
         maps.patch("shared", &other.clone().force(), &map(json!({"a": "2", "c": "2"}))).await;
     let data = taken.expect("it is forced").data.expect("it has some");
     assert_eq!(json!(data), json!({"a": "2", "b": "1", "c": "2"}));
-    // What the first one leaves out goes, except what the other has taken.
-    let rest = maps.patch("shared", &one, &map(json!({}))).await.expect("nobody is in the way");
+    // Fields that the first manager omits are removed, unless the other manager has taken them
+    // over.
+    let rest = maps.patch("shared", &first, &map(json!({}))).await.expect("nobody is in the way");
     assert_eq!(json!(rest.data), json!({"a": "2", "c": "2"}));
 
     let jobs = cluster.jobs();
@@ -44,7 +45,7 @@ async fn managers_of_fields_hear_of_conflicts_and_can_take_fields_over() {
         let job = Job::shell("applied", 0, "sleep 600").with("/metadata/labels/team", team.into());
         Patch::Apply(cluster.object(job))
     };
-    jobs.patch("applied", &one, &job("red")).await.expect("applying makes what is not there");
+    jobs.patch("applied", &first, &job("red")).await.expect("applying makes what is not there");
     let refused = jobs.patch("applied", &other, &job("blue")).await;
     assert_eq!(conflicts(refused), [".metadata.labels.team"]);
     let taken = jobs.patch("applied", &other.force(), &job("blue")).await.expect("it is forced");

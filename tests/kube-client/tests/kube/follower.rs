@@ -15,12 +15,12 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::in_time;
+use crate::with_timeout;
 
-/// How long a store that differs from a list is left to hear more, before the list is asked for again.
-const AGAIN: std::time::Duration = std::time::Duration::from_millis(200);
+/// How long to wait for another event before listing again, when the store and the list differ.
+const RELIST_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// See the module's documentation.
+/// A reflector store, its watcher, and the events seen so far.
 pub(crate) struct Follower<K>
 where
     K: Resource + Clone + 'static,
@@ -28,11 +28,11 @@ where
 {
     api: Api<K>,
     store: Store<K>,
-    /// Each event that the store has taken up, in short.
-    heard: mpsc::UnboundedReceiver<String>,
-    /// All of them so far.
+    /// Receives a summary of each event that the store has applied.
+    receiver: mpsc::UnboundedReceiver<String>,
+    /// The events received so far.
     pub(crate) events: Vec<String>,
-    /// The watcher, which ends with this.
+    /// The watcher task, which is aborted on drop.
     _watcher: JoinSet<()>,
 }
 
@@ -44,65 +44,66 @@ where
     pub(crate) fn new(api: Api<K>, kind: K::DynamicType, config: watcher::Config) -> Self {
         let writer = Writer::new(kind);
         let store = writer.as_reader();
-        let (tell, heard) = mpsc::unbounded_channel();
+        let (sender, receiver) = mpsc::unbounded_channel();
         let mut events = Box::pin(reflector::reflector(writer, watcher(api.clone(), config)));
         let mut task = JoinSet::new();
         task.spawn(async move {
             while let Some(event) = events.next().await {
                 let event = event.expect("the watch goes on").to_string();
-                if tell.send(event).is_err() {
+                if sender.send(event).is_err() {
                     return;
                 }
             }
         });
-        Self { api, store, heard, events: Vec::new(), _watcher: task }
+        Self { api, store, receiver, events: Vec::new(), _watcher: task }
     }
 
-    /// Waits until the store looks as wanted.
+    /// Waits until the store's content satisfies `wanted`.
     pub(crate) async fn until(
         &mut self,
         what: &str,
         wanted: impl Fn(&[std::sync::Arc<K>]) -> bool,
     ) {
-        in_time(what, async {
+        with_timeout(what, async {
             while !wanted(&self.store.state()) {
-                let event = self.heard.recv().await;
+                let event = self.receiver.recv().await;
                 self.events.push(event.expect("the watcher has not ended"));
             }
         })
         .await;
     }
 
-    /// Waits until the watcher has told of something, or finds that it has.
-    pub(crate) async fn hears(&mut self, event: &str) {
-        in_time(event, async {
-            while !self.events.iter().any(|one| one == event) {
-                let event = self.heard.recv().await;
+    /// Waits until the watcher has reported `event`.
+    pub(crate) async fn wait_for_event(&mut self, event: &str) {
+        with_timeout(event, async {
+            while !self.events.iter().any(|seen| seen == event) {
+                let event = self.receiver.recv().await;
                 self.events.push(event.expect("the watcher has not ended"));
             }
         })
         .await;
     }
 
-    /// Waits until the store is what a list shows. What happens in between is in neither or in both a moment later.
-    pub(crate) async fn agrees_with_a_list(&mut self) {
+    /// Waits until the store equals a fresh list, retrying if a change falls between the two.
+    pub(crate) async fn wait_until_equal_to_list(&mut self) {
         let by_name = |object: &K| {
             let mut shown = serde_json::to_value(object).expect("it is data");
-            // Objects in lists need not say what they are.
+            // Objects in lists may omit their type fields.
             for field in ["apiVersion", "kind"] {
                 shown.as_object_mut().expect("it is an object").remove(field);
             }
             (object.name_any(), shown)
         };
-        in_time("the store has what is listed", async {
+        with_timeout("the store has what is listed", async {
             loop {
                 let listed = self.api.list(&ListParams::default()).await.expect("it can be listed");
                 let listed: BTreeMap<String, Value> = listed.iter().map(by_name).collect();
                 let kept = self.store.state();
-                if kept.iter().map(|one| by_name(one)).collect::<BTreeMap<_, _>>() == listed {
+                if kept.iter().map(|object| by_name(object)).collect::<BTreeMap<_, _>>() == listed {
                     return;
                 }
-                if let Ok(event) = tokio::time::timeout(AGAIN, self.heard.recv()).await {
+                if let Ok(event) = tokio::time::timeout(RELIST_INTERVAL, self.receiver.recv()).await
+                {
                     self.events.push(event.expect("the watcher has not ended"));
                 }
             }

@@ -1,4 +1,5 @@
-//! The HTTP API as programs in Rust see it: the `kube` crate, unmodified, with the configuration that `muster kubeconfig` prints.
+//! Tests the HTTP API with the unmodified `kube` crate and the configuration from `muster
+//! kubeconfig`.
 
 use std::time::Duration;
 
@@ -6,43 +7,43 @@ use kube::api::{ApiResource, DynamicObject};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::GroupVersionKind;
 use kube::{Api, Client, Config};
-use muster_tests::{Job, Place};
+use muster_tests::{Instance, Job};
 
 mod applying;
 mod driving;
 mod follower;
 mod refusals;
 
-/// How long a condition may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout for a condition, which allows for a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A coordinator with an agent, and a client of it.
+/// A running instance and a client for it.
 struct Cluster {
-    place: Place,
+    instance: Instance,
     client: Client,
 }
 
 impl Cluster {
     async fn open() -> Self {
-        let place = Place::up();
-        let client = client(&place, true).await;
-        Self { place, client }
+        let instance = Instance::up();
+        let client = client(&instance, true).await;
+        Self { instance, client }
     }
 
     fn jobs(&self) -> Api<DynamicObject> {
         Api::default_namespaced_with(self.client.clone(), &pytorch_jobs())
     }
 
-    /// A manifest, as a client makes it.
+    /// Converts a job to the client's object type.
     fn object(&self, job: Job) -> DynamicObject {
-        let text = std::fs::read(job.write(self.place.data())).expect("it was written");
+        let text = std::fs::read(job.write(self.instance.data())).expect("it was written");
         serde_json::from_slice(&text).expect("it is an object")
     }
 }
 
-/// A client, which by itself tries again what a server cannot do now, for minutes, or not at all.
-async fn client(place: &Place, retries: bool) -> Client {
-    let printed = place.muster(&["kubeconfig"]).ok().stdout;
+/// Creates a client. With `retries`, it retries temporary server errors for minutes.
+async fn client(instance: &Instance, retries: bool) -> Client {
+    let printed = instance.muster(&["kubeconfig"]).ok().stdout;
     let config = Kubeconfig::from_yaml(&printed).expect("it is a configuration");
     let config = Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await;
     let mut config = config.expect("everything that it names is there");
@@ -54,18 +55,24 @@ fn pytorch_jobs() -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk("kubeflow.org", "v1", "PyTorchJob"))
 }
 
-/// Whether a job has a condition now.
+/// Returns a predicate that checks whether a job's condition is true.
 fn has_condition(wanted: &str) -> impl Fn(Option<&DynamicObject>) -> bool {
     move |job| {
         let conditions = job.and_then(|job| job.data["status"]["conditions"].as_array());
-        let is_wanted = |one: &serde_json::Value| one["type"] == wanted && one["status"] == "True";
-        conditions.is_some_and(|all| all.iter().any(is_wanted))
+        let is_wanted = |condition: &serde_json::Value| {
+            condition["type"] == wanted && condition["status"] == "True"
+        };
+        conditions.is_some_and(|conditions| conditions.iter().any(is_wanted))
     }
 }
 
-/// What comes in time.
-fn in_time<T>(what: &str, coming: impl Future<Output = T>) -> impl Future<Output = T> {
-    // Those of kube are large.
-    let coming = Box::pin(tokio::time::timeout(PATIENCE, coming));
-    async move { coming.await.unwrap_or_else(|_| panic!("waited {PATIENCE:?} in vain until {what}")) }
+/// Awaits `future`, and panics on timeout.
+fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> impl Future<Output = T> {
+    // The futures of `kube` are large.
+    let future = Box::pin(tokio::time::timeout(WAIT_TIMEOUT, future));
+    async move {
+        future
+            .await
+            .unwrap_or_else(|_| panic!("timed out after {WAIT_TIMEOUT:?} waiting until {what}"))
+    }
 }

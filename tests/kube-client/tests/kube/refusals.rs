@@ -1,4 +1,4 @@
-//! What does not work, and how a client hears of it.
+//! Rejected requests, and the errors that a client receives.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{
@@ -11,9 +11,9 @@ use kube::{Api, Error, Resource as _, ResourceExt as _};
 use muster_tests::Job;
 use serde_json::json;
 
-use crate::{Cluster, in_time};
+use crate::{Cluster, with_timeout};
 
-/// What the server has said instead.
+/// Returns the status of a request that must have failed.
 fn refused<T: std::fmt::Debug>(answer: Result<T, Error>) -> Status {
     match answer {
         Err(Error::Api(status)) => *status,
@@ -37,25 +37,25 @@ async fn refusals_have_the_code_and_the_reason_that_clients_branch_on() {
     assert_eq!(refused(things.list(&ListParams::default()).await).code, 404);
 
     let job = cluster.object(Job::shell("taken", 0, "sleep 600"));
-    let made = jobs.create(&post, &job).await.expect("it is a good job");
+    let created = jobs.create(&post, &job).await.expect("it is a good job");
     let status = refused(jobs.create(&post, &job).await);
     assert!(status.is_already_exists() && status.code == 409, "{status:?}");
 
     let labelled = Patch::Merge(json!({"metadata": {"labels": {"team": "red"}}}));
-    jobs.patch("taken", &PatchParams::default(), &labelled).await.expect("it is there");
-    let status = refused(jobs.replace("taken", &post, &made).await);
+    jobs.patch("taken", &PatchParams::default(), &labelled).await.expect("it exists");
+    let status = refused(jobs.replace("taken", &post, &created).await);
     assert!(status.is_conflict() && status.code == 409, "{status:?}");
     assert!(status.message.contains("the object has been modified"), "{status:?}");
 
-    // Whoever deletes what he has read does not delete what has become of it.
-    let preconditions = Preconditions { resource_version: made.resource_version(), uid: None };
+    // A delete with a stale resource version must not delete the changed object.
+    let preconditions = Preconditions { resource_version: created.resource_version(), uid: None };
     let stale = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
     let status = refused(jobs.delete("taken", &stale).await);
     assert!(status.is_conflict() && status.message.contains("ResourceVersion"), "{status:?}");
     let now = jobs.get("taken").await.expect("it is still there");
     assert!(now.meta().deletion_timestamp.is_none());
     let running = await_condition(pods.clone(), "taken-master-0", conditions::is_pod_running());
-    in_time("the replica runs", running).await.expect("it can be watched");
+    with_timeout("the replica runs", running).await.expect("it can be watched");
     let status = refused(pods.patch("taken-master-0", &PatchParams::default(), &labelled).await);
     assert_eq!((status.code, status.reason.as_str()), (405, "MethodNotAllowed"), "{status:?}");
     assert!(status.message.contains("a replica of PyTorchJob taken"), "{status:?}");
@@ -72,7 +72,7 @@ async fn refusals_have_the_code_and_the_reason_that_clients_branch_on() {
     }
     assert!(jobs.get_opt("wrong").await.expect("that is no error").is_none());
 
-    // Its status changes by itself, so that what was read may be old again.
+    // The job's status keeps changing, so the version just read may be stale again.
     let deleted = async {
         loop {
             let version = jobs.get("taken").await.expect("it is still there").resource_version();
@@ -84,7 +84,7 @@ async fn refusals_have_the_code_and_the_reason_that_clients_branch_on() {
             }
         }
     };
-    in_time("it is deleted as it was read", deleted).await;
+    with_timeout("it is deleted as it was read", deleted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,31 +96,32 @@ async fn a_watch_begins_neither_before_what_is_kept_nor_in_the_future() {
     let version: u64 = version.parse().expect("it is a number here");
 
     let future = (version + 1_000_000).to_string();
-    // Else it would wait for minutes for that version to come.
-    let hasty: Api<ConfigMap> = Api::default_namespaced(crate::client(&cluster.place, false).await);
-    let status = refused(hasty.watch(&WatchParams::default(), &future).await.map(|_| ()));
+    // Disable retries, or the client would wait minutes for that version.
+    let without_retries: Api<ConfigMap> =
+        Api::default_namespaced(crate::client(&cluster.instance, false).await);
+    let status = refused(without_retries.watch(&WatchParams::default(), &future).await.map(|_| ()));
     assert_eq!((status.code, status.reason.as_str()), (504, "Timeout"), "{status:?}");
     assert!(status.message.contains("Too large resource version"), "{status:?}");
 
-    let status = refused(hasty.list(&ListParams::default().at(&future)).await);
+    let status = refused(without_retries.list(&ListParams::default().at(&future)).await);
     assert_eq!((status.code, status.reason.as_str()), (504, "Timeout"), "{status:?}");
     let exactly = ListParams::default().at("1").matching(VersionMatch::Exact);
     assert_eq!(refused(maps.list(&exactly).await).code, 410);
 
     let mut events = Box::pin(maps.watch(&WatchParams::default(), "1").await.expect("it begins"));
     let first = futures_util::TryStreamExt::try_next(&mut events);
-    let first = crate::in_time("it is told", first).await.expect("it is an event");
+    let first = crate::with_timeout("it is told", first).await.expect("it is an event");
     let Some(kube::api::WatchEvent::Error(status)) = first else { panic!("{first:?}") };
     assert_eq!((status.code, status.reason.as_str()), (410, "Expired"), "{status:?}");
 
-    // It goes on from a list.
+    // A watch can continue from a list's version.
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}});
     let map: ConfigMap = serde_json::from_value(map).expect("it is one");
-    let made = maps.create(&PostParams::default(), &map).await.expect("it is new");
+    let created = maps.create(&PostParams::default(), &map).await.expect("it is new");
     let events = maps.watch(&WatchParams::default(), &version.to_string()).await;
     let mut events = Box::pin(events.expect("it is kept"));
     let first = futures_util::TryStreamExt::try_next(&mut events);
-    let first = crate::in_time("it is told", first).await.expect("it is an event");
+    let first = crate::with_timeout("it is told", first).await.expect("it is an event");
     let Some(kube::api::WatchEvent::Added(seen)) = first else { panic!("{first:?}") };
-    assert_eq!(seen.resource_version(), made.resource_version());
+    assert_eq!(seen.resource_version(), created.resource_version());
 }
