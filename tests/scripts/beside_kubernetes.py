@@ -1,12 +1,15 @@
-"""Asks Muster and a real kube-apiserver the same things, and compares what they answer.
+"""Sends the same requests to Muster and a real kube-apiserver, and compares the responses.
 
     beside_kubernetes.py KUBECTL KUBERNETES_CONFIG MUSTER_CONFIG CASES
 
-CASES has a request on each line, made in this order of both: `kubectl ...`, with its standard input after ` <<< `;
-`METHOD PATH BODY`, with the type of a patch after the method (`PATCH:merge`); `python API.CALL {ARGUMENTS}`, a call of the
-Python client. After `~ ` only codes, reasons and fields are compared: Muster explains the mistake in its own words. Lines
-`= CASE | PATH | REASON` name the differences that are there for a reason: CASE and PATH are regular
-expressions for a request and for the place in its answer. Ends with 0 when there are no others.
+CASES has one request per line, sent to both servers in order:
+- `kubectl ...`, with its standard input after ` <<< `;
+- `METHOD PATH BODY`, with the patch type after the method (`PATCH:merge`);
+- `python API.CALL {ARGUMENTS}`, a call of the Python client.
+
+After `~ `, only codes, reasons and fields are compared, because Muster words the error differently.
+A line `= CASE | PATH | REASON` declares an expected difference: CASE is a regular expression for
+the request, and PATH for the location in its response. Exits with 0 if nothing else differs.
 """
 
 import json
@@ -29,7 +32,7 @@ PATCHES = {
     "strategic": "application/strategic-merge-patch+json",
     "apply": "application/apply-patch+yaml",
 }
-# What differs between any two servers.
+# Fields that differ between any two servers.
 ALWAYS = {"uid", "creationTimestamp", "resourceVersion", "time", "deletionTimestamp", "lastTransitionTime", "continue"}
 PASSING = [
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "UID"),
@@ -38,7 +41,7 @@ PASSING = [
     (re.compile(r"\b(\d+m)?\d+s\b( ago)?"), "AGE"),
     (re.compile(r"(resourceVersion[\"\\: ]+)\d+"), r"\1N"),
     (re.compile(r" +"), " "),
-    # Each explains in its own words what is wrong with a field.
+    # The two servers word field errors differently.
     (re.compile(r"((Invalid|Required|Unsupported|Duplicate) value|Forbidden|Not found)\b.*"), r"\1"),
 ]
 
@@ -101,7 +104,7 @@ def parsed(text: str) -> typing.Any:
 
 
 def flat(path: str, value: typing.Any) -> typing.Iterator[tuple[str, str]]:
-    """An answer as its leaves, each with the path to it; texts as their lines."""
+    """Flattens a response into its leaves, each with its path. Text is split into lines."""
     if isinstance(value, dict) and value:
         for name, inner in value.items():
             yield from [(f"{path}/{name}", "*")] if name in ALWAYS else flat(f"{path}/{name}", inner)

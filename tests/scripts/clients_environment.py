@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Builds a virtual environment with clients of other systems, or finds the one built before.
+"""Builds a virtual environment with third-party clients, or reuses the cached one.
 
     clients_environment.py CACHE_FOLDER kubernetes-clients|pipelines-clients
 
-Prints the folder of its programs on the last line of stdout. Exit status 75 means that this machine cannot build one now
-(no network, no venv module): stderr then says in one sentence why, and the tests that need it are skipped with that.
+Prints the environment's bin directory on the last line of stdout. Exits with 75 if this machine
+cannot build it (no network, no venv module); stderr then holds the reason for skipping the tests.
 """
 
 import fcntl
@@ -25,10 +25,10 @@ PACKAGES = {
         "protobuf==7.37.1",
         "optuna==5.1.0",
     ],
-    # It wants older versions of some of those.
+    # kfp needs older versions of some of the packages above.
     "pipelines-clients": ["kfp==2.17.0", "kfp-kubernetes==2.17.0"],
 }
-# It wants an older kubeflow-training than the newest, and works with that.
+# Katib's client pins an older kubeflow-training, but works with the newest.
 ALONE = {"kubernetes-clients": ["kubeflow-katib==0.19.0"]}
 
 

@@ -1,4 +1,4 @@
-/* NVIDIA's management library as a node with two whole cards and one that is divided into two slices would have it.
+/* A fake NVML library for a node with two whole cards and one card split into two MIG slices.
    The second card falls off its bus while the file named by LOST_GPU_WHILE exists. With EIGHT_CARDS there are five more.
    A card reports an XID when the folder XIDS_IN has a symbolic link from its uuid to the number. */
 #include <stdio.h>
@@ -9,7 +9,7 @@
 enum { OK = 0, NOT_SUPPORTED = 3, NOT_FOUND = 6, TIMEOUT = 10, LOST = 15 };
 enum { P2P_NVLINK = 2, P2P_NOT_SUPPORTED = 5, XID_EVENT = 8 };
 
-/* Of these two, only the first fields. */
+/* These two structs declare only their leading fields. */
 struct pci {
     char name[16];
     unsigned domain, bus, device;
@@ -74,7 +74,7 @@ int nvmlDeviceGetMinorNumber(void *device, unsigned *minor) {
     return OK;
 }
 
-/* Slices do not tell. */
+/* MIG slices do not report utilization. */
 int nvmlDeviceGetUtilizationRates(void *device, unsigned rates[2]) {
     rates[0] = 87;
     rates[1] = 40;

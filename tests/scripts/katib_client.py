@@ -1,8 +1,8 @@
-"""What users of Katib's Python client do, against a coordinator.
+"""Tests Katib's Python client against a coordinator.
 
     katib_client.py KUBECONFIG DB_MANAGER
 
-Ends with 0 when everything was as it should be.
+Exits with 0 if all checks pass.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ for epoch in range(3):
 
 
 def objective(parameters):
-    # Functions reach the trial as their source.
+    # The function is sent to the trial as source code.
     loss = (float(parameters["x"]) - 2) ** 2 + int(parameters["layers"])
     print(f"epoch=1 loss={loss + 1}")
     print(f"epoch=2 loss={loss}")
@@ -40,11 +40,11 @@ def value(details, name):
 
 
 def tune(api):
-    """A function, its best parameters, and a larger budget afterwards."""
+    """Tunes a function, reads its best parameters, and then raises the budget."""
     api.tune(
         name="tuned",
         objective=objective,
-        # The programs of the machine.
+        # Run on the host, without an image.
         base_image="none",
         parameters={
             "x": katib.search.double(min=0, max=4),
@@ -120,7 +120,7 @@ def pushing(name):
 
 
 def push(api):
-    """Metrics from inside of trials, and an experiment that gets more of them."""
+    """Tests metrics that trials push, and adding trials to an experiment."""
     api.create_experiment(pushing("pushed"), namespace="default")
     api.wait_for_experiment_condition(name="pushed", timeout=120, polling_interval=1)
     [trial, _] = [trial.metadata.name for trial in api.list_trials("pushed")]
@@ -136,7 +136,7 @@ def push(api):
 
 
 class Service(katib_api_pb2_grpc.SuggestionServicer):
-    """Optuna behind Katib's protocol, as somebody would write it for searches of their own."""
+    """Optuna behind Katib's protocol, as a user would write a custom search service."""
 
     def __init__(self):
         optuna.logging.set_verbosity(optuna.logging.WARNING)
@@ -165,14 +165,14 @@ class Service(katib_api_pb2_grpc.SuggestionServicer):
 
 def until(api, name, holds):
     end = time.monotonic() + 120
-    # It has none until its controller has looked at it.
+    # The experiment has no status until its controller has reconciled it.
     while not ((status := api.get_experiment(name).status) and holds(status)):
         assert time.monotonic() < end, api.get_experiment(name).status
         time.sleep(0.2)
 
 
 def ask_a_service(api):
-    """An algorithm of somebody's own, whose service comes later than the experiment."""
+    """Tests a custom algorithm whose service starts after the experiment."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         address = "127.0.0.1:%d" % free.getsockname()[1]
@@ -204,7 +204,7 @@ def ask_a_service(api):
 def main():
     config.load_kube_config(sys.argv[1])
     api = katib.KatibClient(config_file=sys.argv[1], namespace="default")
-    # It tells all of the experiment at every look.
+    # The client prints the whole experiment on every poll.
     with contextlib.redirect_stdout(io.StringIO()):
         push(api)
         tune(api)

@@ -1,8 +1,8 @@
-"""What users of Kubeflow's and Kubernetes' Python clients do, against a coordinator.
+"""Tests the Python clients of Kubeflow and Kubernetes against a coordinator.
 
     kubernetes_clients.py KUBECONFIG WHAT
 
-Ends with 0 when everything was as it should be.
+Exits with 0 if all checks pass.
 """
 
 import datetime
@@ -54,9 +54,9 @@ def training():
 
     api = TrainingClient(config_file=KUBECONFIG)
     whole = manifest("sdk", script="echo hello from $RANK; sleep 1")
-    # The models of this client want it.
+    # This client's models require the field.
     whole["spec"]["runPolicy"] = {}
-    # The client reads objects from answers.
+    # The client can only deserialize objects from responses.
     answer = type("Answer", (), {"data": json.dumps(whole)})
     job = TrainingClient(config_file=KUBECONFIG).api_client.deserialize(answer, KubeflowOrgV1PyTorchJob)
     api.create_job(job=job)
@@ -66,13 +66,13 @@ def training():
     assert api.is_job_succeeded("sdk")
     logs, _ = api.get_job_logs("sdk")
     assert logs == {"sdk-master-0": "hello from 0\n"}, logs
-    # The master's end was the job's; the worker may speak later.
+    # The job ends with its master, so the worker's output may arrive later.
     said = {"sdk-worker-0": "hello from 1\n"}
     until(lambda: api.get_job_logs("sdk", is_master=False, replica_type="worker")[0] == said)
     assert sorted(api.get_job_pod_names("sdk")) == ["sdk-master-0", "sdk-worker-0"]
     assert [job.metadata.name for job in api.list_jobs()] == ["sdk"]
     api.delete_job("sdk")
-    # It is there until the last of its pods has ended.
+    # The job exists until its last pod has ended.
     until(lambda: api.list_jobs() == [])
 
 
@@ -178,7 +178,7 @@ def plain():
         raise AssertionError("the jobs are still there")
     assert client.VersionApi().get_code().minor
 
-    # Leader election in client libraries: whoever writes the lease from an old version has lost.
+    # Leader election in client libraries: a lease update from a stale version must fail.
     leases = client.CoordinationV1Api()
     lease = client.V1Lease(
         metadata=client.V1ObjectMeta(name="leader"),
@@ -203,7 +203,7 @@ def expect(code, reason, call):
 
 
 def raw():
-    """What no client sends, or only a broken one."""
+    """Sends malformed requests."""
     config.load_kube_config(KUBECONFIG)
     settings = client.Configuration.get_default_copy()
     trusted = ssl.create_default_context(cafile=settings.ssl_ca_cert)
@@ -278,7 +278,7 @@ def raw():
 
 
 def watching(count):
-    """Watches of config maps that have begun, each over a connection of its own."""
+    """Opens watches on ConfigMaps, each on its own connection."""
     config.load_kube_config(KUBECONFIG)
     settings = client.Configuration.get_default_copy()
     host, port = settings.host.removeprefix("https://").split(":")
@@ -310,7 +310,7 @@ def read_until(connection, word):
 
 
 def many():
-    """A thousand watches at a time; all hear of a change."""
+    """Checks that a thousand concurrent watches all receive a change."""
     watches = watching(1000)
     client.CoreV1Api().create_namespaced_config_map(NAMESPACE, {"metadata": {"name": "told"}})
     for connection in watches:
@@ -318,7 +318,7 @@ def many():
 
 
 def slow():
-    """Watches that nobody reads while more changes pass than a coordinator keeps, and one that is read."""
+    """Leaves all watches but one unread during more changes than the coordinator retains."""
     *silent, heard = watching(51)
     reader = threading.Thread(target=read_until, args=(heard, b"the last"))
     reader.start()

@@ -1,8 +1,8 @@
-"""What users of kfp.Client do, against a coordinator on this machine.
+"""Tests kfp.Client against a coordinator on this machine.
 
     pipelines_client.py ADDRESS
 
-Ends with 0 when everything was as it should be.
+Exits with 0 if all checks pass.
 """
 
 import json
@@ -33,7 +33,7 @@ def says(text: str = "hello", times: int = 1):
 
 
 def refused(status, said, call, *arguments, **named):
-    """The call is refused, with this code and these words."""
+    """Asserts that the call fails with this code and message."""
     try:
         call(*arguments, **named)
     except kfp_server_api.ApiException as error:
@@ -106,7 +106,7 @@ def runs(client, experiment, pipeline, version):
     client.archive_run(ended.run_id)
     assert client.get_run(ended.run_id).storage_state == "ARCHIVED"
     client.unarchive_run(ended.run_id)
-    # It fails again, as the same run.
+    # The retry keeps the run's ID and fails again.
     client._run_api.run_service_retry_run(ended.run_id)
     again = client.wait_for_run_completion(ended.run_id, timeout=120, sleep_duration=0.2)
     assert [one.state for one in again.state_history].count("FAILED") == 2, again.state_history
@@ -116,7 +116,7 @@ def runs(client, experiment, pipeline, version):
 
 
 def recurring(client, experiment, pipeline, version):
-    """Three ticks of a clock."""
+    """Tests a recurring run over three intervals."""
     made = client.create_recurring_run(
         experiment,
         "each second",

@@ -1,10 +1,11 @@
-"""Pipelines with every construct of the KFP SDK, run by a coordinator on this machine.
+"""Runs pipelines with every construct of the KFP SDK on a coordinator on this machine.
 
     pipelines_constructs.py ADDRESS [NAME...]
     pipelines_constructs.py local [NAME...]
 
-Each pipeline notes what its steps saw in files, and that is compared with what it should be. `local` runs those that
-kfp.local can run with that instead, so that both are held against the same values. Ends with 0 when all was as it should be.
+Each pipeline writes the values that its steps saw to files, which are compared with the expected
+values. `local` runs the pipelines that kfp.local supports with kfp.local instead, against the same
+expectations. Exits with 0 if all checks pass.
 """
 
 import json
@@ -309,7 +310,7 @@ def odd_artifacts(folder: str):
 
 
 TEXT = 'a "quoted" \\ $HOME $(HOME) $$\n{{$}}'
-# What each notes, and whether it ends well. `None`: there is no such note.
+# Each pipeline's expected notes and whether it succeeds. `None` means that the note must be absent.
 PIPELINES = {
     chain: ({"sum": "22 from 1"}, True),
     types: ({"types": json.dumps([TEXT, 3, 2.5, True, [1, 2], {"k": "é"}])}, True),
@@ -334,12 +335,12 @@ PIPELINES = {
 }
 # kfp.local 2.17 starts no containers as processes, and fails at the inputs of the others.
 ONLY_HERE = [placeholders, types, loops, nested_loops, defaults]
-# It has no platform, and leaves artifacts where they were written.
+# kfp.local has no platform features, and leaves artifacts where they were written.
 ONLY_HERE += [secrets, claims, workspace, timeout, handed_on, odd_artifacts]
 
 
 def notes(folder, expected):
-    """What was noted. Whole numbers are doubles in kfp.local, as on its way to other backends."""
+    """Reads the notes. kfp.local turns integers into doubles, as it does for other backends."""
     files = {name: folder / name for name in expected}
     texts = {name: file.read_text(encoding="utf-8").strip() for name, file in files.items() if file.exists()}
     return {name: texts[name].replace(".0", "") if name in texts else None for name in expected}
@@ -360,7 +361,7 @@ def run_local(pipelines, folders):
 
 
 def run(client, pipelines, folders):
-    """All at once."""
+    """Runs all pipelines concurrently."""
     runs = {}
     with tempfile.TemporaryDirectory() as packages:
         for pipeline in pipelines:

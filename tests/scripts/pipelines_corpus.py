@@ -1,9 +1,9 @@
-"""Runs compiled pipelines that are there already.
+"""Runs precompiled pipelines.
 
     pipelines_corpus.py ADDRESS FILE...
 
-What a pipeline requires it gets by its type, as upstream's end-to-end tests do it. Prints a line for each: its file, its state
-and its error. Ends with 0 whatever came of them.
+Required parameters get a value by their type, as in upstream's end-to-end tests. Prints each
+pipeline's file, state and error on one line. Exits with 0 regardless of the results.
 """
 
 import sys
@@ -27,7 +27,7 @@ VALUES = {
 
 
 def value(name, kind):
-    # Steps that are tried again keep count in a file.
+    # Retried steps count their attempts in a file.
     return f"{tempfile.mkdtemp()}/file" if name.endswith("_path") else VALUES[kind]
 
 

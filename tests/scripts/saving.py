@@ -1,4 +1,4 @@
-"""Counts steps and saves them when it is asked to. Files in its directory make it misbehave."""
+"""Counts steps and saves a checkpoint on request. Marker files in its directory inject faults."""
 
 import json
 import os

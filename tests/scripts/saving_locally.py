@@ -1,4 +1,4 @@
-"""Runs saving.py on a folder of this node's own, in as many processes as a file says."""
+"""Runs saving.py on a node-local folder, with the process count read from a file."""
 
 import json
 import multiprocessing

@@ -1,4 +1,4 @@
-"""Trains a line with the library that the argument names, as scripts for torchrun do."""
+"""Fits a line under torchrun, with the library that the argument names."""
 
 import os
 import sys

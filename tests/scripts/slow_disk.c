@@ -1,4 +1,4 @@
-/* Loaded before the C library: writes take 300 ms longer to be durable while the file SLOW_DISK_WHILE is there. */
+/* For LD_PRELOAD: delays each sync by 300 ms while the file named by SLOW_DISK_WHILE exists. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-"""Holds back, in order, every packet that is routed through a device: DEVICE MILLISECONDS JITTER."""
+"""Delays every packet routed through a device, keeping their order: DEVICE MILLISECONDS JITTER."""
 
 import collections
 import fcntl

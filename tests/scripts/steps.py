@@ -1,4 +1,4 @@
-"""A training that survives restarts: so many all-reduced steps, the last one kept in a file.
+"""A restartable training that runs all-reduce steps and records the last one in a file.
 
 Usage: steps.py FOLDER STEPS SECONDS_PER_STEP
 """

@@ -1,4 +1,4 @@
-"""Counts steps with any world size, and outlives other ranks. Files make it misbehave."""
+"""Counts steps at any world size and survives other ranks. Marker files inject faults."""
 
 import os
 import signal

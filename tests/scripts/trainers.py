@@ -1,4 +1,4 @@
-"""Trains a line with Lightning and with accelerate, which find the other ranks by the variables that torchrun sets."""
+"""Fits a line with Lightning and accelerate, which find their peers through torchrun's variables."""
 
 import lightning
 import torch
@@ -14,11 +14,11 @@ class Line(lightning.LightningModule):
         self.layer = torch.nn.Linear(1, 1)
 
     def training_step(self, batch: list[torch.Tensor]) -> torch.Tensor:
-        """The mean square of the error."""
+        """Returns the mean squared error."""
         return (self.layer(batch[0]) - batch[1]).square().mean()
 
     def configure_optimizers(self) -> torch.optim.Optimizer:
-        """Plain descent."""
+        """Returns plain SGD."""
         return torch.optim.SGD(self.parameters(), lr=0.1)
 
 
@@ -31,7 +31,7 @@ for batch in batches:
 print(f"accelerate: rank {accelerator.process_index} of {accelerator.num_processes}", flush=True)
 torch.distributed.destroy_process_group()
 
-# Last, because it takes its variables away when it is done.
+# Lightning runs last, because it removes the environment variables when it finishes.
 trainer = lightning.Trainer(
     accelerator="cpu",
     devices=1,

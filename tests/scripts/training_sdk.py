@@ -1,4 +1,4 @@
-"""The nine jobs that the end-to-end tests of Kubeflow's training SDK run, with its client and the images that they name.
+"""Runs the nine jobs of the Kubeflow training SDK's end-to-end tests, with their client and images.
 
 training_sdk.py KUBECONFIG
 """
@@ -72,7 +72,7 @@ def runs(kind: str, name: str, roles: dict[str, tuple[int, V1Container]], says: 
 
 
 def pytorch() -> None:
-    """Jobs that are managed by others or nobody, from a function, and from an image alone."""
+    """Runs jobs with and without another manager, from a function, and from an image."""
     mnist = ["--backend", "gloo", "--epochs", "1"]
     mnist = container("pytorch", "kubeflow/pytorch-dist-mnist:latest", "2Gi", "0.8", args=mnist)
     roles = {"Master": (1, mnist), "Worker": (1, mnist)}

@@ -1,4 +1,4 @@
-"""What a program can tell of how its Python was started. The argument says what it does."""
+"""Reports what a program can observe of how Python was started. The argument selects the case."""
 
 import atexit
 import os
@@ -16,7 +16,7 @@ class Model:
     def forward(self) -> None: ...
 
 
-# By this the cache of a module that was imported before refers to all variables here.
+# This makes the cache of a preloaded module (typing) refer to this module's globals.
 MaybeModel = Optional[Model]  # noqa: UP045
 
 
@@ -48,7 +48,7 @@ def stay() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     print("pids", client, watcher, parent, os.getpid(), flush=True)
     signal.sigwait([signal.SIGTERM])
-    # A checkpoint takes its time.
+    # Simulate a slow checkpoint.
     time.sleep(1)
     print("saved after its parent ended")
 

@@ -1,4 +1,4 @@
-"""Uses the module and its socket wrongly, and is told what is wrong each time."""
+"""Misuses the module and its socket, and checks each error message."""
 
 import json
 import os
