@@ -287,7 +287,7 @@ pub(crate) struct Registries {
 fn mirror(text: &str) -> Result<Mirror, String> {
     match text.split_once('=') {
         Some((registry, place)) if !registry.is_empty() && !place.is_empty() => {
-            Ok(Mirror { registry: registry.to_owned(), place: place.to_owned(), login: None })
+            Ok(Mirror { registry: registry.to_owned(), location: place.to_owned(), login: None })
         }
         _ => Err("write it as REGISTRY=PLACE, such as docker.io=mirror.example.org/hub".into()),
     }
@@ -341,8 +341,8 @@ fn cut_off(text: &str) -> Result<CutOff, String> {
         return Ok(CutOff::Never);
     }
     let after = seconds(text)?;
-    if after < CutOff::SHORTEST {
-        let shortest = CutOff::SHORTEST.as_secs();
+    if after < CutOff::MIN_TIMEOUT {
+        let shortest = CutOff::MIN_TIMEOUT.as_secs();
         return Err(format!(
             "too short for the election of a leader; use {shortest}s or more, or never"
         ));

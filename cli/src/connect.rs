@@ -113,10 +113,10 @@ fn local(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure> {
 
 fn client(server: &str, credentials: Credentials) -> Result<Client, Failure> {
     let notice = |error: &Error| print_message(format!("{error}; retrying"));
-    let client =
-        Client::new(&last_member::preferred_order(server), credentials)?.with_notice(notice);
+    let client = Client::new(&last_member::preferred_order(server), credentials)?
+        .with_retry_callback(notice);
     let server = server.to_owned();
-    Ok(client.with_memory(move |member| last_member::remember(&server, member)))
+    Ok(client.with_member_callback(move |member| last_member::remember(&server, member)))
 }
 
 /// The credentials for `--server`.
@@ -162,15 +162,15 @@ fn unauthenticated(error: &dyn std::fmt::Display) -> Failure {
 /// The token in a file: a user's, or, without TLS, an owner's.
 fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
     let token = read_token(path)?;
-    if UserToken::is_one(&token) {
+    if UserToken::has_prefix(&token) {
         return if is_tls(server) {
             user(&token)
         } else {
             let token = UserToken::parse(&token).map_err(|error| unauthenticated(&error))?;
-            plain(&token.shown())
+            plain(&token.bearer())
         };
     }
-    if JoinToken::is_one(&token) {
+    if JoinToken::has_prefix(&token) {
         return Err(Failure::usage(format!(
             "{} has a join token, not a user token: use it with --join-token-file of `muster agent` or `muster \
              coordinator`",
@@ -193,7 +193,7 @@ fn plain(token: &str) -> Result<Credentials, Failure> {
 /// Returns the credentials for a user token, which pins the cluster's certificate authority.
 pub(crate) fn user(token: &str) -> Result<Credentials, Failure> {
     let token = UserToken::parse(token).map_err(|error| unauthenticated(&error))?;
-    Credentials::pinned(&token.shown(), token.ca)
+    Credentials::pinned(&token.bearer(), token.ca)
         .ok_or_else(|| unauthenticated(&"the token has invalid characters"))
 }
 

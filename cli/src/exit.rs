@@ -86,7 +86,7 @@ impl From<ClientError> for Failure {
         let exit = match &error {
             ClientError::Unreachable { .. } => EXIT_UNREACHABLE,
             // There was no leader.
-            ClientError::Refused { .. } if error.is_elsewhere() => EXIT_UNREACHABLE,
+            ClientError::Refused { .. } if error.is_member_unavailable() => EXIT_UNREACHABLE,
             ClientError::Refused { .. } => EXIT_REFUSED,
             ClientError::Address { .. }
             | ClientError::NoAuthority { .. }

@@ -23,7 +23,7 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
     let credentials = Credentials::plain(token.trim()).expect("a token");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let client = runtime.block_on(async { Client::new(&members.agent.server(), credentials) });
-    let retry_policy = RetryPolicy { give_up: Duration::from_secs(100), ..RetryPolicy::default() };
+    let retry_policy = RetryPolicy { timeout: Duration::from_secs(100), ..RetryPolicy::default() };
     let client = client.expect("addresses").with_retry(retry_policy);
     let job = Job::shell("written-NUMBER", 0, "true");
     let job = job.with("/spec/runPolicy", serde_json::json!({ "suspend": true }));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_agent_core::{
-    Action, Answer, Deadline, Observation, Promise, Replicas, Standing, Update,
+    Action, Deadline, FencingPromise, LeaderStatus, LeaseTracker, Observation, Replicas, Update,
 };
 use muster_model::{JobId, Millis, NodeName, Resources, TrainingReport};
 use muster_state::{RegisterNode, ReplicaReport, Reported};
@@ -75,11 +75,11 @@ pub(crate) struct Agent {
     lease: Span,
     /// Its self-fencing promise. `clock` holds its clock's offset and its speed in thousandths of
     /// real time.
-    promise: Promise,
+    promise: FencingPromise,
     clock: (u64, u64),
     /// The promise and member addresses that it has persisted.
-    agreed: (Promise, Vec<String>),
-    standing: Standing,
+    agreed: (FencingPromise, Vec<String>),
+    standing: LeaseTracker,
     sessions: u64,
     rng: Rng,
 }
@@ -91,8 +91,9 @@ impl Agent {
         let capacity = Resources::new().with("cpu", 1000 * rng.between(4, 8));
         let programs = Rng::new(plan.seed, &format!("programs of agent {index}"));
         let mut promise_rng = Rng::new(plan.seed, &format!("promise of agent {index}"));
-        let promise =
-            plan.cut_off.map_or(Promise::Nothing, |after| Promise::Stops(Millis(after.0 / 1000)));
+        let promise = plan.cut_off.map_or(FencingPromise::Nothing, |after| {
+            FencingPromise::StopAfter(Millis(after.0 / 1000))
+        });
         let clock = (promise_rng.between(0, 1_000_000), promise_rng.between(995, 1005));
         Self {
             index,
@@ -111,8 +112,12 @@ impl Agent {
             lease: plan.lease,
             promise,
             clock,
-            agreed: (Promise::Unknown, Vec::new()),
-            standing: Standing::new(Millis(plan.lease.0 / 1000), Promise::Unknown, Vec::new()),
+            agreed: (FencingPromise::Unknown, Vec::new()),
+            standing: LeaseTracker::new(
+                Millis(plan.lease.0 / 1000),
+                FencingPromise::Unknown,
+                Vec::new(),
+            ),
             sessions: 0,
             rng,
         }
@@ -135,7 +140,7 @@ impl Agent {
         }
         self.replicas = Some(replicas);
         let (promise, members) = self.agreed.clone();
-        self.standing = Standing::new(Millis(self.lease.0 / 1000), promise, members);
+        self.standing = LeaseTracker::new(Millis(self.lease.0 / 1000), promise, members);
         self.incarnation += 1;
         self.link = Link::Down { retry_at: now };
         self.backoff = RECONNECT_BACKOFF.0;
@@ -159,10 +164,10 @@ impl Agent {
     }
 
     /// Answers another agent's query for a leader. A paused process does not answer.
-    pub(crate) fn witness(&self, now: SimTime) -> Option<Answer> {
+    pub(crate) fn witness(&self, now: SimTime) -> Option<LeaderStatus> {
         match (self.destroyed, self.is_up()) {
             (true, _) => None,
-            (_, false) => Some(Answer::NoLeader),
+            (_, false) => Some(LeaderStatus::NoLeader),
             _ => (self.paused_until <= now).then(|| self.standing.witness(self.clock(now))),
         }
     }
@@ -172,13 +177,13 @@ impl Agent {
         &mut self,
         round: u64,
         address: &str,
-        answer: Answer,
+        answer: LeaderStatus,
         now: SimTime,
     ) -> Vec<AgentEffect> {
         if self.replicas.is_none() || self.paused_until > now {
             return Vec::new();
         }
-        self.standing.told(round, address, answer);
+        self.standing.record_answer(round, address, answer);
         self.update_deadlines(now)
     }
 
@@ -193,12 +198,12 @@ impl Agent {
                 Some((id.job, self.replicas.as_ref()?.witnesses(*id, *fence)))
             })
             .collect();
-        let questions = self.standing.look(local_now, jobs);
+        let questions = self.standing.poll(local_now, jobs);
         let due: Vec<_> = live.map(|(key, _)| (*key, self.standing.deadline(key.0.job))).collect();
         let mut effects = Vec::new();
         for (key, deadline) in due {
             let deadline = match deadline {
-                Deadline::AsBefore => continue,
+                Deadline::Unchanged => continue,
                 Deadline::Never => None,
                 Deadline::At(at) => {
                     Some(SimTime(self.to_sim_time(at).0.saturating_sub(KILL_MARGIN.0)))
@@ -225,7 +230,7 @@ impl Agent {
         let mut effects = self.catch_up(now);
         match self.link {
             Link::Up { session, to, heard } if heard + self.lease >= now => {
-                let beat = self.standing.beat(self.clock(now));
+                let beat = self.standing.next_heartbeat(self.clock(now));
                 effects.push(AgentEffect::Tell(to, session, ToMember::Beat(beat)));
             }
             Link::Opening { since, .. } if since + CONNECT_TIMEOUT >= now => {}
@@ -255,7 +260,7 @@ impl Agent {
             version: "0".into(),
             agent: format!("agent {}", self.index),
             cut_off: match self.promise {
-                Promise::Stops(after) => Some(after),
+                FencingPromise::StopAfter(after) => Some(after),
                 _ => None,
             },
             peer_address: format!("agent {}", self.index),
@@ -329,18 +334,18 @@ impl Agent {
                 if let Some(sent) = opened {
                     self.agreed.0 = self.promise;
                     let lease = Millis(self.lease.0 / 1000);
-                    self.standing.welcomed(lease, self.promise, sent, local_now);
+                    self.standing.open_session(lease, self.promise, sent, local_now);
                 }
                 replicas.reports()
             }
             ToAgent::Members(members) => {
                 self.agreed.1.clone_from(&members);
-                self.standing.members_are(members.clone());
+                self.standing.set_members(members.clone());
                 self.link = Link::Up { session, to, heard: now };
                 return vec![AgentEffect::Tell(to, session, ToMember::Knows(members))];
             }
             ToAgent::Heard(number) => {
-                self.standing.answered(number, local_now);
+                self.standing.record_heartbeat_reply(number, local_now);
                 Vec::new()
             }
             ToAgent::Orders { full, orders } => {
@@ -352,7 +357,7 @@ impl Agent {
                         shim.training = ordered.training.clone().or(shim.training.take());
                     }
                 }
-                replicas.ordered(full, orders.into_iter().map(to_agent))
+                replicas.apply_orders(full, orders.into_iter().map(to_agent))
             }
             ToAgent::Beat => Vec::new(),
         };
@@ -373,7 +378,7 @@ impl Agent {
         }
         let mut effects = self.catch_up(now);
         let Some(replicas) = &mut self.replicas else { return effects };
-        let actions = replicas.observed(id, fence, seen);
+        let actions = replicas.apply_observation(id, fence, seen);
         effects.extend(self.perform(actions));
         effects.extend(self.update_deadlines(now));
         effects
@@ -389,7 +394,7 @@ impl Agent {
         let mut effects = self.catch_up(now);
         let update = Update::Training(Box::new(report));
         let action =
-            self.replicas.as_mut().and_then(|replicas| replicas.updated(id, fence, update));
+            self.replicas.as_mut().and_then(|replicas| replicas.apply_update(id, fence, update));
         effects.extend(self.perform(action.into_iter().collect()));
         effects
     }
@@ -413,7 +418,7 @@ impl Agent {
                 }
                 Action::Remove(id, fence) => self.processes.remove((id, fence)),
                 Action::Update(id, fence, Update::Training(report)) => {
-                    reports.push(ReplicaReport { id, fence, what: Reported::Training(report) });
+                    reports.push(ReplicaReport { id, fence, change: Reported::Training(report) });
                 }
                 // Nothing here has probes or reports its progress.
                 Action::Update(..) => {}
@@ -425,7 +430,7 @@ impl Agent {
                         Observation::Running => Reported::Running,
                         Observation::Exited(exit) => Reported::Exited(exit),
                     };
-                    reports.push(ReplicaReport { id, fence, what });
+                    reports.push(ReplicaReport { id, fence, change: what });
                 }
             }
         }

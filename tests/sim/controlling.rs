@@ -252,7 +252,7 @@ pub(crate) fn put(key: ObjectKey, uid: String) -> PutObject {
 pub(crate) fn unsettled(state: &State) -> Option<String> {
     let experiments = state.tables().objects.iter().filter(|(key, _)| key.resource == EXPERIMENTS);
     for (key, experiment) in experiments {
-        let trials = state.possessions(&experiment.uid).into_iter().flat_map(|all| all.objects());
+        let trials = state.owned_index(&experiment.uid).into_iter().flat_map(|all| all.objects());
         let trials = trials.filter(|key| key.resource == "trials.kubeflow.org").count();
         if experiment.phase != "Completed" || trials != JOBS_PER_SERIES {
             let status = &experiment.status;

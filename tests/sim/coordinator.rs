@@ -217,7 +217,7 @@ fn apply_input(
         Input::Query(query) => core.read(query),
         // A member that does not lead rejects this, which is fine.
         Input::Transfer => drop(core.transfer(None)),
-        Input::Died(member) => core.died(MemberId(member)),
+        Input::Died(member) => core.report_dead(MemberId(member)),
         Input::Tick => core.tick(),
     }
     Ok(())

@@ -34,7 +34,7 @@ pub(crate) fn large_gang(size: u32) -> GangSpec {
     role.pod.containers[0].requests = Resources::new().with("cpu", 10);
     role.pod.annotations.insert(SPREAD.into(), "true".into());
     let (success, run_policy) = (SuccessRule::All(RoleIndex(0)), RunPolicy::default());
-    GangSpec { success, run_policy, at_a_time: None, elastic: None, ..gang }
+    GangSpec { success, run_policy, parallelism: None, elastic: None, ..gang }
 }
 
 /// A gang whose smallest size fits on one empty machine of any kind.
@@ -85,7 +85,7 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
     };
     let elastic = (workers > 0 && rng.hits(3000)).then(|| {
         roles[1].replicas += rng.between(1, 8) as u32;
-        Elastic { least: workers, wanted: roles[1].replicas, variables: [].into() }
+        Elastic { min: workers, desired: roles[1].replicas, variables: [].into() }
     });
     GangSpec {
         roles,
@@ -96,7 +96,7 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
         success,
         run_policy: run_policy(rng),
         scheduling: SchedulingPolicy::default(),
-        at_a_time,
+        parallelism: at_a_time,
         metrics: None,
         elastic,
     }

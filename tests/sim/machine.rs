@@ -8,9 +8,9 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
-use muster_coordinator_core::{Host, Lost, NoRoom, Outcome, Refused, RoleView};
+use muster_coordinator_core::{Host, NoRoom, Outcome, Refused, RoleView, UnreachableNode};
 use muster_model::{JobKey, NodeId, ReplicaId, View, seeded_bug};
-use muster_state::{Changes, Digest, Effect, Order, Ordered, State};
+use muster_state::{Changes, Digest, Effect, Order, ReplicaOrder, State};
 
 use crate::disk::Disk;
 use crate::time::{SimTime, Span};
@@ -51,7 +51,7 @@ pub(crate) enum Query {
     /// A check that this member still leads, to confirm the heartbeats received so far.
     Leads,
     /// The jobs that unreachable nodes are blocking.
-    Lost(Vec<NodeId>),
+    UnreachableNode(Vec<NodeId>),
     /// The whole state, for the controllers.
     State,
 }
@@ -68,7 +68,7 @@ pub(crate) enum QueryResult {
     Nodes(Vec<(NodeId, bool)>),
     Members(Vec<String>),
     Leads,
-    Lost(Vec<Lost>),
+    UnreachableNode(Vec<UnreachableNode>),
     State(Box<State>),
 }
 
@@ -161,7 +161,7 @@ impl Host for Machine {
         self.emit(Output::Applied { at, changes: changes.clone(), digest: state.digest() });
     }
 
-    fn room(&mut self) -> Result<(), NoRoom> {
+    fn check_free_space(&mut self) -> Result<(), NoRoom> {
         self.space_checks += 1;
         assert!(
             self.space_checks < MAX_SPACE_CHECKS,
@@ -180,7 +180,7 @@ impl Host for Machine {
             return;
         }
         self.snapshot_at = self.applied;
-        if self.room().is_err() {
+        if self.check_free_space().is_err() {
             return;
         }
         let done = self.now + self.waited + self.disk.snapshot_takes(self.now);
@@ -207,7 +207,7 @@ impl Host for Machine {
     }
 
     /// Reads are evaluated on another thread in production, so they take no time here.
-    fn hand_out(&mut self, query: Query, state: Result<&State, Refused>) {
+    fn answer_read(&mut self, query: Query, state: Result<&State, Refused>) {
         if seeded_bug("render_on_raft_thread") && matches!(query, Query::Plan(_) | Query::State) {
             self.waited = self.waited + Span::millis(600);
         }
@@ -262,7 +262,9 @@ fn find(query: Query, state: &State) -> QueryResult {
         }
         Query::Leads => QueryResult::Leads,
         Query::State => QueryResult::State(Box::new(state.clone())),
-        Query::Lost(nodes) => QueryResult::Lost(Lost::find(state, &nodes)),
+        Query::UnreachableNode(nodes) => {
+            QueryResult::UnreachableNode(UnreachableNode::find(state, &nodes))
+        }
     }
 }
 
@@ -273,7 +275,7 @@ pub(crate) fn to_agent(
     use muster_agent_core::Order as Agent;
     use muster_model::{Attempt, Fence, Generation};
     match order {
-        AgentOrder::Order(Ordered { id, fence, order, .. }) => {
+        AgentOrder::Order(ReplicaOrder { id, fence, order, .. }) => {
             let order = match order {
                 Order::Prepare(spec) => Agent::Prepare(spec),
                 Order::Run(context) => Agent::Run(context),

@@ -206,7 +206,7 @@ impl World {
                 let answers = !is_up || member.busy_until <= now;
                 let answer = match is_up {
                     true => member.services.sees_leader(),
-                    false => muster_agent_core::Answer::NoLeader,
+                    false => muster_agent_core::LeaderStatus::NoLeader,
                 };
                 if answers {
                     let body = Payload::LeaderAnswer { round, address, answer };

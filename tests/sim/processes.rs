@@ -216,7 +216,7 @@ impl Processes {
             }
             Step::Prepared | Step::Started => return (None, None),
             Step::NotPrepared { permanent } => ExitStatus::StartFailed {
-                why: "no such thing".into(),
+                reason: "no such thing".into(),
                 permanent: *permanent,
                 cause: None,
             },

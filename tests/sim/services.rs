@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use muster_coordinator_core::{Beat, LeaderServices, Outcome, Refused, Task};
+use muster_coordinator_core::{Heartbeat, LeaderServices, Outcome, Refused, Task};
 use muster_model::{Millis, NodeId, ReplicaId, Timestamp, View};
 use muster_scheduler::{Policy, plan};
 use muster_state::{
-    Accepted, BindGang, Body, Effect, NodeKnows, NodeUnreachable, RegisterNode, ReplicaReport,
+    Accepted, BindGang, Body, Effect, NodeMembers, NodeUnreachable, RegisterNode, ReplicaReport,
     ReportReplicas,
 };
 
@@ -135,7 +135,7 @@ impl Services {
         &mut self,
         id: SessionId,
         agent: usize,
-        beat: muster_agent_core::Beat,
+        beat: muster_agent_core::Heartbeat,
         now: SimTime,
     ) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else {
@@ -143,10 +143,10 @@ impl Services {
         };
         session.heard = now;
         if let Some(node) = session.node.filter(|node| self.current.get(node) == Some(&id)) {
-            let muster_agent_core::Beat { number, hearing, lapses, heard } = beat;
-            let beat = Beat { number, hearing, lapses, heard };
+            let muster_agent_core::Heartbeat { number, hearing, lapses, heard } = beat;
+            let beat = Heartbeat { number, hearing, lapses, heard };
             let link = Link { session: id, agent };
-            self.leader_services.heard(node, beat, link, millis(now));
+            self.leader_services.heartbeat_received(node, beat, link, millis(now));
         }
         vec![ServiceAction::Tell(id, agent, ToAgent::Beat)]
     }
@@ -159,7 +159,7 @@ impl Services {
     /// Records which member addresses an agent knows.
     pub(crate) fn knows(&mut self, id: SessionId, members: Vec<String>) -> Vec<ServiceAction> {
         let node = self.sessions.get(&id).and_then(|session| session.node);
-        let body = node.map(|node| Body::NodeKnows(NodeKnows { node, members }));
+        let body = node.map(|node| Body::NodeMembers(NodeMembers { node, members }));
         body.into_iter()
             .map(|body| ServiceAction::input(Input::Command(None, body, Reply::Nobody)))
             .collect()
@@ -206,10 +206,10 @@ impl Services {
 
 impl Services {
     /// Returns the answer for an agent that asks whether there is a leader.
-    pub(crate) fn sees_leader(&self) -> muster_agent_core::Answer {
+    pub(crate) fn sees_leader(&self) -> muster_agent_core::LeaderStatus {
         match self.leads || self.leader.is_some() {
-            true => muster_agent_core::Answer::Leader,
-            false => muster_agent_core::Answer::NoLeader,
+            true => muster_agent_core::LeaderStatus::Leader,
+            false => muster_agent_core::LeaderStatus::NoLeader,
         }
     }
 
@@ -233,7 +233,7 @@ impl Services {
         let sessions: Vec<SessionId> = self.sessions.keys().copied().collect();
         let ends = sessions.into_iter().flat_map(|id| self.end(id, now)).collect();
         // The state about agents belongs to the leadership that just ended.
-        self.leader_services.ended();
+        self.leader_services.stop_leading();
         (self.binding, self.bind_failed) = (0, false);
         self.controlling.end();
         ends
@@ -321,7 +321,7 @@ impl Services {
                     }
                 }
                 Effect::Plan if self.leads => {
-                    self.leader_services.ask_for_plan(millis(now));
+                    self.leader_services.request_plan(millis(now));
                 }
                 Effect::MembersChanged => {
                     actions.push(ServiceAction::input(Input::Query(Query::Members)))
@@ -370,7 +370,11 @@ impl Services {
             QueryResult::Orders(id, orders) => self.send(id, false, orders),
             QueryResult::View(view, connected) => self.plan(view, &connected, clock, now),
             QueryResult::Nodes(nodes) => {
-                self.leader_services.began(nodes, self.current.keys().copied(), millis(now));
+                self.leader_services.start_leading(
+                    nodes,
+                    self.current.keys().copied(),
+                    millis(now),
+                );
                 Vec::new()
             }
             QueryResult::Members(members) => {
@@ -383,7 +387,7 @@ impl Services {
                 let follow = self.leader_services.confirmed(true, millis(now));
                 self.perform(follow, now)
             }
-            QueryResult::Lost(lost) => {
+            QueryResult::UnreachableNode(lost) => {
                 let follow = self.leader_services.found(lost, millis(now));
                 self.perform(follow, now)
             }
@@ -405,7 +409,7 @@ impl Services {
                 let follow = self.leader_services.confirmed(false, millis(now));
                 self.perform(follow, now)
             }
-            Query::Lost(_) => {
+            Query::UnreachableNode(_) => {
                 let follow = self.leader_services.found(Vec::new(), millis(now));
                 self.perform(follow, now)
             }
@@ -423,20 +427,22 @@ impl Services {
         let command = |body, reply| ServiceAction::input(Input::Command(None, body, reply));
         for task in tasks {
             match task {
-                Task::Confirm => actions.push(ServiceAction::input(Input::Query(Query::Leads))),
-                Task::Answer(Link { session, agent }, number) => {
+                Task::ConfirmLeadership => {
+                    actions.push(ServiceAction::input(Input::Query(Query::Leads)))
+                }
+                Task::Acknowledge(Link { session, agent }, number) => {
                     actions.push(ServiceAction::Tell(session, agent, ToAgent::Heard(number)));
                 }
-                Task::Declare(node) => {
+                Task::DeclareUnreachable(node) => {
                     let body = Body::NodeUnreachable(NodeUnreachable { node });
                     actions.push(command(body, Reply::Unreachable(node)));
                 }
-                Task::Renew(node) => {
+                Task::RenewSession(node) => {
                     let session = self.current.get(&node).copied();
                     actions.extend(session.into_iter().flat_map(|session| self.end(session, now)));
                 }
-                Task::FindLost(nodes) => {
-                    actions.push(ServiceAction::input(Input::Query(Query::Lost(nodes))))
+                Task::FindBlockedJobs(nodes) => {
+                    actions.push(ServiceAction::input(Input::Query(Query::UnreachableNode(nodes))))
                 }
                 Task::GiveUp(jobs) => actions.push(command(Body::CutOff(jobs), Reply::Nobody)),
                 Task::Plan(connected) => {

@@ -142,7 +142,7 @@ impl Trainings {
             Next::Hello if fence != key.1 && self.rng.hits(7000) => None,
             Next::Hello => {
                 let settings = TrainingSettings {
-                    every: Some(Millis(1000)),
+                    interval: Some(Millis(1000)),
                     timeout: Millis(3000),
                     hang_after: id.job.0.is_multiple_of(2).then_some(Millis(4000)),
                     pause_within: (id.job.0 % 3 != 2).then_some(Millis(1500)),
@@ -203,7 +203,7 @@ impl Trainings {
         });
         program
             .trainers
-            .take_stacks(&[muster_model::Stack { process: rank, frames: Vec::new() }], now);
+            .set_stacks(&[muster_model::Stack { process: rank, frames: Vec::new() }], now);
         if let Some(reply) = at_once.or_else(|| Some(program.trainers.replies(now).pop()?.1)) {
             let checkpoint =
                 CheckpointId { generation: fence.generation, step: TrainingStep(program.step) };
@@ -235,7 +235,7 @@ fn is_paused_if_counted_so(state: &State, shim: &Shim) -> Result<(), Violation> 
     let id = shim.spec.id;
     let counts = state
         .gang(id.job)
-        .is_some_and(|gang| gang.phase == GangPhase::Stopping { next: AfterStop::Judge })
+        .is_some_and(|gang| gang.phase == GangPhase::Stopping { next: AfterStop::EvaluateFailure })
         && state.replica(id).is_some_and(|replica| replica.survivor == Survivor::Paused);
     ensure(!counts || shim.under.is_none(), "a failed generation is left by all", || {
         format!("{id} counts as paused, and is in {:?}", shim.under)
@@ -250,7 +250,7 @@ fn all_have_adopted(
 ) -> Result<(), Violation> {
     let runs = state.gang(job).is_some_and(|gang| gang.phase == GangPhase::Running);
     let survivors =
-        state.replicas_of(job).filter(|(_, replica)| runs && replica.kept_for == Some(fence));
+        state.replicas_of(job).filter(|(_, replica)| runs && replica.adopted_fence == Some(fence));
     let late = survivors.map(|(id, _)| id).find(|id| !adopted.contains(&(*id, fence)));
     ensure(late.is_none(), "no rank steps before all have adopted", || {
         format!("{late:?} is not in {fence}")

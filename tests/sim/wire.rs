@@ -5,7 +5,7 @@ use std::rc::Rc;
 use muster_consensus::{Message, SnapshotMeta};
 use muster_coordinator_core::Outcome;
 use muster_model::{Fence, GangSpec, JobId, JobKey, ReplicaId, RequestId};
-use muster_state::{Body, Digest, Index, Ordered, RegisterNode, ReplicaReport, State};
+use muster_state::{Body, Digest, Index, RegisterNode, ReplicaOrder, ReplicaReport, State};
 
 use crate::network::Address;
 
@@ -54,7 +54,7 @@ pub(crate) enum Payload {
     LeaderAnswer {
         round: u64,
         address: String,
-        answer: muster_agent_core::Answer,
+        answer: muster_agent_core::LeaderStatus,
     },
     Ask(Ticket, Ask),
     Answer(Ticket, Answer),
@@ -65,7 +65,7 @@ pub(crate) enum Payload {
 pub(crate) enum ToMember {
     Hello(Box<RegisterNode>),
     Reports(Vec<ReplicaReport>),
-    Beat(muster_agent_core::Beat),
+    Beat(muster_agent_core::Heartbeat),
     /// The member addresses that the agent knows.
     Knows(Vec<String>),
 }
@@ -91,7 +91,7 @@ pub(crate) enum ToAgent {
 /// An order, or an instruction to remove whatever the agent has of a replica.
 #[derive(Debug, Clone)]
 pub(crate) enum AgentOrder {
-    Order(Ordered),
+    Order(ReplicaOrder),
     Clear(ReplicaId),
 }
 

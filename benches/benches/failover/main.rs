@@ -18,10 +18,10 @@ fn muster(times: usize) -> Samples {
             .write(members.agent.data());
         let leader = members.leader();
         let start = Instant::now();
-        members.places[leader].kill(Role::Coordinator);
+        members.instances[leader].kill(Role::Coordinator);
         while members.muster(&["apply", "-f", &job.to_string_lossy()]).code != 0 {}
         samples.add(start.elapsed());
-        members.places[leader].start(Role::Coordinator);
+        members.instances[leader].start(Role::Coordinator);
         until("all members are back", || {
             let list = members.list()?;
             list.iter()

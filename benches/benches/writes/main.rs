@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use muster_benches::{Etcd, Keys, Samples, cpu_times, describe_machine, is_measurement, rounds};
 use muster_client::{Client, Credentials, api};
-use muster_tests::{Job, Members, Place};
+use muster_tests::{Instance, Job, Members};
 use muster_trust::{Authority, Dialler, Identity, KeyAndRequest, Subject, key_and_certificates};
 
 mod kv;
@@ -165,7 +165,7 @@ fn keys(folder: &std::path::Path) -> (Keys, Dialler) {
     let lifetime = Duration::from_secs(3600);
     let signed = authority.issue(key_request.request(), &Subject::Member { id: 1 }, now, lifetime);
     let ca = authority.certificate();
-    let identity = key_request.certified(&signed.expect("it is a request"), ca, "bench");
+    let identity = key_request.to_identity(&signed.expect("it is a request"), ca, "bench");
     let identity_path = folder.join("identity.pem");
     identity.expect("they go together").store(&identity_path).expect("room");
     let text = std::fs::read_to_string(identity_path).expect("it was written");
@@ -177,7 +177,7 @@ fn keys(folder: &std::path::Path) -> (Keys, Dialler) {
 }
 
 /// Returns the credentials of a member's owner.
-fn owner(place: &Place, is_tls: bool) -> Credentials {
+fn owner(place: &Instance, is_tls: bool) -> Credentials {
     if is_tls {
         let identity = Identity::load(&place.data().join("trust/operator.pem"));
         return Credentials::identity(&identity.expect("it can be read").expect("it is there"));
@@ -195,14 +195,14 @@ fn node(members: &Members) -> Arc<str> {
 fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
     let transport = if is_tls { "TLS" } else { "in the clear" };
     let members = if is_tls { Members::start_secure(3) } else { Members::start(3) };
-    let leader = &members.places[members.leader()];
+    let leader = &members.instances[members.leader()];
     let job = Job::shell("job-NUMBER", 0, "true");
     let job = job.with("/spec/runPolicy", serde_json::json!({ "suspend": true }));
     let manifest: Arc<str> =
         std::fs::read_to_string(job.write(leader.data())).expect("it is there").into();
     let (folder, node) = (tempfile::tempdir().expect("room"), node(&members));
     let client = || {
-        let credentials = owner(&members.places[0], is_tls);
+        let credentials = owner(&members.instances[0], is_tls);
         Client::new(&leader.own_server(), credentials).expect("an address")
     };
     let (secure, dialler) = keys(folder.path());

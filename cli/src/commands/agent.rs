@@ -53,7 +53,7 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
         let path = global.token_file.clone();
         let path = path.unwrap_or_else(|| muster_coordinator::token_path(data));
         let token = read_token(&path)?;
-        if JoinToken::is_one(&token) || UserToken::is_one(&token) {
+        if JoinToken::has_prefix(&token) || UserToken::has_prefix(&token) {
             return Err(Failure::usage(format!(
                 "{} has a token for TLS: use --server https://HOST:PORT, and --join-token-file for a join token",
                 path.display()

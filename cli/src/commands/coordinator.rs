@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use muster_coordinator::{Addresses, Config, Coordinator, Join, JoinWith};
+use muster_coordinator::{Addresses, Config, Coordinator, Join, JoinCredential};
 use muster_model::ErrorCode;
 use muster_service::{LogFormat, Readiness, Signals, Supervisor, Telemetry, init_telemetry};
 use muster_trust::JoinToken;
@@ -90,13 +90,13 @@ fn join(args: &Args) -> Result<Option<Join>, Failure> {
     // The flags may stay in a unit file after the token was used: a member of a cluster ignores them.
     let token = read_token(file)?;
     let with =
-        if JoinToken::is_one(&token) {
+        if JoinToken::has_prefix(&token) {
             let parsed = JoinToken::parse(&token);
-            JoinWith::Token(parsed.map_err(|error| {
+            JoinCredential::Token(parsed.map_err(|error| {
                 Failure::refused(ErrorCode::JOIN_TOKEN_REFUSED, error.to_string())
             })?)
         } else {
-            JoinWith::OwnersToken(token)
+            JoinCredential::OwnersToken(token)
         };
     Ok(Some(Join { through: through.to_owned(), with }))
 }

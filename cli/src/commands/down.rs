@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use muster_shim::record::{EXIT, SHIM};
+use muster_shim::record::{EXIT_FILE, SHIM_FILE};
 
 use crate::args::Global;
 use crate::connect::data_dir;
@@ -15,7 +15,9 @@ use crate::output::{Spinner, print_message};
 fn running_replicas(data: &Path) -> usize {
     let replicas = std::fs::read_dir(data.join("agent/replicas")).into_iter().flatten().flatten();
     replicas
-        .filter(|entry| entry.path().join(SHIM).exists() && !entry.path().join(EXIT).exists())
+        .filter(|entry| {
+            entry.path().join(SHIM_FILE).exists() && !entry.path().join(EXIT_FILE).exists()
+        })
         .count()
 }
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use muster_agent::agent::{NodeCaches, gpu_of, images_folder};
+use muster_agent::agent::{NodeCaches, gpu_target, images_folder};
 use muster_agent::machine::{self, Overrides};
 use muster_disk::human_size;
 use muster_environments::{
-    BuildContext, EnvironmentStore, Error, Gpu, ImageMap, PruneRule, Stored, Target, Wishes,
+    BuildContext, EnvironmentRequest, EnvironmentStore, Error, Gpu, ImageMap, PruneRule,
+    StoredEnvironment, Target,
 };
 use muster_model::ErrorCode;
 use muster_model::annotations::PACKAGES;
@@ -52,7 +53,7 @@ pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Fail
             };
             // Build for the same GPU as an agent on this machine would.
             let machine = machine::detect(store.root(), &Overrides::default());
-            let gpu = gpu_of(&machine.map_err(environment_failure)?);
+            let gpu = gpu_target(&machine.map_err(environment_failure)?);
             build(&store, &map, gpu, &image, &packages)?;
         }
         EnvCommand::Remove { name } => {
@@ -96,7 +97,7 @@ fn ago(time: std::time::SystemTime) -> String {
     time.elapsed().map_or_else(|_| "now".into(), elapsed)
 }
 
-fn to_json(stored: &Stored) -> Value {
+fn to_json(stored: &StoredEnvironment) -> Value {
     json!({
         "name": stored.name,
         "key": stored.key.to_string(),
@@ -144,8 +145,9 @@ fn build(
     if !packages.is_empty() {
         annotations.insert(PACKAGES.to_owned(), packages.to_owned());
     }
-    let options = Wishes::from_annotations(&annotations, Some(&std::env::current_dir()?))
-        .map_err(environment_failure)?;
+    let options =
+        EnvironmentRequest::from_annotations(&annotations, Some(&std::env::current_dir()?))
+            .map_err(environment_failure)?;
     let resolved = map.resolve(image, &options).map_err(environment_failure)?;
     if let Some(warning) = &resolved.warning {
         print_message(format!("warning: {warning}"));

@@ -383,7 +383,7 @@ async fn next_chunk_if_open(
 }
 
 fn watch_ended(client: &Client) -> ClientError {
-    ClientError::Unreachable { address: client.address(), why: "it ended the watch".into() }
+    ClientError::Unreachable { address: client.address(), reason: "it ended the watch".into() }
 }
 
 /// Formats a job's state as one line: `Starting: Master 1/1 ready, Worker 2/3 ready (fetching

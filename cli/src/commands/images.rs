@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_agent::agent::{NodeCaches, OwnImages, images_folder};
+use muster_agent::agent::{ImagePuller, NodeCaches, images_folder};
 use muster_disk::human_size;
-use muster_images::{Registries, Store, Stored};
+use muster_images::{Registries, Store, StoredImage};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ pub(super) fn list(root: &Path, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-fn to_json(image: &Stored) -> Value {
+fn to_json(image: &StoredImage) -> Value {
     json!({
         "names": image.names,
         "digest": image.digest.to_string(),
@@ -61,7 +61,7 @@ pub(super) fn pull(
 ) -> Result<(), Failure> {
     let spinner = Spinner::start(&format!("image {image}"));
     let variables: Vec<_> = std::env::vars().collect();
-    let images = OwnImages::new(images_folder(&caches.environments), registries);
+    let images = ImagePuller::new(images_folder(&caches.environments), registries);
     let _held = images
         .pull(image, &variables, &mut |text| spinner.set_message(&text))
         .map_err(image_failure)?;
@@ -74,7 +74,7 @@ pub(super) fn pull(
 pub(super) fn prune(root: &Path, unused_for: Duration, dry_run: bool) -> Result<(), Failure> {
     let store = Store::open(root).map_err(image_failure)?;
     if dry_run {
-        let is_old = |image: &&Stored| {
+        let is_old = |image: &&StoredImage| {
             !image.in_use && image.last_used.elapsed().is_ok_and(|since| since >= unused_for)
         };
         for image in store.list().map_err(image_failure)?.iter().filter(is_old) {

@@ -77,10 +77,10 @@ fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
         }
     };
     let token = read_token(&file)?;
-    let token = if UserToken::is_one(&token) {
+    let token = if UserToken::has_prefix(&token) {
         let token = UserToken::parse(&token)
             .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
-        token.shown()
+        token.bearer()
     } else if is_tls {
         return Err(Failure::usage(format!(
             "{} has no user token; create one with `muster token create --user`",

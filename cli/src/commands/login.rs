@@ -42,7 +42,7 @@ async fn request_certificate(client: &Client) -> Result<Identity, Failure> {
     let key_and_request = KeyAndRequest::new().map_err(|error| refused(&error))?;
     let reply = client.certify(key_and_request.request().to_vec()).await?;
     let ca = CaCertificate::from_pem(&reply.ca).map_err(|error| refused(&error))?;
-    let identity = key_and_request.certified(&reply.certificate, &ca, &reply.cluster);
+    let identity = key_and_request.to_identity(&reply.certificate, &ca, &reply.cluster);
     identity.map_err(|error| refused(&error))
 }
 

@@ -57,7 +57,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         };
         let access = match (started.certifier(), addresses.token) {
             (Some(certifier), _) => {
-                Access::Here(Arc::new(move |subject| Ok(certifier.certify(subject)?)))
+                Access::InProcess(Arc::new(move |subject| Ok(certifier.certify(subject)?)))
             }
             (None, token) => Access::OwnersToken(token.unwrap_or_default()),
         };
@@ -161,11 +161,11 @@ pub(super) async fn supervise_until(
     let stopped = tokio::select! {
         () = idle => {
             info!("stopping: idle");
-            Stopped::Asked
+            Stopped::Requested
         }
         signal = signals.next() => {
             info!(signal, "stopping");
-            Stopped::Asked
+            Stopped::Requested
         }
         failed = supervisor.failed() => failed,
     };
@@ -178,7 +178,7 @@ pub(super) async fn supervise_until(
         }
     }
     match stopped {
-        Stopped::Asked => Ok(ExitCode::SUCCESS),
+        Stopped::Requested => Ok(ExitCode::SUCCESS),
         Stopped::TaskEnded { .. } => {
             error!("{stopped}");
             Err(Failure::unreachable(

@@ -72,14 +72,14 @@ fn grpc_code(reason: &Reason) -> Code {
         }
         Reason::Immutable { .. }
         | Reason::BeingDeleted { .. }
-        | Reason::NamespaceEnding { .. }
+        | Reason::NamespaceTerminating { .. }
         | Reason::Finished { .. }
         | Reason::NodeInUse { .. }
         | Reason::NodeNotCordoned { .. }
-        | Reason::NotToRestart { .. }
+        | Reason::RestartForbidden { .. }
         | Reason::CannotCheckpoint { .. }
         | Reason::CheckpointInUse { .. }
-        | Reason::NodeHasOther { .. }
+        | Reason::NodeValueConflict { .. }
         | Reason::MemberAddressTaken { .. }
         | Reason::TooManyMembers { .. }
         | Reason::LastMember { .. }

@@ -8,7 +8,7 @@ use muster_proto::v1 as api;
 use muster_proto::v1::change_reply::Outcome;
 use muster_proto::v1::change_request::Change;
 use muster_proto::v1::muster_client::MusterClient;
-use muster_trust::is_broken;
+use muster_trust::is_transport_error;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
@@ -155,7 +155,7 @@ async fn read_replies(
         let reply = match replies.message().await {
             Ok(Some(reply)) => reply,
             Ok(None) => return waiting.end(stream_ended()),
-            Err(status) if is_broken(&status) => return waiting.end(status),
+            Err(status) if is_transport_error(&status) => return waiting.end(status),
             // An error of the stream says nothing about the outcome of any single change.
             Err(status) => return waiting.end(Status::unavailable(status.message())),
         };

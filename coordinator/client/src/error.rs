@@ -1,7 +1,7 @@
 //! The errors of calls to a coordinator.
 
 use muster_model::ErrorCode;
-use muster_trust::{is_broken, is_certificate_rejected};
+use muster_trust::{is_certificate_rejected, is_transport_error};
 use thiserror::Error;
 use tonic::{Code, Status};
 
@@ -68,7 +68,7 @@ impl Error {
         if address.starts_with("http://") && is_tls_alert(status) {
             return Self::SpeaksTls { address: address.to_owned() };
         }
-        if code.is_none() && (is_broken(status) || is_certificate_rejected(status)) {
+        if code.is_none() && (is_transport_error(status) || is_certificate_rejected(status)) {
             return Self::Unreachable { address: address.to_owned(), reason: root_cause(status) };
         }
         let leader = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_model::{ObjectKey, Reason, Timestamp, Uid};
-use muster_state::{Object, Possessions, State, Step};
+use muster_state::{Object, OwnedIndex, State, Step};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ pub struct View<'v> {
     /// The object to reconcile.
     pub object: &'v Object,
     /// The object's dependents, or `None` if it has none.
-    pub owned: Option<&'v Possessions>,
+    pub owned: Option<&'v OwnedIndex>,
     /// The answers received since the last committed step.
     pub answers: &'v BTreeMap<Question, Answer>,
     /// The reason why the last step was refused, such as a full quota.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::experiment::counted;
+use muster_kinds::experiment::metric_value;
 use serde_json::Value;
 
 /// The trials of an experiment, with their parameters and results.
@@ -57,7 +57,8 @@ impl ExperimentResults {
                 let assigned = assigned.into_iter().flatten();
                 let observed = trial["status"]["observation"]["metrics"].as_array();
                 let value = observed.into_iter().flatten().find(|entry| entry["name"] == *metric);
-                let value = value.and_then(|entry| counted(objective, entry)?.trim().parse().ok());
+                let value =
+                    value.and_then(|entry| metric_value(objective, entry)?.trim().parse().ok());
                 let last = trial["status"]["conditions"]
                     .as_array()
                     .and_then(|conditions| conditions.last());

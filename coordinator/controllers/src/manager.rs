@@ -359,7 +359,7 @@ impl Manager {
             state,
             key,
             object,
-            owned: state.possessions(&object.uid),
+            owned: state.owned_index(&object.uid),
             answers: &tracked.answers,
             refused: tracked.refused.as_ref(),
             now,

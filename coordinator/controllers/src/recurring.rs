@@ -120,7 +120,7 @@ fn format_time(at: i64) -> String {
 
 /// Returns the number of runs that have not ended.
 fn count_active_runs(view: &View<'_>) -> i64 {
-    let owned = view.owned.into_iter().flat_map(muster_state::Possessions::iter);
+    let owned = view.owned.into_iter().flat_map(muster_state::OwnedIndex::iter);
     let is_active = |dependent: &Owned| match dependent {
         Owned::Object(key) => {
             let run = view.state.tables().objects.get(key);

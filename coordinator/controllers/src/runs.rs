@@ -218,7 +218,7 @@ fn stop(view: &View<'_>, mut status: RunStatus, state: &str, reason: String) -> 
 
 /// Returns the jobs that have not ended.
 fn active_jobs(view: &View<'_>) -> Vec<Owned> {
-    let owned = view.owned.into_iter().flat_map(muster_state::Possessions::iter);
+    let owned = view.owned.into_iter().flat_map(muster_state::OwnedIndex::iter);
     let is_active = |dependent: &Owned| match dependent {
         Owned::Job(id) => view.state.status(*id).is_some_and(|status| !status.phase.is_final()),
         Owned::Object(_) => false,

@@ -164,7 +164,7 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
 /// job could keep later trials from starting.
 fn keeps_failed(view: &View<'_>) -> bool {
     let trials =
-        stopping::experiment(view).and_then(|experiment| view.state.possessions(&experiment.uid));
+        stopping::experiment(view).and_then(|experiment| view.state.owned_index(&experiment.uid));
     view.state.quotas(&view.key.namespace).next().is_none()
         && trials.is_some_and(|owned| {
             owned.count_objects(TRIALS, phase::FAILED) < MAX_RETAINED_FAILED_JOBS

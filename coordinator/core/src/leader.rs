@@ -11,7 +11,7 @@ mod pace;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::{Millis, NodeId};
-use muster_state::{CutOff, HeldUp, State};
+use muster_state::{BlockedJobs, CutOff, State};
 
 use contacts::Contacts;
 pub use contacts::Heartbeat;
@@ -53,7 +53,7 @@ pub enum Task<A> {
 pub struct UnreachableNode {
     node: NodeId,
     is_known: bool,
-    blocked: Option<HeldUp>,
+    blocked: Option<BlockedJobs>,
 }
 
 impl UnreachableNode {
@@ -63,7 +63,7 @@ impl UnreachableNode {
         let lookup = |node: &NodeId| Self {
             node: *node,
             is_known: state.node(*node).is_some(),
-            blocked: state.held_up(*node),
+            blocked: state.blocked_jobs(*node),
         };
         nodes.iter().map(lookup).collect()
     }
@@ -265,7 +265,7 @@ impl<A> LeaderServices<A> {
         if !is_known {
             self.contacts.removed(node);
         }
-        let HeldUp { since, cut_off, jobs } = blocked?;
+        let BlockedJobs { since, cut_off, jobs } = blocked?;
         let stopped = |witnesses: &[NodeId]| {
             self.contacts.stopped_at(node, cut_off, witnesses).is_some_and(|at| at <= now)
         };

@@ -200,7 +200,7 @@ fn bootstrap(log: &mut LogStore, member: u64) -> Result<Recovered, DiskError> {
 #[derive(Debug, Error)]
 enum LoadError {
     #[error(transparent)]
-    Store(#[from] muster_store::RecordError),
+    Store(#[from] muster_store::Rebuild),
     #[error(transparent)]
     Codec(#[from] CodecError),
     #[error("a batch of requests is missing or truncated")]

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use muster_state::REQUESTS;
+use muster_state::REQUESTS_TABLE;
 use muster_store::{Record, RecordWrite, TableId};
 
 /// The table that holds the batches. It is not a table of the state.
@@ -35,7 +35,7 @@ pub(crate) struct RequestBatches {
 
 /// Whether a write belongs into a batch.
 pub(crate) fn is_batched(table: TableId, key: &[u8]) -> bool {
-    table == REQUESTS && key.len() == size_of::<Key>()
+    table == REQUESTS_TABLE && key.len() == size_of::<Key>()
 }
 
 impl RequestBatches {
@@ -52,7 +52,7 @@ impl RequestBatches {
             let is_known = self.track(id, value.is_some());
             if !is_known && value.is_none() {
                 // The outcome has its own record, because the records were rebuilt.
-                records.push(RecordWrite { table: REQUESTS, key, value: None });
+                records.push(RecordWrite { table: REQUESTS_TABLE, key, value: None });
             }
             put(&mut batch, id, value.as_deref());
             if batch.len() >= BATCH_BYTES {
@@ -169,7 +169,7 @@ impl BatchReader {
     /// Returns the live outcomes as separate records, and the index for later writes.
     pub(crate) fn finish(self) -> (Vec<Record>, RequestBatches) {
         let found = self.found.into_iter().map(|(id, value)| Record {
-            table: REQUESTS,
+            table: REQUESTS_TABLE,
             key: Bytes::copy_from_slice(&id),
             value,
         });
@@ -224,8 +224,10 @@ mod tests {
         // Some outcomes have their own records.
         let mut expected: BTreeMap<Bytes, Bytes> =
             (0..50).map(|number| (key(number), Bytes::from_static(b"own"))).collect();
-        let mut rows: Rows =
-            expected.iter().map(|(key, value)| ((REQUESTS, key.clone()), value.clone())).collect();
+        let mut rows: Rows = expected
+            .iter()
+            .map(|(key, value)| ((REQUESTS_TABLE, key.clone()), value.clone()))
+            .collect();
         let (mut batches, mut next, mut max_rows) = (RequestBatches::default(), 50, 0);
         for round in 0..400 {
             let mut writes = Vec::new();

@@ -68,7 +68,7 @@ fn excluded(view: &View, role: &RoleView) -> Vec<Excluded> {
             *counts.entry(why).or_default() += 1;
         }
     }
-    counts.into_iter().map(|(why, nodes)| Excluded { nodes, why }).collect()
+    counts.into_iter().map(|(why, nodes)| Excluded { nodes, reason: why }).collect()
 }
 
 /// Returns the resource that a replica of a role lacks: one that no node has enough of, or else the

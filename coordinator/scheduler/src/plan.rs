@@ -30,8 +30,9 @@ pub fn plan(view: &View, policy: &Policy, now: Timestamp) -> Plan {
     let mut reserved_for: Option<JobId> = None;
     for gang in gangs {
         // This gang is waiting for something other than nodes, so it does not hold back others.
-        if !gang.lacks.is_empty() {
-            plan.waits.insert(gang.job, Wait::Lacks { lacks: gang.lacks.clone() });
+        if !gang.missing_refs.is_empty() {
+            plan.waits
+                .insert(gang.job, Wait::MissingRefs { missing_refs: gang.missing_refs.clone() });
             continue;
         }
         match fit_most(gang, &mut nodes) {

@@ -106,7 +106,7 @@ pub(crate) fn encode_chunks(
     first.extend(FORMAT_VERSION.to_be_bytes());
     first.extend(u32::try_from(header.len()).expect("a header is short").to_be_bytes());
     first.extend(header);
-    let mut rows = std::iter::once(first).chain(muster_driver::snapshot_pieces(state));
+    let mut rows = std::iter::once(first).chain(muster_driver::snapshot_chunks(state));
     std::iter::from_fn(move || {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES {
@@ -143,7 +143,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
         return Err(Error::InUse(dir));
     }
     create_private_dir(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
-    muster_driver::make_from(&dir, &header.cluster, at, &state)
+    muster_driver::create_from_state(&dir, &header.cluster, at, &state)
         .map_err(|error| Error::Store(error.to_string()))?;
     Ok(Restored {
         cluster: header.cluster,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::{
-    AccessLayer, Activity, Authorities, Feed, Guard, PendingReasons, RestContext, Writer,
+    AccessLayer, Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Writer,
 };
 use muster_blobs::BlobService;
 use muster_driver::{
@@ -330,7 +330,7 @@ impl Coordinator {
         };
         let Opened { driver, peers: inbox, cluster, member, snapshots, ended } =
             muster_driver::open(&config, parts).map_err(|error| Error::Store(error.to_string()))?;
-        let authorities = Authorities::new(driver.states(), changes);
+        let authorities = AuthCache::new(driver.states(), changes);
         let driver_stopped = CancellationToken::new();
         let stopped_guard = driver_stopped.clone().drop_guard();
         tasks.spawn(RAFT, async move {
@@ -533,7 +533,7 @@ impl Coordinator {
             let address = self.http.local_addr()?;
             // Loopback also accepts plaintext: it cannot be eavesdropped on, and metrics scrapers
             // do not know the certificate authority.
-            let new = if address.ip().is_loopback() { Listener::either } else { Listener::tls };
+            let new = if address.ip().is_loopback() { Listener::tls_or_plain } else { Listener::tls };
             let (incoming, accept_loop) = new(self.http, &https, ListenerLimits::http()).open();
             http.metrics.track_listener("http", incoming.counts());
             let routes = router(http, rest);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::PendingReasons;
-use muster_coordinator_core::{Beat, LeaderServices, Lost, Task};
+use muster_coordinator_core::{Heartbeat, LeaderServices, Task, UnreachableNode};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{JobId, Millis, NodeId, Placement};
 use muster_proto::v1 as wire;
@@ -78,8 +78,8 @@ impl Leader {
     }
 
     /// Records a heartbeat. Its acknowledgement is sent on `outbound`.
-    pub(crate) fn record_heartbeat(&self, node: NodeId, beat: Beat, outbound: Outbound) {
-        self.lock().heard(node, beat, outbound, self.now());
+    pub(crate) fn record_heartbeat(&self, node: NodeId, beat: Heartbeat, outbound: Outbound) {
+        self.lock().heartbeat_received(node, beat, outbound, self.now());
         self.changed.notify_one();
     }
 
@@ -106,7 +106,7 @@ impl Leader {
                     Err(error) => error,
                 },
             };
-            self.lock().ended();
+            self.lock().stop_leading();
             match ended {
                 DriverError::Stopping => return Err(ended),
                 _ => debug!(error = %ended, "this member is no longer the leader"),
@@ -123,21 +123,21 @@ impl Leader {
         let nodes = self.driver.read_linearizable(nodes).await?;
         {
             let mut services = self.lock();
-            services.began(nodes, self.hub.connected(), self.now());
+            services.start_leading(nodes, self.hub.connected(), self.now());
         }
         // These tasks are dropped when leadership is lost. The next leader derives them again.
         let mut running = JoinSet::new();
         loop {
             let (due, wakes_at) = {
                 let mut services = self.lock();
-                (services.due(self.now(), self.hub.submissions()), services.wakes_at())
+                (services.due(self.now(), self.hub.submissions()), services.next_deadline())
             };
             for task in due {
                 running.spawn(Arc::clone(self).perform_all(task));
             }
             tokio::select! {
                 () = self.changed.notified() => {}
-                () = self.hub.plan_needed() => self.lock().ask_for_plan(self.now()),
+                () = self.hub.plan_needed() => self.lock().request_plan(self.now()),
                 Some(done) = running.join_next() => done.map_err(|_| DriverError::Stopping)??,
                 () = self.sleep_until(wakes_at) => {}
             }
@@ -162,30 +162,30 @@ impl Leader {
 
     async fn perform(&self, task: Task<Outbound>) -> Result<Vec<Task<Outbound>>, DriverError> {
         match task {
-            Task::Confirm => {
+            Task::ConfirmLeadership => {
                 let leads = ok_or_retry(self.driver.read_linearizable(|_| ()).await)?.is_some();
                 return Ok(self.lock().confirmed(leads, self.now()));
             }
-            Task::Answer(agent, number) => {
+            Task::Acknowledge(agent, number) => {
                 let body = Some(ToAgent::Heard(wire::Heard { number }));
                 // If the channel is full, the next heartbeat is acknowledged instead.
                 let _ = agent.try_send(Ok(wire::CoordinatorMessage { body }));
             }
-            Task::Declare(node) => {
+            Task::DeclareUnreachable(node) => {
                 info!(muster.node.id = %node, "no session within the lease");
                 let body = Body::NodeUnreachable(NodeUnreachable { node });
                 let is_committed = ok_or_retry(self.driver.submit(None, body).await)?.is_some();
                 return Ok(self.lock().declared(node, is_committed).into_iter().collect());
             }
-            Task::Renew(node) => {
+            Task::RenewSession(node) => {
                 let is_ready =
                     move |state: &State| state.node(node).is_none_or(|node| node.phase.is_ready());
                 if !self.driver.read_linearizable(is_ready).await? {
                     self.hub.renew_session(node);
                 }
             }
-            Task::FindLost(nodes) => {
-                let find = move |state: &State| Lost::find(state, &nodes);
+            Task::FindBlockedJobs(nodes) => {
+                let find = move |state: &State| UnreachableNode::find(state, &nodes);
                 let found = ok_or_retry(self.driver.read_linearizable(find).await)?;
                 return Ok(self.lock().found(found.unwrap_or_default(), self.now()));
             }

@@ -2,8 +2,8 @@
 
 use axum::extract::Request;
 use muster_apimachinery::ApiStatus;
-use muster_apiserver::answer::Answer;
-use muster_apiserver::{Received, RestContext};
+use muster_apiserver::response::HttpResponse;
+use muster_apiserver::{ReceivedRequest, RestContext};
 use muster_trust::Peer;
 use muster_web::WebService;
 
@@ -16,11 +16,11 @@ pub(crate) struct HttpApis {
 
 impl HttpApis {
     /// Answers a client.
-    pub(crate) async fn serve(&self, peer: &Peer, request: Request) -> Answer {
+    pub(crate) async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
         let path = request.uri().path();
-        if !peer.is_tls && muster_web::is_site(path) {
+        if !peer.is_tls && muster_web::is_site_path(path) {
             self.web.serve(peer, request).await
-        } else if muster_kfp_api::is_path(path) {
+        } else if muster_kfp_api::is_api_path(path) {
             muster_kfp_api::serve(&self.context, peer, request).await
         } else {
             muster_apiserver::serve(&self.context, peer, request).await
@@ -28,10 +28,13 @@ impl HttpApis {
     }
 
     /// Answers a request that another member has authenticated and forwarded.
-    pub(crate) async fn respond(&self, received: Received) -> Result<Answer, ApiStatus> {
-        if muster_web::is_call(received.path()) {
+    pub(crate) async fn respond(
+        &self,
+        received: ReceivedRequest,
+    ) -> Result<HttpResponse, ApiStatus> {
+        if muster_web::is_call_path(received.path()) {
             self.web.respond(received).await
-        } else if muster_kfp_api::is_path(received.path()) {
+        } else if muster_kfp_api::is_api_path(received.path()) {
             muster_kfp_api::respond(&self.context, received).await
         } else {
             muster_apiserver::respond(&self.context, received).await

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
-use muster_apiserver::{Authorities, Caller, caller, status_of, with_code};
+use muster_apiserver::{AuthCache, Caller, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{
     ErrorCode, Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid,
@@ -23,7 +23,7 @@ use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::{
     AgentCalls, ExecOutputs, Hub, Inbox, PreparationProgress, SessionChanges, convert,
 };
-use muster_state::{Accepted, Body, NodeKnows, NodeTopology, ReportReplicas, TaintNode};
+use muster_state::{Accepted, Body, NodeMembers, NodeTopology, ReportReplicas, TaintNode};
 use muster_trust::{Peer, Subject};
 use parking_lot::Mutex;
 use prost::Message;
@@ -54,7 +54,7 @@ const SESSION: TaskKind =
 #[derive(Debug, Clone)]
 pub(crate) struct SessionContext {
     pub(crate) driver: Driver,
-    pub(crate) authorities: Authorities,
+    pub(crate) authorities: AuthCache,
     pub(crate) hub: Arc<Hub>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) preparation: Arc<PreparationProgress>,
@@ -481,7 +481,7 @@ async fn read(
             }
             Some(FromAgent::Answer(answer)) => context.calls.accept_answer(answer),
             Some(FromAgent::Knows(knows)) => {
-                let body = Body::NodeKnows(NodeKnows { node, members: knows.members });
+                let body = Body::NodeMembers(NodeMembers { node, members: knows.members });
                 context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
             }
             Some(FromAgent::Topology(json)) => store_topology(context, node, &json).await,

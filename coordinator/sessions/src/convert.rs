@@ -1,13 +1,13 @@
 //! Conversions between the session protocol's wire types and the model.
 
-use muster_coordinator_core::Beat;
+use muster_coordinator_core::Heartbeat;
 use muster_kinds::replica_labels;
 use muster_model::{
     Attempt, Exit, ExitStatus, Fence, Generation, JobId, Metric, Millis, NodeName, Peer, Progress,
     Rank, ReplicaId, ResourceName, Sample, StartFailure, StepOutputs, Timestamp,
 };
 use muster_proto::v1 as wire;
-use muster_state::{Order, Ordered, RegisterNode, ReplicaReport, Reported, State};
+use muster_state::{Order, RegisterNode, ReplicaOrder, ReplicaReport, Reported, State};
 
 /// Converts a replica reference to its id and fence.
 pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
@@ -42,15 +42,15 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
             Reported::Metrics(metrics.into_iter().filter_map(metric).collect())
         }
     };
-    Some(ReplicaReport { id, fence, what })
+    Some(ReplicaReport { id, fence, change: what })
 }
 
 fn metric(wire: wire::Metric) -> Option<Metric> {
     Some(Metric {
         name: wire.name,
         latest: sample(wire.latest?),
-        least: wire.least.map(sample),
-        greatest: wire.greatest.map(sample),
+        min: wire.least.map(sample),
+        max: wire.greatest.map(sample),
         curve: wire.curve.into_iter().map(sample).collect(),
         stride: wire.stride.max(1),
     })
@@ -70,7 +70,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
         Status::Code(code) => ExitStatus::Code(u8::try_from(code).ok()?),
         Status::Signal(signal) => ExitStatus::Signal(u8::try_from(signal).ok()?),
         Status::OutOfMemory(_) => ExitStatus::OutOfMemory,
-        Status::Unhealthy(why) => ExitStatus::Unhealthy { why },
+        Status::Unhealthy(why) => ExitStatus::Unhealthy { reason: why },
         Status::StartFailed(failed) => {
             let cause = failed.cause.map(|cause| match cause {
                 wire::start_failed::Cause::HostPathMissing(wire::HostPathMissing {
@@ -78,7 +78,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
                     path,
                 }) => StartFailure::HostPathMissing { volume, path },
             });
-            ExitStatus::StartFailed { why: failed.why, permanent: failed.permanent, cause }
+            ExitStatus::StartFailed { reason: failed.why, permanent: failed.permanent, cause }
         }
         Status::NeverStarted(_) => ExitStatus::NeverStarted,
         Status::Lost(_) => ExitStatus::Lost,
@@ -112,21 +112,21 @@ fn peer_role(replicas: &[Peer]) -> wire::PeerRole {
     wire::PeerRole { replicas: replicas.iter().map(peer).collect() }
 }
 
-pub fn heartbeat(wire: &wire::Heartbeat) -> Beat {
+pub fn heartbeat(wire: &wire::Heartbeat) -> Heartbeat {
     let wire::Heartbeat { number, hearing, lapses, heard, disk_full: _ } = *wire;
-    Beat { number, hearing, lapses, heard }
+    Heartbeat { number, hearing, lapses, heard }
 }
 
 /// Converts an order for sending to its agent. The launch spec gets all labels of the replica's
 /// pod, because the program may read them.
-pub fn order_for_agent(state: &State, mut ordered: Ordered) -> wire::Order {
+pub fn order_for_agent(state: &State, mut ordered: ReplicaOrder) -> wire::Order {
     if let (Order::Prepare(spec), Some(job)) = (&mut ordered.order, state.job(ordered.id.job)) {
         spec.role.pod.labels = replica_labels(&job.key, &job.gang, ordered.id.rank);
     }
     order(&ordered)
 }
 
-fn order(ordered: &Ordered) -> wire::Order {
+fn order(ordered: &ReplicaOrder) -> wire::Order {
     use wire::order::What;
     let what = match &ordered.order {
         Order::Prepare(spec) => What::Prepare(wire::Prepare {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use muster_controllers::{ExperimentResults, Trial};
 use muster_kinds::experiment::TRIALS;
 use muster_model::ObjectKey;
-use muster_state::{Object, Owned, Possessions};
+use muster_state::{Object, Owned, OwnedIndex};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
@@ -64,9 +64,9 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let owned = view
         .state
-        .possessions(&object.uid)
+        .owned_index(&object.uid)
         .filter(|_| is_allowed(view.caller, "list", "Trial", Some(&subject.namespace)));
-    let keys = owned.into_iter().flat_map(Possessions::objects);
+    let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
     let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parse_object);

@@ -89,7 +89,7 @@ pub(super) fn totals(state: &State) -> Totals {
 fn shares<'v>(view: View<'v>, nodes: &[NodeId]) -> Vec<Share<'v>> {
     let mut counts = BTreeMap::new();
     for id in nodes.iter().flat_map(|node| view.state.replicas_on(*node)) {
-        if let Some(replica) = view.state.replica(id).filter(|replica| replica.holds) {
+        if let Some(replica) = view.state.replica(id).filter(|replica| replica.holds_resources) {
             *counts.entry((id.job, replica.role.0)).or_insert(0_u32) += 1;
         }
     }

@@ -15,7 +15,7 @@ use crate::kind::{Job, Kind};
 use crate::metadata;
 use crate::node::Node;
 use crate::object::{self, AdmittedObject};
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::schema::{self, Type, used};
 use crate::trainjob::Runtimes;
 use crate::unknown_kind::UnknownKind;

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::findings::Findings;
 use crate::node::Node;
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::replica::{self, Replica};
 use crate::resource::Source;
 use crate::run_policy::{self, Policies, PolicyFields};

@@ -12,7 +12,7 @@ use crate::admit::{AdmitContext, Rejection};
 use crate::findings::{Findings, Warning};
 use crate::metadata;
 use crate::node::Node;
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::resource::QuotaResource;
 use crate::rfc3339::rfc3339;
 use crate::schema::{self, Field, Type, used};

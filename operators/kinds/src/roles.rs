@@ -232,7 +232,7 @@ pub(crate) fn assemble<'m>(
         success,
         run_policy,
         scheduling,
-        at_a_time,
+        parallelism: at_a_time,
         metrics: None,
         elastic: None,
     })

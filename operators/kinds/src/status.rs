@@ -9,7 +9,7 @@ use muster_model::{Condition, ConditionType, Conditions, JobKey, RoleName, Times
 use serde_json::{Map, Value, json};
 
 use crate::kind::KindInfo;
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::replica::{role_labels, selector};
 use crate::rfc3339::rfc3339;
 

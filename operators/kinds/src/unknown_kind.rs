@@ -4,7 +4,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::suggest::nearest;
 
 /// A manifest whose apiVersion and kind are not (both) known.

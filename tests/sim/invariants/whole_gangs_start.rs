@@ -20,7 +20,7 @@ pub(crate) fn holds(
     let is_ready = |rank| {
         let id = ReplicaId { job: id.job, rank: Rank(rank) };
         prepared.contains(&(id, fence))
-            || state.replica(id).is_some_and(|replica| replica.kept_for == Some(fence))
+            || state.replica(id).is_some_and(|replica| replica.adopted_fence == Some(fence))
     };
     let missing: Vec<u32> = together.clone().filter(|rank| !is_ready(*rank)).collect();
     ensure(missing.is_empty() && together.contains(&id.rank.0), "gangs start whole", || {

@@ -9,8 +9,8 @@ mod logs;
 mod process;
 
 pub use contract::{
-    AdoptedReplica, EventKind, Events, OpenedRuntime, ReplicaUsage, Runtime, RuntimeEvent, Until,
-    Used, WorkingFolder,
+    AdoptedReplica, EventKind, Events, LeaseDeadline, OpenedRuntime, ProcessUsage, ReplicaUsage,
+    Runtime, RuntimeEvent, WorkingFolder,
 };
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};

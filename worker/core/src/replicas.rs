@@ -247,7 +247,7 @@ impl Replicas {
             Order::Clear => self.clear(key, actions),
             // A known replica keeps running, because its original order was readable.
             Order::Unreadable(reason) if !self.known.contains_key(&key) => {
-                let status = ExitStatus::StartFailed { why: reason, permanent: true, cause: None };
+                let status = ExitStatus::StartFailed { reason, permanent: true, cause: None };
                 let exit = Exit { status, after_stop: false, message: None };
                 actions.push(Action::Report(id, fence, Observation::Exited(exit)));
             }

@@ -231,7 +231,7 @@ impl Trainers {
             (Call::Done(shards), _) => self.acknowledge(rank, Ok(shards), now),
             (Call::Failed(why), _) => self.acknowledge(rank, Err(sanitize_text(&why)), now),
             (Call::Fault(what), _) => {
-                let fault = Fault { step: process.step, what: sanitize_text(&what) };
+                let fault = Fault { step: process.step, description: sanitize_text(&what) };
                 self.report.fault.get_or_insert(fault);
                 None
             }
@@ -324,7 +324,7 @@ impl Trainers {
     /// Records that the replica has failed, unless a process has already reported a fault.
     pub fn record_failure(&mut self, what: String) {
         let step = self.processes.values().filter_map(|process| process.step).min();
-        self.report.fault.get_or_insert(Fault { step, what });
+        self.report.fault.get_or_insert(Fault { step, description: what });
     }
 
     fn update_report(&mut self, now: Millis) {

@@ -59,7 +59,7 @@ impl Collector {
         Ok(Self {
             metrics: Metrics::new(spec)?,
             source: spec.source.clone(),
-            report_interval: Duration::from_millis(spec.every.0),
+            report_interval: Duration::from_millis(spec.interval.0),
             files: BTreeMap::new(),
             next_poll: now,
             next_report: now,
@@ -262,7 +262,7 @@ mod tests {
 
     fn collector(source: MetricsSource) -> Collector {
         let names = vec!["loss".into()];
-        let spec = MetricsSpec { rank: Rank(0), names, source, every: Millis(60_000) };
+        let spec = MetricsSpec { rank: Rank(0), names, source, interval: Millis(60_000) };
         Collector::new(&spec).expect("there are no filters")
     }
 

@@ -30,7 +30,7 @@ impl Failure {
 impl From<Failure> for ExitStatus {
     fn from(failure: Failure) -> Self {
         Self::StartFailed {
-            why: failure.reason,
+            reason: failure.reason,
             permanent: failure.permanent,
             cause: failure.cause,
         }

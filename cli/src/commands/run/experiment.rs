@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
-use muster_kinds::experiment::{EXPERIMENTS, counted};
+use muster_kinds::experiment::{EXPERIMENTS, metric_value};
 use muster_kinds::parse_documents;
 use muster_model::ErrorCode;
 use serde_json::Value;
@@ -147,7 +147,7 @@ fn best(experiment: &Value) -> Option<String> {
     let name = best["bestTrialName"].as_str()?;
     let metric = objective["objectiveMetricName"].as_str()?;
     let observed = best["observation"]["metrics"].as_array()?;
-    let value = counted(objective, observed.iter().find(|entry| entry["name"] == metric)?)?;
+    let value = metric_value(objective, observed.iter().find(|entry| entry["name"] == metric)?)?;
     let assigned = best["parameterAssignments"].as_array()?.iter();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let assigned =

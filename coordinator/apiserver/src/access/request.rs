@@ -26,7 +26,7 @@ impl AccessRequest<'_> {
     /// role of Kubernetes.
     fn required_role(self) -> AccessRole {
         let access = self.resource.access();
-        let is_granting = access == Access::Granting || self.subresource == "token";
+        let is_granting = access == Access::AdminOnly || self.subresource == "token";
         match self.verb {
             _ if is_granting => AccessRole::Admin,
             "get" | "list" | "watch" if access != Access::Confidential => AccessRole::Viewer,

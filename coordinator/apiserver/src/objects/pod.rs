@@ -3,8 +3,9 @@
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, Lack, Rank, ReplicaId,
-    ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration, Wait,
+    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, MissingRef, Rank,
+    ReplicaId, ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration,
+    Wait,
 };
 use muster_proto::v1 as wire;
 use muster_state::{Job, Replica, State};
@@ -79,7 +80,7 @@ fn pending_pod(
 ) -> Option<Value> {
     let (role, _) = job.gang.place(id.rank)?;
     // Pods beyond the parallelism limit appear only after earlier ones have succeeded.
-    if job.gang.at_a_time.is_some_and(|parallelism| id.rank.0 >= parallelism) {
+    if job.gang.parallelism.is_some_and(|parallelism| id.rank.0 >= parallelism) {
         return None;
     }
     let mut annotations = job.gang.role(role).pod.annotations.clone();
@@ -95,9 +96,9 @@ fn pending_pod(
     });
     // Report a missing reference as the kubelet does. A missing claim is the exception: Kubernetes
     // does not schedule such a pod either.
-    let is_missing_claim = |lack: &Lack| matches!(lack, Lack::Object { source, .. } if source.kind == SourceKind::PersistentVolumeClaim);
+    let is_missing_claim = |lack: &MissingRef| matches!(lack, MissingRef::Object { source, .. } if source.kind == SourceKind::PersistentVolumeClaim);
     let statuses = match wait {
-        Wait::Lacks { lacks } if !lacks.iter().all(is_missing_claim) => {
+        Wait::MissingRefs { missing_refs: lacks } if !lacks.iter().all(is_missing_claim) => {
             let main = job.gang.role(role).pod.main_container();
             let waiting = json!({"reason": "CreateContainerConfigError", "message": message});
             json!([{
@@ -173,7 +174,7 @@ fn toleration(toleration: &Toleration) -> Value {
     if let Some(effect) = toleration.effect {
         rendered["effect"] = effect.as_str().into();
     }
-    if let Some(lasts) = toleration.lasts {
+    if let Some(lasts) = toleration.duration {
         rendered["tolerationSeconds"] = (lasts.0 / 1000).into();
     }
     rendered

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::{Limited, ObjectView, OwnedObject, Resource, Source};
+use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
-use muster_state::{Possessions, Quota, State, limit_of};
+use muster_state::{OwnedIndex, Quota, State, limit_of};
 use serde_json::{Value, json};
 
 use super::version::{set_version, with_version};
@@ -21,10 +21,12 @@ pub(crate) fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
     let mut quota = Quota::default();
     for (limited, amount) in resource.limits(manifest)? {
         match limited {
-            Limited::Requests(resource) => drop(quota.requests.insert(resource, amount)),
-            Limited::Limits(resource) => drop(quota.requests.insert(limit_of(&resource), amount)),
-            Limited::Pods => quota.replicas = Some(amount),
-            Limited::Jobs(kind) => drop(quota.jobs.insert(kind, amount)),
+            QuotaResource::Requests(resource) => drop(quota.requests.insert(resource, amount)),
+            QuotaResource::Limits(resource) => {
+                drop(quota.requests.insert(limit_of(&resource), amount))
+            }
+            QuotaResource::Pods => quota.replicas = Some(amount),
+            QuotaResource::Jobs(kind) => drop(quota.jobs.insert(kind, amount)),
         }
     }
     Some(quota)
@@ -45,10 +47,10 @@ pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) 
         generation: object.generation,
         status: object.status.as_deref().and_then(|status| serde_json::from_str(status).ok()),
         used: &|limited| match limited {
-            Limited::Requests(resource) => usage.requests.get(resource),
-            Limited::Limits(resource) => usage.requests.get(&limit_of(resource)),
-            Limited::Pods => usage.replicas,
-            Limited::Jobs(kind) => usage.jobs.get(kind).copied().unwrap_or(0),
+            QuotaResource::Requests(resource) => usage.requests.get(resource),
+            QuotaResource::Limits(resource) => usage.requests.get(&limit_of(resource)),
+            QuotaResource::Pods => usage.replicas,
+            QuotaResource::Jobs(kind) => usage.jobs.get(kind).copied().unwrap_or(0),
         },
         owned_by: &|owner| owned_objects(state, owner),
     };
@@ -57,7 +59,7 @@ pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) 
 
 /// Returns the objects that `owner` owns, least recently changed first.
 fn owned_objects<'s>(state: &'s State, owner: &Uid) -> Vec<OwnedObject<'s>> {
-    let owned = state.possessions(owner).into_iter().flat_map(Possessions::objects);
+    let owned = state.owned_index(owner).into_iter().flat_map(OwnedIndex::objects);
     let to_owned_object = |key: &'s ObjectKey| {
         let object = state.tables().objects.get(key)?;
         let (resource, name) = (&*key.resource, &*key.name);

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, Method};
 use muster_apimachinery::{ApiStatus, Query};
 use muster_driver::Driver;
 use muster_service::Tasks;
-use muster_sessions::{AgentCalls, Dial, Hub};
+use muster_sessions::{AgentCalls, Hub, PeerDialer};
 
 use super::body;
 use super::feed::Feed;
@@ -31,7 +31,7 @@ pub struct RestContext {
     /// Authenticates callers.
     pub guard: Arc<Guard>,
     /// Connects to other members.
-    pub dial: Dial,
+    pub dial: PeerDialer,
     /// Runs the background tasks of streaming responses.
     pub tasks: Tasks,
 }

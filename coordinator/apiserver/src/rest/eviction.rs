@@ -38,7 +38,7 @@ pub(super) async fn create(
     };
     evict(context, replica.job, node, options).await.map_err(|error| match error {
         // Clients retry on this status until the job has finished.
-        DriverError::Rejected(reason @ Reason::NotToRestart { .. }) => {
+        DriverError::Rejected(reason @ Reason::RestartForbidden { .. }) => {
             let message = format!("Cannot evict pod: {reason}");
             let mut status = ApiStatus::new(StatusReason::TooManyRequests, message);
             status.details.causes = Vec::new();

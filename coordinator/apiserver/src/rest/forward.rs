@@ -35,7 +35,7 @@ const FORWARD_TASK: TaskKind =
 
 /// Returns the leader's address if another member is the leader.
 pub(super) fn leader(context: &RestContext) -> Option<String> {
-    match context.driver.led_by_another()? {
+    match context.driver.redirect_to_leader()? {
         DriverError::NotLeader { address, .. } => address,
         _ => None,
     }

@@ -60,16 +60,16 @@ pub(super) async fn create(
             id: TokenId(format!("user-{name}")),
             hash: token.hash().0,
             purpose: TokenPurpose::User { grants: Vec::new() },
-            life: Some(Millis(lifetime * 1000)),
+            ttl: Some(Millis(lifetime * 1000)),
         };
         let result = context.driver.submit(None, Body::CreateToken(create)).await;
         result.map_err(|error| driver_status(&error))?;
-        context.driver.spread_commit().await.map_err(|error| driver_status(&error))?;
+        context.driver.broadcast_commit().await.map_err(|error| driver_status(&error))?;
     }
     let expiry = Timestamp(Clock.now().0).plus(Millis(lifetime * 1000));
     token_request["spec"]["expirationSeconds"] = lifetime.into();
     token_request["status"] = serde_json::json!({
-        "token": token.shown(),
+        "token": token.bearer(),
         "expirationTimestamp": rfc3339(expiry),
     });
     let mut response = response::json(201, &token_request);

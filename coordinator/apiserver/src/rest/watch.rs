@@ -104,7 +104,7 @@ pub(super) async fn watch(
         events,
         unsent: Vec::new(),
     };
-    let follower = context.hub.follow();
+    let follower = context.hub.register_http_watcher();
     context.tasks.spawn(WATCH_TASK, async move {
         let _follower = follower;
         let deadline = Instant::now() + duration;

@@ -82,7 +82,7 @@ fn refusal_status(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStat
 /// Converts a driver error from writing the object `name` to a status.
 fn commit_error_status(info: &ResourceInfo, name: &str, error: &DriverError) -> ApiStatus {
     let namespace = match error {
-        DriverError::Rejected(Reason::NamespaceEnding { namespace }) => namespace,
+        DriverError::Rejected(Reason::NamespaceTerminating { namespace }) => namespace,
         DriverError::Rejected(reason @ Reason::QuotaExceeded { .. }) => {
             let message = format!("{} {name:?} is forbidden: {reason}", info.qualified());
             return ApiStatus::new(StatusReason::Forbidden, message).about(info, name);

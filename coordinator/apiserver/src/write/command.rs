@@ -61,7 +61,7 @@ impl Accepted {
                 }
                 let based_on = old.and_then(|old| old.version);
                 let json = manifest.to_string();
-                Apply::Keep(Box::new(PutObject { key, based_on, uid, json, held, quota }))
+                Apply::PutObject(Box::new(PutObject { key, based_on, uid, json, held, quota }))
             }
         }
     }

@@ -207,7 +207,7 @@ pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
         }
         Owned::Object(key) => {
             let object = tables.objects.get(&key).filter(|object| object.deleting.is_none())?;
-            Some(Apply::Keep(Box::new(PutObject {
+            Some(Apply::PutObject(Box::new(PutObject {
                 based_on: tables.objects.version(&key),
                 uid: object.uid.clone(),
                 held: object.held,

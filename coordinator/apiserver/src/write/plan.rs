@@ -242,7 +242,7 @@ fn planned(
     let written = written(*resource, manifest, uid.clone(), outcome, warnings.clone());
     let command = accepted.command(old);
     match &command {
-        Apply::Keep(put) if put.json.len() > MAX_OBJECT_BYTES => {
+        Apply::PutObject(put) if put.json.len() > MAX_OBJECT_BYTES => {
             Err(Refusal::TooLarge { limit: MAX_OBJECT_BYTES })
         }
         _ => Ok(Planned { written, command: Some(command) }),

@@ -1,7 +1,7 @@
 //! Experiments with several objectives: the Pareto front, and the combined result that the search
 //! algorithm sees.
 
-use muster_kinds::experiment::{Assignment, Objective, ObjectiveType, further_objectives};
+use muster_kinds::experiment::{Assignment, Objective, ObjectiveType, additional_objectives};
 use muster_model::ObjectKey;
 use muster_tuning::pareto::{combine, covers};
 use muster_tuning::{Outcome, Trial};
@@ -30,7 +30,7 @@ fn signed(objective: &Objective, value: f64) -> f64 {
 impl Experiment<'_> {
     /// Returns all objectives, or `None` if there is only one.
     fn objectives(&self) -> Option<Vec<Objective>> {
-        let further = further_objectives(self.object);
+        let further = additional_objectives(self.object);
         (!further.is_empty()).then(|| [vec![self.spec.objective.clone()], further].concat())
     }
 

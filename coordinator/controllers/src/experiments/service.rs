@@ -23,7 +23,7 @@ impl Experiments {
         let wanted = || {
             let object = state.tables().objects.get(experiment)?;
             let spec: ExperimentSpec = object.spec()?;
-            match scaling(&spec, &Tally::of(state.possessions(&object.uid))) {
+            match scaling(&spec, &Tally::of(state.owned_index(&object.uid))) {
                 Scaling::Up(count) => Some(count),
                 Scaling::Down(_) => None,
             }

@@ -3,7 +3,7 @@
 use muster_kinds::experiment::{Assignment, Setting};
 use muster_kinds::rfc3339;
 use muster_model::{Millis, Timestamp};
-use muster_state::{Index, Possessions};
+use muster_state::{Index, OwnedIndex};
 use serde::{Deserialize, Serialize};
 
 use super::Experiment;
@@ -111,7 +111,7 @@ impl Tally {
     /// The phases of trials that have not ended.
     pub(super) const ACTIVE: [&str; 3] = [phase::NEW, phase::REFUSED, phase::RUNNING];
 
-    pub(super) fn of(owned: Option<&Possessions>) -> Self {
+    pub(super) fn of(owned: Option<&OwnedIndex>) -> Self {
         let count = |phase| owned.map_or(0, |owned| owned.count_objects(TRIALS, phase));
         Self {
             pending: count(phase::NEW) + count(phase::REFUSED),

@@ -131,7 +131,7 @@ impl Experiment<'_> {
     ) -> T {
         let objects = &self.view.state.tables().objects;
         let trials =
-            self.view.state.possessions(experiment).into_iter().flat_map(|owned| owned.objects());
+            self.view.state.owned_index(experiment).into_iter().flat_map(|owned| owned.objects());
         let trials = trials.filter(|key| key.resource == TRIALS);
         let mut trials: Vec<_> =
             trials.filter_map(|key| Some((&objects.get(key)?.uid, key))).collect();

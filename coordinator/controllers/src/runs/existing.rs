@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::pipeline::Taken;
+use muster_kinds::pipeline::CachedResult;
 use muster_pipelines::{Progress, TaskProgress, in_bucket, written_entries};
 
 use crate::controller::View;
@@ -21,7 +21,7 @@ pub(super) struct FileCheck {
 pub(super) fn check(
     view: &View<'_>,
     progress: &Progress,
-    reused: &BTreeMap<&String, &Taken>,
+    reused: &BTreeMap<&String, &CachedResult>,
 ) -> FileCheck {
     let mut check = FileCheck::default();
     for task in &progress.tasks {

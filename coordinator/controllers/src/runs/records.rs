@@ -1,6 +1,6 @@
 //! Reads the attempts of a run's steps from the state.
 
-use muster_kinds::pipeline::{RESULTS, RunStatus, Taken};
+use muster_kinds::pipeline::{CachedResult, RESULTS, RunStatus};
 use muster_model::{JobId, JobPhase, ObjectKey, Uid};
 use muster_pipelines::{Attempt, Record, Run, Step, StepId};
 use muster_state::State;
@@ -18,7 +18,7 @@ pub(super) fn latest_attempt(
     path: &str,
 ) -> Option<(Attempt, Record)> {
     let first = Attempt { run_retries: run.retries, step_retries: 0 };
-    if let Some(Taken { step, folder, files }) = status.cached.get(path) {
+    if let Some(CachedResult { step, folder, files }) = status.cached.get(path) {
         let (id, folder, files) = (StepId(step.clone()), folder.clone(), files.clone());
         return Some((first, Record::Cached { id, folder, files }));
     }
@@ -93,13 +93,13 @@ struct ResultSpec {
 }
 
 /// Returns the result of an earlier successful step with the same cache key.
-pub(super) fn cached_result(view: &View<'_>, step: &Step) -> Option<Taken> {
+pub(super) fn cached_result(view: &View<'_>, step: &Step) -> Option<CachedResult> {
     let key = result_key(view.key, step.fingerprint.as_deref()?);
     let object = view.state.tables().objects.get(&key)?;
     let ResultSpec { step, folder } = object.spec()?;
     let job = view.state.job_by_uid(&Uid(step.clone()))?;
     match record(view.state, job) {
-        Record::Succeeded { files } => Some(Taken { step, folder, files }),
+        Record::Succeeded { files } => Some(CachedResult { step, folder, files }),
         _ => None,
     }
 }

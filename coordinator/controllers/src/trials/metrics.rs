@@ -16,7 +16,7 @@ pub(super) fn metrics_spec(spec: &TrialSpec, job: &Admitted) -> Option<MetricsSp
     let names = [&objective.objective_metric_name].into_iter().chain(additional);
     let names = names.cloned().collect();
     let source = source(&spec.metrics_collector)?;
-    Some(MetricsSpec { rank: primary_rank(spec, job), names, source, every: REPORT_INTERVAL })
+    Some(MetricsSpec { rank: primary_rank(spec, job), names, source, interval: REPORT_INTERVAL })
 }
 
 fn source(collector: &Value) -> Option<MetricsSource> {

@@ -159,8 +159,8 @@ fn observe(objective: &Objective, measured: &[Metric]) -> Observation {
         let metric = measured.iter().find(|metric| metric.name == *name);
         Observed {
             name: name.clone(),
-            min: text(metric.and_then(|metric| metric.least.as_ref())),
-            max: text(metric.and_then(|metric| metric.greatest.as_ref())),
+            min: text(metric.and_then(|metric| metric.min.as_ref())),
+            max: text(metric.and_then(|metric| metric.max.as_ref())),
             latest: text(metric.map(|metric| &metric.latest)),
         }
     };

@@ -87,7 +87,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     let experiment_spec: Value = experiment.spec()?;
     let config = &experiment_spec["earlyStopping"];
     let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
-    let owned = view.state.possessions(&experiment.uid)?;
+    let owned = view.state.owned_index(&experiment.uid)?;
     let mut others = Vec::new();
     for phase in COMPARED_PHASES {
         let trials = owned.objects_since(TRIALS, phase, Index(0)).rev();
@@ -103,7 +103,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
         ObjectiveType::Minimize => Goal::Minimize,
         ObjectiveType::Maximize => Goal::Maximize,
     };
-    let reason = stopping.stops(goal, &own_reports, &curves.collect::<Vec<_>>())?;
+    let reason = stopping.should_stop(goal, &own_reports, &curves.collect::<Vec<_>>())?;
     Some(reason.to_string())
 }
 

@@ -60,7 +60,7 @@ impl Node {
         for ordered in state.orders_for(self.id) {
             let (id, fence) = (ordered.id, ordered.fence);
             let phase = &state.replica(id).expect("it is ordered").phase;
-            let mut report = |what| reports.push(ReplicaReport { id, fence, what });
+            let mut report = |what| reports.push(ReplicaReport { id, fence, change: what });
             match ordered.order {
                 Order::Prepare(_) if *phase == ReplicaPhase::Assigned => {
                     report(Reported::Ready { store_port: None, free_port: None });

@@ -1,7 +1,7 @@
 //! Converts a stored experiment and its trials to Katib's messages.
 
 use muster_controllers::Experiments;
-use muster_kinds::experiment::{TRIALS, counted};
+use muster_kinds::experiment::{TRIALS, metric_value};
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
 use muster_state::State;
@@ -28,7 +28,7 @@ pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSugges
     let status = experiment.status.as_deref().and_then(|text| serde_json::from_str(text).ok());
     let status: Value = status.unwrap_or_default();
     let mut trials: Vec<_> = state
-        .possessions(&experiment.uid)
+        .owned_index(&experiment.uid)
         .into_iter()
         .flat_map(|owned| owned.objects())
         .filter(|key| key.resource == TRIALS)
@@ -190,7 +190,7 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
 
 /// Converts an observed metric, using the value that the objective's strategy selects.
 fn metric(observed: &Value, spec: &Value) -> wire::Metric {
-    let value = counted(&spec["objective"], observed).filter(|value| *value != "unavailable");
+    let value = metric_value(&spec["objective"], observed).filter(|value| *value != "unavailable");
     let value = value.map_or_else(|| text(&observed["latest"]), str::to_owned);
     wire::Metric { name: text(&observed["name"]), value }
 }

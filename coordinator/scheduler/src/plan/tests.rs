@@ -52,7 +52,7 @@ fn gang(job: u64, roles: Vec<RoleView>) -> GangView {
         attempt: Attempt(0),
         since: Timestamp(job),
         roles,
-        lacks: Vec::new(),
+        missing_refs: Vec::new(),
     }
 }
 
@@ -180,15 +180,16 @@ fn nodes_that_are_of_no_use_to_it_are_not_kept_for_it() {
 
 #[test]
 fn a_gang_that_lacks_something_waits_and_holds_back_nobody() {
-    let lack = muster_model::Lack::Room { bytes: 2, limit: 1 };
-    let first = GangView { lacks: vec![lack.clone()], ..gang(1, vec![role("W", 1, cpu(1))]) };
+    let lack = muster_model::MissingRef::TooLarge { bytes: 2, limit: 1 };
+    let first =
+        GangView { missing_refs: vec![lack.clone()], ..gang(1, vec![role("W", 1, cpu(1))]) };
     let view = View {
         nodes: vec![empty(0, cpu(1))],
         waiting: vec![first, gang(2, vec![role("W", 1, cpu(1))])],
     };
     let late = plan(&view, &Policy::default(), Timestamp(400_000));
     assert_eq!(late.placements[0].job, JobId(2));
-    assert_eq!(late.waits[&JobId(1)], Wait::Lacks { lacks: vec![lack] });
+    assert_eq!(late.waits[&JobId(1)], Wait::MissingRefs { missing_refs: vec![lack] });
 }
 
 fn amounts() -> impl Strategy<Value = Resources> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_driver::{Driver, DriverError};
 use muster_model::{Fence, GangPhase, JobId, NodeId};
 use muster_sessions::AgentCalls;
-use muster_state::{Body, Checked, Gang, Preflight, State};
+use muster_state::{Body, Gang, Preflight, PreflightFinished, State};
 use tokio::task::JoinSet;
 
 use super::{Check, Outcome};
@@ -54,7 +54,7 @@ pub(crate) async fn run_preflights(
 fn pending_fence(state: &State, job: JobId) -> Option<Fence> {
     state
         .gang(job)
-        .filter(|gang| gang.unchecked && gang.phase == GangPhase::Preparing)
+        .filter(|gang| gang.awaits_preflight && gang.phase == GangPhase::Preparing)
         .map(Gang::fence)
 }
 
@@ -78,7 +78,7 @@ async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
             Preflight::Bad(findings.nodes.into_keys().collect())
         }
     };
-    let checked = Body::Checked(Checked { job, fence, outcome, message });
+    let checked = Body::PreflightFinished(PreflightFinished { job, fence, outcome, message });
     // Retry until the result is committed, because nothing else unblocks the gang.
     while driver.submit(None, checked.clone()).await.is_err() {
         tokio::time::sleep(RETRY_INTERVAL).await;

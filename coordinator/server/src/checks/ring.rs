@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_model::all_reduce::{Listening, NCCL_WITHIN, NcclPlan, Plan, Round};
+use muster_model::all_reduce::{Listening, NCCL_TIMEOUT, NcclPlan, Plan, Round};
 use muster_model::{Millis, NodeId, Uid};
 use muster_proto::v1::{answer, question};
 use serde::de::DeserializeOwned;
@@ -38,7 +38,7 @@ impl Check {
     async fn run_rounds(&self, ring: &[NodeId]) -> Result<Outcome, Outcome> {
         let token = Uid(uuid::Uuid::new_v4().to_string());
         let listen = vec![Round::Listen { token: token.clone(), job: self.job }; ring.len()];
-        let listeners: Vec<Listening> = self.send_round(ring, listen, NCCL_WITHIN).await?;
+        let listeners: Vec<Listening> = self.send_round(ring, listen, NCCL_TIMEOUT).await?;
         let count =
             |listeners: &[Listening]| listeners.iter().map(|listener| listener.gpus).sum::<u32>();
         let gpus =

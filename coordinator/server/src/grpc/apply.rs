@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_apiserver::{
-    Caller, Change, MUSTER, Outcome, Refusal, UnknownFields, Wish, Write, WriteError, WriteOptions,
-    Writer, Written, status_of, with_code,
+    AccessRequest, Caller, Change, MUSTER_MANAGER, Outcome, Refusal, UnknownFields, Write,
+    WriteError, WriteOptions, Writer, WrittenObject, status_of, with_code,
 };
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
 use muster_model::{
@@ -35,7 +35,7 @@ pub(super) async fn apply(
     }
     let namespace = namespace(&request.namespace)?;
     let mut options = WriteOptions {
-        manager: MUSTER.to_owned(),
+        manager: MUSTER_MANAGER.to_owned(),
         dry_run: request.dry_run,
         unknown_fields: UnknownFields::RefuseTypos,
         submit_dir: request.submit_dir.clone(),
@@ -98,7 +98,7 @@ fn write(
         Change::Create(object)
     } else {
         // A manifest applied with `muster` takes ownership of every field that it sets.
-        Change::Apply { config: object, force: true, creates: !request.update_only }
+        Change::Apply { config: object, force: true, allow_create: !request.update_only }
     };
     Write { resource, namespace: namespace.clone(), name: String::new(), change }
 }
@@ -108,10 +108,10 @@ fn authorize_write(caller: &Caller, write: &Write, document: &Document) -> Resul
     let named = metadata["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
     let is_namespaced = write.resource.info().namespaced;
     let namespace = named.as_ref().unwrap_or(&write.namespace);
-    let access = Wish {
+    let access = AccessRequest {
         resource: write.resource,
         name: metadata["name"].as_str().unwrap_or_default(),
-        part: "",
+        subresource: "",
         verb: if matches!(write.change, Change::Create(_)) { "create" } else { "patch" },
         namespace: is_namespaced.then_some(namespace),
     };
@@ -137,8 +137,8 @@ pub(super) fn namespace(text: &str) -> Result<Namespace, Status> {
     })
 }
 
-fn applied(written: Written) -> wire::Applied {
-    let Written { resource, namespace, name, uid, outcome, warnings } = written;
+fn applied(written: WrittenObject) -> wire::Applied {
+    let WrittenObject { resource, namespace, name, uid, outcome, warnings } = written;
     let kind = resource.info().kind.to_owned();
     let outcome = match outcome {
         Outcome::Created => Applied::Created,
@@ -175,7 +175,7 @@ fn refusal_of(
             };
             (code, refusal.to_string())
         }
-        Refusal::Twice { first } => {
+        Refusal::Duplicate { first } => {
             let first = sources[*first].describe();
             let message = format!("{first} defines the same object; give one of them another name");
             (ErrorCode::INVALID_MANIFEST, message)
@@ -187,11 +187,11 @@ fn refusal_of(
     };
     let uid = match refusal {
         Refusal::Exists { uid } | Refusal::BeingDeleted { uid } => Some(uid),
-        Refusal::OtherUid { is, .. } => Some(is),
+        Refusal::UidMismatch { actual: is, .. } => Some(is),
         _ => None,
     };
     let object = write.map(|write| {
-        let (namespace, name) = write.place();
+        let (namespace, name) = write.namespace_and_name();
         wire::Ref {
             kind: write.resource.info().kind.to_owned(),
             namespace: if write.resource.info().namespaced {
@@ -208,7 +208,7 @@ fn refusal_of(
 
 /// Maps a refusal to its stable reason, if it has one.
 fn reason(write: &Write, refusal: &Refusal) -> Option<Reason> {
-    let (namespace, name) = write.place();
+    let (namespace, name) = write.namespace_and_name();
     let (info, name) = (write.resource.info(), name?);
     let job = write.resource.is_job().then(|| {
         Some(JobKey {
@@ -228,11 +228,11 @@ fn reason(write: &Write, refusal: &Refusal) -> Option<Reason> {
         (Refusal::BeingDeleted { .. }, Some(job)) => Reason::BeingDeleted { job },
         (Refusal::NotFound, Some(job)) => Reason::JobNotFound { job },
         (Refusal::NotFound, None) => Reason::ObjectNotFound { object },
-        (Refusal::OtherUid { .. } | Refusal::Modified | Refusal::OtherVersion, Some(job)) => {
-            Reason::Conflict { job, why: refusal.to_string() }
+        (Refusal::UidMismatch { .. } | Refusal::Modified | Refusal::VersionMismatch, Some(job)) => {
+            Reason::Conflict { job, reason: refusal.to_string() }
         }
-        (Refusal::OtherUid { .. } | Refusal::Modified | Refusal::OtherVersion, None) => {
-            Reason::StalePlan { why: format!("{object}: {refusal}") }
+        (Refusal::UidMismatch { .. } | Refusal::Modified | Refusal::VersionMismatch, None) => {
+            Reason::StalePlan { reason: format!("{object}: {refusal}") }
         }
         _ => return None,
     })

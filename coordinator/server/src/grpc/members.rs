@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use muster_apiserver::{status_of, with_code};
-use muster_consensus::{MemberId as RaftId, Role, Status as Standing};
+use muster_consensus::{MemberId as RaftId, Role, Status as LeaseTracker};
 use muster_driver::Driver;
 use muster_model::{ErrorCode, MemberId};
 use muster_proto::v1 as wire;
@@ -99,7 +99,7 @@ impl wire::members_server::Members for MembersApi {
     ) -> Result<Response<wire::ListMembersReply>, Status> {
         // A follower may be out of date or even removed, so it redirects. If there is no leader, it
         // answers from its own state.
-        if let Some(redirect) = self.driver.led_by_another() {
+        if let Some(redirect) = self.driver.redirect_to_leader() {
             return Err(status_of(&redirect));
         }
         let raft_status = self.driver.status().await.map_err(|error| status_of(&error))?;
@@ -183,7 +183,7 @@ impl wire::members_server::Members for MembersApi {
 /// Returns an error message if removing `id` would leave no responsive majority of voters. Only the
 /// leader can tell. A member that is already leaving passes, because the request may be a retry.
 fn loses_majority(
-    raft_status: &Standing,
+    raft_status: &LeaseTracker,
     id: RaftId,
     leaving: &BTreeSet<RaftId>,
 ) -> Option<String> {
@@ -216,7 +216,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BACKUP_CHANNEL_CAPACITY: usize = 4;
 
 fn member_info(
-    raft_status: &Standing,
+    raft_status: &LeaseTracker,
     disk_status: &DiskStatus,
     id: MemberId,
     member: &Member,

@@ -31,7 +31,7 @@ pub(super) async fn metrics(
 }
 
 fn to_wire(metric: &Metric) -> wire::MeasuredMetric {
-    let extremes = [&metric.least, &metric.greatest].into_iter().flatten();
+    let extremes = [&metric.min, &metric.max].into_iter().flatten();
     let samples = metric.points().chain(extremes).chain([&metric.latest]);
     let samples: BTreeMap<u64, _> = samples.map(|sample| (sample.number, sample)).collect();
     let value = |(number, sample): (u64, &muster_model::Sample)| wire::MeasuredValue {

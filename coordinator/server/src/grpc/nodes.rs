@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_apiserver::{checked_labels, checked_taints, gang_phase, job_ref, node_ref, status_of};
+use muster_apiserver::{
+    gang_phase, job_ref, node_ref, status_of, validate_labels, validate_taints,
+};
 use muster_driver::DriverError;
 use muster_model::{FieldError, JobId, Millis, Reason, RestartPolicy, Uid};
 use muster_proto::v1 as wire;
@@ -27,7 +29,7 @@ pub(super) async fn label(
 ) -> Result<wire::NodeReply, Status> {
     let changes = request.changes.into_iter().map(|change| (change.key, change.value));
     let mut errors = Vec::new();
-    let labels = checked_labels(changes.collect(), &mut errors);
+    let labels = validate_labels(changes.collect(), &mut errors);
     reject_if_invalid(&request.name, errors)?;
     let name = request.name.clone();
     let body =
@@ -40,7 +42,7 @@ pub(super) async fn taint(
     request: wire::TaintNodeRequest,
 ) -> Result<wire::NodeReply, Status> {
     let mut errors = Vec::new();
-    let changes = checked_taints(request.changes, &mut errors);
+    let changes = validate_taints(request.changes, &mut errors);
     reject_if_invalid(&request.name, errors)?;
     let name = request.name.clone();
     let body =

@@ -2,8 +2,8 @@
 
 use muster_apimachinery::LabelSelector;
 use muster_apiserver::{
-    Caller, LeaderView, Wish, event_object, has_pods, job_object, job_ref, job_summary,
-    node_object, node_ref, object_at, object_event, objects_of, pod_name, shown_pod, status_of,
+    AccessRequest, Caller, LeaderView, has_pods, job_event, job_object, job_ref, job_summary,
+    node_object, node_ref, object_at, object_event, objects_of, pod_name, replica_pod, status_of,
     waiting_event, with_code,
 };
 use muster_driver::DriverError;
@@ -65,7 +65,7 @@ impl ObjectType {
         };
         resources.into_iter().try_for_each(|resource| {
             let namespace = namespace.filter(|_| resource.info().namespaced);
-            Wish { resource, name, part: "", verb, namespace }.require(caller)
+            AccessRequest { resource, name, subresource: "", verb, namespace }.require(caller)
         })
     }
 
@@ -128,7 +128,7 @@ impl ApiContext {
         if job.gang.is_own_replica() {
             return self.job(state, id).into_iter().collect();
         }
-        let pod = |rank| shown_pod(state, &self.pending_reasons, ReplicaId { job: id, rank });
+        let pod = |rank| replica_pod(state, &self.pending_reasons, ReplicaId { job: id, rank });
         job.gang.ranks().filter_map(|(rank, ..)| Some(to_wire(&pod(rank)?))).collect()
     }
 
@@ -146,7 +146,7 @@ impl ApiContext {
         jobs.find_map(|(id, job)| {
             let mut ranks = job.gang.ranks().map(|(rank, ..)| rank);
             let rank = ranks.find(|rank| pod_name(job, *rank) == name)?;
-            Some(to_wire(&shown_pod(state, &self.pending_reasons, ReplicaId { job: *id, rank })?))
+            Some(to_wire(&replica_pod(state, &self.pending_reasons, ReplicaId { job: *id, rank })?))
         })
     }
 
@@ -155,7 +155,7 @@ impl ApiContext {
     fn events(&self, state: &State, is_wanted: impl Fn(&Job) -> bool) -> Vec<wire::Object> {
         let events = state.tables().events.iter();
         let matching = events.filter(|(id, _)| state.job(id.0).is_some_and(&is_wanted));
-        let recorded = matching.filter_map(|(id, _)| event_object(state, *id));
+        let recorded = matching.filter_map(|(id, _)| job_event(state, *id));
         let jobs = state.tables().jobs.iter().filter(|(_, job)| is_wanted(job));
         let waiting = jobs.filter_map(|(id, _)| waiting_event(state, &self.pending_reasons, *id));
         recorded.chain(waiting).map(|event| to_wire(&event)).collect()

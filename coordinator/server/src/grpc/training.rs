@@ -5,7 +5,7 @@ use muster_driver::Clock;
 use muster_kinds::rfc3339;
 use muster_model::{AccessRole, Checkpoint, JobId, Millis, Timestamp};
 use muster_proto::v1 as wire;
-use muster_state::{Answered, Body, Ending, Goodput, RemoveCheckpoints, Span, State, Training};
+use muster_state::{Body, Ending, Goodput, RemoveCheckpoints, SaveOutcome, Span, State, Training};
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -62,7 +62,7 @@ fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
     let timeline = state.tables().timelines.get(&job).cloned().unwrap_or_default();
     let now = Clock.now();
     let Goodput { productive, held } = timeline.goodput(now);
-    let answered = |answer: &Answered| match &answer.outcome {
+    let answered = |answer: &SaveOutcome| match &answer.outcome {
         Ok(checkpoint) => json!({"request": answer.request, "checkpoint": checkpoint.to_string()}),
         Err(reason) => json!({"request": answer.request, "error": reason}),
     };
@@ -102,7 +102,7 @@ fn checkpoint_json(checkpoint: &Checkpoint, training: &Training) -> Value {
 }
 
 fn generation_json(span: &Span, now: Timestamp) -> Value {
-    let cause = span.end.as_ref().map(|end| match &end.how {
+    let cause = span.end.as_ref().map(|end| match &end.reason {
         Ending::Succeeded => "succeeded",
         Ending::Stopped => "stopped",
         Ending::Failed(reason) => reason,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use muster_apiserver::{ObjectNews, ObjectWatch, status_of};
+use muster_apiserver::{ObjectUpdate, ObjectWatch, status_of};
 use muster_kinds::Resource;
 use muster_proto::v1 as wire;
 use muster_proto::v1::watch_event::Type;
@@ -66,11 +66,12 @@ pub(super) async fn run(
         };
         let mut changes: Vec<(wire::Object, bool)> = Vec::new();
         match update {
-            ObjectNews::Changes(found) => {
-                changes
-                    .extend(found.iter().map(|change| (to_wire(&change.object), change.is_gone)));
+            ObjectUpdate::Changes(found) => {
+                changes.extend(
+                    found.iter().map(|change| (to_wire(&change.object), change.is_deleted)),
+                );
             }
-            ObjectNews::All(objects) => {
+            ObjectUpdate::Snapshot(objects) => {
                 let objects: Vec<wire::Object> =
                     objects.iter().map(|object| to_wire(object)).collect();
                 let keys: BTreeSet<_> = objects.iter().map(object_key).collect();

@@ -86,7 +86,7 @@ impl Rounds {
 
     fn publish_round(&mut self, round: Round) {
         let state = self.driver.applied();
-        if self.lighthouse.answered(&round, state.tables().quorums.get(&self.key)) {
+        if self.lighthouse.record_round(&round, state.tables().quorums.get(&self.key)) {
             self.publish.send_replace(round);
         }
     }

@@ -10,8 +10,8 @@ use muster_proto::v1 as wire;
 use muster_sessions::PeerDialer;
 use muster_state::{AnnounceMember, Body};
 use muster_trust::{
-    AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_broken,
-    is_certificate_rejected,
+    AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_certificate_rejected,
+    is_transport_error,
 };
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -63,7 +63,7 @@ pub(crate) async fn enrol(
     address: &str,
 ) -> Result<(Joined, Authority), Status> {
     let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
-    let credentials = Credentials::pinned(&token.shown(), token.ca);
+    let credentials = Credentials::pinned(&token.bearer(), token.ca);
     let dialer = PeerDialer::new(
         credentials
             .ok_or_else(|| Status::invalid_argument("the token contains invalid characters"))?,
@@ -114,7 +114,7 @@ async fn call_leader<T>(
             Ok(reply) => return Ok(reply),
             Err(status) => status,
         };
-        let is_transient = is_broken(&status)
+        let is_transient = is_transport_error(&status)
             || status.code() == Code::Unavailable && !is_certificate_rejected(&status);
         if !is_transient || Instant::now() > deadline {
             return Err(with_root_cause(status));
@@ -140,7 +140,7 @@ fn with_root_cause(status: Status) -> Status {
     let code = match status.code() {
         // A certificate error means that the peer was reachable.
         _ if is_certificate_rejected(&status) => Code::PermissionDenied,
-        _ if is_broken(&status) => Code::Unavailable,
+        _ if is_transport_error(&status) => Code::Unavailable,
         code => code,
     };
     match root_cause(&status) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_consensus::SnapshotOutcome;
-use muster_driver::{AddressBook, Driver, DriverError, Letter, Outbox, PeerInbox};
+use muster_driver::{AddressBook, Driver, DriverError, Outbox, OutgoingMessage, PeerInbox};
 use muster_proto::v1 as wire;
 use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -98,7 +98,7 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run(self, mut queue: mpsc::Receiver<Letter>) {
+    async fn run(self, mut queue: mpsc::Receiver<OutgoingMessage>) {
         let Ok(client) = self.context.dialer.client(&self.address) else {
             warn!(member = self.peer, address = %self.address, "a member's address cannot be used");
             return;
@@ -117,10 +117,10 @@ impl Sender {
                 (last_logged, delay) = ("", Duration::ZERO);
                 backoff.reset();
             }
-            self.context.inbox.unreachable(self.peer);
+            self.context.inbox.report_unreachable(self.peer);
             let mut message = "a member cannot be reached; retrying";
             if is_refused(&status) && !self.context.inbound.any_from(self.peer) {
-                self.context.inbox.died(self.peer);
+                self.context.inbox.report_dead(self.peer);
                 message = "the process of a member has died; retrying";
             }
             if std::mem::replace(&mut last_logged, message) != message {
@@ -132,7 +132,7 @@ impl Sender {
             // Discard the messages queued for the broken stream. They are stale, and Raft resends
             // what is missing.
             while let Ok(outgoing) = queue.try_recv() {
-                if matches!(outgoing, Letter::WithSnapshot(..)) {
+                if matches!(outgoing, OutgoingMessage::WithSnapshot(..)) {
                     self.context.inbox.snapshot_sent(self.peer, SnapshotOutcome::Failed).await;
                 }
             }
@@ -140,7 +140,11 @@ impl Sender {
     }
 
     /// Sends over one stream until it breaks.
-    async fn stream(&self, client: &PeerClient, queue: &mut mpsc::Receiver<Letter>) -> StreamEnd {
+    async fn stream(
+        &self,
+        client: &PeerClient,
+        queue: &mut mpsc::Receiver<OutgoingMessage>,
+    ) -> StreamEnd {
         let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let hello = wire::PeerMessages {
             cluster: self.context.cluster.clone(),
@@ -179,12 +183,12 @@ impl Sender {
     }
 
     /// Groups messages into batches. Messages with a snapshot are sent on a separate stream.
-    fn pack(&self, client: &PeerClient, batch: &mut Vec<Letter>) -> Vec<Vec<Bytes>> {
+    fn pack(&self, client: &PeerClient, batch: &mut Vec<OutgoingMessage>) -> Vec<Vec<Bytes>> {
         let mut packed = vec![Vec::new()];
         let mut bytes = 0;
         for outgoing in batch.drain(..) {
             match outgoing {
-                Letter::Plain(message) => {
+                OutgoingMessage::Plain(message) => {
                     if bytes > 0 && bytes + message.len() > MAX_BATCH_BYTES {
                         packed.push(Vec::new());
                         bytes = 0;
@@ -194,7 +198,9 @@ impl Sender {
                         last.push(message);
                     }
                 }
-                Letter::WithSnapshot(index, message) => self.send_snapshot(client, index, message),
+                OutgoingMessage::WithSnapshot(index, message) => {
+                    self.send_snapshot(client, index, message)
+                }
             }
         }
         packed.retain(|messages| !messages.is_empty());

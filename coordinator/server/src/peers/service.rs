@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::forward::forwarded;
-use muster_apiserver::{forwarded_program, status_of};
+use muster_apiserver::forward::serve_forwarded;
+use muster_apiserver::{serve_forwarded_exec, status_of};
 use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
@@ -60,7 +60,7 @@ impl wire::peers_server::Peers for PeerService {
         &self,
         request: Request<Streaming<wire::ExecInput>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        forwarded_program(&self.rest.context, request).await.map(Response::new)
+        serve_forwarded_exec(&self.rest.context, request).await.map(Response::new)
     }
 
     async fn forward(
@@ -68,7 +68,7 @@ impl wire::peers_server::Peers for PeerService {
         request: Request<wire::ForwardRequest>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let respond = |received| self.rest.respond(received);
-        forwarded(&self.rest.context, request.into_inner(), respond).await.map(Response::new)
+        serve_forwarded(&self.rest.context, request.into_inner(), respond).await.map(Response::new)
     }
 
     async fn deliver(

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, OPERATOR, caller, status_of, with_code};
+use muster_apiserver::{Caller, OPERATOR_USER, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{
     AccessRole, ErrorCode, Grant, JoinRole, MemberId, Millis, Namespace, NodeName, Reason,
@@ -208,9 +208,9 @@ impl wire::trust_server::Trust for TrustApi {
             }
             None => return Err(invalid("purpose: a token is for joining or for a user")),
         };
-        let create = CreateToken { id: TokenId(id.clone()), hash: hash.0, purpose, life };
+        let create = CreateToken { id: TokenId(id.clone()), hash: hash.0, purpose, ttl: life };
         self.submit(Body::CreateToken(create)).await?;
-        self.driver.spread_commit().await.map_err(|error| status_of(&error))?;
+        self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
         info!(token = %id, "created a token");
         Ok(Response::new(wire::CreateTokenReply { id, token }))
     }
@@ -238,7 +238,7 @@ impl wire::trust_server::Trust for TrustApi {
         let body = Body::RemoveToken(RemoveToken { id: TokenId(id) });
         let result = self.driver.submit(request_id(&request)?, body).await;
         result.map_err(|error| status_of(&error))?;
-        self.driver.spread_commit().await.map_err(|error| status_of(&error))?;
+        self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
         Ok(Response::new(wire::RemoveTokenReply {}))
     }
 
@@ -293,7 +293,7 @@ fn is_known(state: &State, subject: &Subject) -> bool {
             node.is_some_and(|node| node.agent == *agent)
         }
         Subject::User { name } => {
-            name == OPERATOR
+            name == OPERATOR_USER
                 || state.tables().tokens.get(&TokenId(format!("user-{name}"))).is_some()
         }
     }
@@ -306,9 +306,9 @@ fn csr_fingerprint(csr: &[u8]) -> [u8; 32] {
 
 /// Validates and converts the grants of a request.
 fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
-    if !muster_model::is_dns1035_label(&user.name) || user.name == OPERATOR {
+    if !muster_model::is_dns1035_label(&user.name) || user.name == OPERATOR_USER {
         return Err(invalid(format!(
-            "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with a letter, and not {OPERATOR}",
+            "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with a letter, and not {OPERATOR_USER}",
             user.name
         )));
     }

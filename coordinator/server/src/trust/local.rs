@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use muster_apiserver::OPERATOR;
+use muster_apiserver::OPERATOR_USER;
 use muster_trust::{
     Authority, AuthorityError, CsrError, FileError, Identity, IdentityError, KeyAndRequest, Subject,
 };
@@ -148,7 +148,7 @@ impl Trust {
     }
 
     fn write_operator(&self) -> Result<(), Error> {
-        let operator = self.certify(&Subject::User { name: OPERATOR.into() })?;
+        let operator = self.certify(&Subject::User { name: OPERATOR_USER.into() })?;
         Ok(operator.store(&self.directory.join(OPERATOR_FILE))?)
     }
 
@@ -175,5 +175,5 @@ fn certify(authority: &Authority, subject: &Subject) -> Result<Identity, Error> 
     let key_request = KeyAndRequest::new()?;
     let signed =
         authority.issue(key_request.request(), subject, SystemTime::now(), CERTIFICATE_LIFETIME)?;
-    Ok(key_request.certified(&signed, authority.certificate(), authority.cluster())?)
+    Ok(key_request.to_identity(&signed, authority.certificate(), authority.cluster())?)
 }

@@ -133,7 +133,7 @@ impl Kind for BatchJob {
         let success = Some(SuccessRule::All(RoleIndex(0)));
         let plan = Plan { rendezvous: Rendezvous::None, success, injection };
         let gang = roles::assemble(job, vec![replica_spec], plan, findings)?;
-        Some(GangSpec { at_a_time, ..gang })
+        Some(GangSpec { parallelism: at_a_time, ..gang })
     }
 
     fn is_master(&self, _: &GangSpec, _: RoleIndex, index: u32) -> bool {

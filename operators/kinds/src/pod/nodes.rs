@@ -60,7 +60,9 @@ fn toleration(item: &Node<'_>, findings: &mut Findings) -> Option<Toleration> {
         value: tolerated,
         effect,
         // As in Kubernetes, a negative duration counts as zero.
-        lasts: seconds.int().map(|seconds| Millis::from_secs(u64::try_from(seconds).unwrap_or(0))),
+        duration: seconds
+            .int()
+            .map(|seconds| Millis::from_secs(u64::try_from(seconds).unwrap_or(0))),
     })
 }
 

@@ -78,7 +78,7 @@ impl Elastic<'_> {
         );
         let least = u32::try_from(self.min).ok()?.saturating_sub(total.saturating_sub(wanted));
         (self.min < self.max && (self.min..=self.max).contains(&i64::from(total)))
-            .then_some(muster_model::Elastic { least, wanted, variables })
+            .then_some(muster_model::Elastic { min: least, desired: wanted, variables })
     }
 }
 

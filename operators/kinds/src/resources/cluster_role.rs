@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::role;
 use crate::findings::Findings;
 use crate::node::Node;
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Field, Object, used};

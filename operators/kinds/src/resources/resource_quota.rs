@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
-use crate::register::Resource;
+use crate::registry::Resource;
 use crate::resource::{Definition, QuotaResource, Source};
 use crate::schema::Type::{Any, Map as MapOf, Quantity as Amount};
 use crate::schema::{self, Object, unsupported};

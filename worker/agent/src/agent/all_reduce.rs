@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_model::all_reduce::{NCCL_WITHIN, Plan, Round};
+use muster_model::all_reduce::{NCCL_TIMEOUT, Plan, Round};
 use muster_model::{JobId, Millis, Uid};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -25,7 +25,7 @@ const ALL_REDUCE: TaskKind =
     TaskKind { name: "all-reduce", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 /// A process that has not received its plan within this time is killed. It is longer than the time
 /// that the leader waits for other nodes.
-const PLAN_TIMEOUT: Duration = Duration::from_millis(2 * NCCL_WITHIN.0);
+const PLAN_TIMEOUT: Duration = Duration::from_millis(2 * NCCL_TIMEOUT.0);
 
 /// Why a round has no result on this node. The leader shows the text next to the node's name.
 #[derive(Debug, thiserror::Error)]
@@ -116,7 +116,7 @@ impl AllReduces {
         let mut child = command.spawn().map_err(Error::Spawn)?;
         let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let mut process = Process { child, lines };
-        let line = process.read_reply(NCCL_WITHIN).await?;
+        let line = process.read_reply(NCCL_TIMEOUT).await?;
         self.listening().insert(token.clone(), process);
         Ok(line)
     }

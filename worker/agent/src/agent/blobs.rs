@@ -87,7 +87,7 @@ async fn expire_downloads(root: &Path) -> Infallible {
         if root.exists()
             && let Ok(store) = Store::open(root)
         {
-            store.forget_recent();
+            store.remove_expired_downloads();
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_agent_core::Promise;
+use muster_agent_core::FencingPromise;
 use muster_images::Registries;
 use muster_model::annotations::RuntimeChoice;
 use muster_model::{NameError, NodeName};
@@ -145,12 +145,14 @@ impl Config {
     }
 
     /// Returns the self-fencing promise that the agent makes to its cluster.
-    pub(crate) fn promise(&self) -> Promise {
+    pub(crate) fn promise(&self) -> FencingPromise {
         match self.cut_off {
-            CutOff::Never => Promise::Nothing,
-            CutOff::After(after) => Promise::Stops(after.into()),
-            CutOff::ByAddress if self.coordinator.split(',').all(is_loopback) => Promise::Nothing,
-            CutOff::ByAddress => Promise::Stops(CutOff::DEFAULT_TIMEOUT.into()),
+            CutOff::Never => FencingPromise::Nothing,
+            CutOff::After(after) => FencingPromise::StopAfter(after.into()),
+            CutOff::ByAddress if self.coordinator.split(',').all(is_loopback) => {
+                FencingPromise::Nothing
+            }
+            CutOff::ByAddress => FencingPromise::StopAfter(CutOff::DEFAULT_TIMEOUT.into()),
         }
     }
 

@@ -104,7 +104,7 @@ impl Containers {
     }
 
     fn engine_socket(&self) -> Option<&Path> {
-        self.sockets.iter().map(PathBuf::as_path).find(|socket| engine::listens(socket))
+        self.sockets.iter().map(PathBuf::as_path).find(|socket| engine::is_listening(socket))
     }
 
     /// Finds or pulls the image. Returns `None` if the image is optional and its registry is
@@ -140,12 +140,14 @@ impl Containers {
             };
             tokio::select! {
                 found = found => found,
-                () = request.cancelled() => Err(Failure::passing("the pull was cancelled".to_owned())),
+                () = request.cancelled() => Err(Failure::transient("the pull was cancelled".to_owned())),
             }
         });
-        let found = found.map_err(|error| Failure::passing(error.to_string())).flatten();
-        let image = found
-            .map_err(|Failure { why, permanent, .. }| ImageError { reason: why, permanent })?;
+        let found = found.map_err(|error| Failure::transient(error.to_string())).flatten();
+        let image = found.map_err(|Failure { reason: why, permanent, .. }| ImageError {
+            reason: why,
+            permanent,
+        })?;
         Ok(Some(ExecutionEnvironment {
             description: format!("container image {}", image.id),
             source: Source::Engine { socket: socket.to_owned(), image: image.id },

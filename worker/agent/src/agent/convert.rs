@@ -66,8 +66,8 @@ fn metric(metric: Metric) -> wire::Metric {
     wire::Metric {
         name: metric.name,
         latest: Some(sample(metric.latest)),
-        least: metric.least.map(sample),
-        greatest: metric.greatest.map(sample),
+        least: metric.min.map(sample),
+        greatest: metric.max.map(sample),
         curve: metric.curve.into_iter().map(sample).collect(),
         stride: metric.stride,
     }
@@ -95,8 +95,8 @@ fn exited(exit: &Exit) -> wire::Exited {
         ExitStatus::Code(code) => Status::Code(u32::from(*code)),
         ExitStatus::Signal(signal) => Status::Signal(u32::from(*signal)),
         ExitStatus::OutOfMemory => Status::OutOfMemory(true),
-        ExitStatus::Unhealthy { why } => Status::Unhealthy(why.clone()),
-        ExitStatus::StartFailed { why, permanent, cause } => {
+        ExitStatus::Unhealthy { reason: why } => Status::Unhealthy(why.clone()),
+        ExitStatus::StartFailed { reason: why, permanent, cause } => {
             let cause = cause.clone().map(|cause| match cause {
                 StartFailure::HostPathMissing { volume, path } => {
                     wire::start_failed::Cause::HostPathMissing(wire::HostPathMissing {

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
-use muster_agent_core::{Action, Beat, Deadline, Promise, Replicas, Standing, Update};
+use muster_agent_core::{
+    Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, Replicas, Update,
+};
 use muster_blobs::BlobService;
 use muster_model::{Fence, Millis, ReplicaId, ResourceName, Topology, Uid};
 use muster_proto::legacy;
@@ -44,8 +46,8 @@ use super::usage::NodeInspector;
 use super::witness::{PeerListener, SharedStanding};
 use crate::machine::{self, Machine};
 use crate::runtime::{
-    Config as RuntimeConfig, Error as RuntimeError, EventKind, Events, OpenedRuntime,
-    ProcessRuntime, Runtime, RuntimeEvent, Until,
+    Config as RuntimeConfig, Error as RuntimeError, EventKind, Events, LeaseDeadline,
+    OpenedRuntime, ProcessRuntime, Runtime, RuntimeEvent,
 };
 
 const RENEW_CERTIFICATE: TaskKind =
@@ -120,10 +122,10 @@ pub struct Agent {
     /// Whether the data directory's file system was almost full at the last check.
     disk_full: bool,
     /// The self-fencing promise that applies once a session is open.
-    promise: Promise,
+    promise: FencingPromise,
     standing: SharedStanding,
     /// The lease deadline that was last sent to each replica's shim.
-    leases: BTreeMap<(ReplicaId, Fence), Option<Until>>,
+    leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,
     probe_replies: (mpsc::Sender<ProbeReply>, mpsc::Receiver<ProbeReply>),
     lost_gpus: watch::Receiver<BTreeSet<u32>>,
     topology: Topology,
@@ -207,12 +209,12 @@ impl Agent {
         }
         let promise = config.promise();
         let (agreed, members) = identity.agreed();
-        let mut standing = Standing::new(INITIAL_LEASE.into(), agreed, members);
-        standing.announces(promise, since_boot());
+        let mut standing = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
+        standing.announce_promise(promise, since_boot());
         identity.set_promise(standing.promise()).map_err(Error::Identity)?;
         let standing: SharedStanding = Arc::new(Mutex::new(standing));
         let mut peer_address = String::new();
-        if matches!(promise, Promise::Stops(_)) {
+        if matches!(promise, FencingPromise::StopAfter(_)) {
             let (required_port, previous_port) = (config.witness_port, identity.witness_port());
             let listener =
                 PeerListener::bind(&address, required_port, previous_port, certificate.as_ref())
@@ -238,8 +240,8 @@ impl Agent {
         let hello = wire::Hello {
             agent: identity.agent().to_owned(),
             cut_off_ms: match promise {
-                Promise::Stops(after) => Some(after.0),
-                Promise::Nothing | Promise::Unknown => None,
+                FencingPromise::StopAfter(after) => Some(after.0),
+                FencingPromise::Nothing | FencingPromise::Unknown => None,
             },
             witness: peer_address,
             ..hello(&config, address, &machine)
@@ -310,7 +312,7 @@ impl Agent {
                 },
                 Some(reply) = self.probe_replies.1.recv() => {
                     let ProbeReply { round, address, answer } = reply;
-                    self.standing().told(round, &address, answer);
+                    self.standing().record_answer(round, &address, answer);
                 }
                 Ok(()) = self.lost_gpus.changed() => self.withdraw_gpus(),
                 _ = heartbeat.tick() => self.send_heartbeat().await,
@@ -326,7 +328,7 @@ impl Agent {
         self.tasks.spawn(LINK, async move {
             let hello = move || {
                 let mut standing = standing.lock();
-                standing.announces(promise, since_boot());
+                standing.announce_promise(promise, since_boot());
                 wire::Hello {
                     cluster: Identity::cluster_in(&data),
                     log_jobs: runtime.jobs_with_logs().into_iter().map(|uid| uid.0).collect(),
@@ -345,11 +347,11 @@ impl Agent {
         while let Some(RuntimeEvent { id, fence, kind }) = next {
             match kind {
                 EventKind::State(observation) => {
-                    let actions = self.replicas.observed(id, fence, observation);
+                    let actions = self.replicas.apply_observation(id, fence, observation);
                     reports.extend(self.perform(actions));
                 }
                 EventKind::Update(update) => {
-                    let action = self.replicas.updated(id, fence, update);
+                    let action = self.replicas.apply_update(id, fence, update);
                     reports.extend(self.perform(action.into_iter().collect()));
                 }
                 EventKind::Notice { text } => reports.push(convert::notice(id, fence, text)),
@@ -390,7 +392,7 @@ impl Agent {
                     self.handle_members(members.addresses).await
                 }
                 Some(FromCoordinator::Heard(heard)) => {
-                    self.standing().answered(heard.number, since_boot());
+                    self.standing().record_heartbeat_reply(heard.number, since_boot());
                 }
                 Some(FromCoordinator::ForgetJobs(forget)) => {
                     for uid in forget.uids {
@@ -412,7 +414,7 @@ impl Agent {
         }
     }
 
-    fn standing(&self) -> MutexGuard<'_, Standing> {
+    fn standing(&self) -> MutexGuard<'_, LeaseTracker> {
         self.standing.lock()
     }
 
@@ -420,7 +422,8 @@ impl Agent {
         if self.session.is_none() {
             return;
         }
-        let Beat { number, hearing, lapses, heard } = self.standing().beat(since_boot());
+        let Heartbeat { number, hearing, lapses, heard } =
+            self.standing().next_heartbeat(since_boot());
         let is_full = machine::is_disk_full(&self.data, self.disk_full);
         if is_full == Some(true) && !self.disk_full {
             warn!(data = %self.data.display(), "the disk is almost full; this node takes no new jobs until there is room");
@@ -445,12 +448,12 @@ impl Agent {
         let live: Vec<_> = self.replicas.live().collect();
         let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
         let mut standing = self.standing.lock();
-        let questions = standing.look(since_boot(), jobs);
+        let questions = standing.poll(since_boot(), jobs);
         let mut leases = BTreeMap::new();
         for (id, fence, spec) in live {
             let previous = self.leases.get(&(id, fence)).copied();
             let until = match standing.deadline(id.job) {
-                Deadline::AsBefore => match previous {
+                Deadline::Unchanged => match previous {
                     Some(previous) => previous,
                     None => continue,
                 },
@@ -484,7 +487,7 @@ impl Agent {
             warn!(%error, "the members' addresses could not be stored");
             return;
         }
-        self.standing().members_are(addresses.clone());
+        self.standing().set_members(addresses.clone());
         self.send(ToCoordinator::Knows(wire::Knows { members: addresses })).await;
     }
 
@@ -492,9 +495,9 @@ impl Agent {
         self.lease = Duration::from_millis(welcome.lease_ms.max(100));
         self.accepts_outputs = welcome.accepts_outputs;
         // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
-        let promise = if welcome.answers { self.promise } else { Promise::Nothing };
+        let promise = if welcome.answers { self.promise } else { FencingPromise::Nothing };
         if let Some((_, sent)) = self.session {
-            self.standing().welcomed(self.lease.into(), promise, sent, since_boot());
+            self.standing().open_session(self.lease.into(), promise, sent, since_boot());
             if let Err(error) = self.identity.set_promise(promise) {
                 warn!(%error, "the self-fencing timeout could not be stored");
             }
@@ -528,7 +531,7 @@ impl Agent {
         }
         let actions = self
             .replicas
-            .ordered(orders.full, orders.orders.into_iter().filter_map(convert::order));
+            .apply_orders(orders.full, orders.orders.into_iter().filter_map(convert::order));
         let reports = self.perform(actions);
         self.report(reports).await;
     }
@@ -602,13 +605,16 @@ const KILL_MARGIN: Millis = Millis(2000);
 
 /// Converts a self-fencing deadline to the times at which a shim stops and kills its replica. The
 /// stop precedes the kill by the grace period, capped at half of the self-fencing timeout.
-fn shim_deadlines(at: Millis, promise: Promise, grace: Millis) -> Until {
+fn shim_deadlines(at: Millis, promise: FencingPromise, grace: Millis) -> LeaseDeadline {
     let promised = match promise {
-        Promise::Stops(after) => after.0,
-        Promise::Nothing | Promise::Unknown => 0,
+        FencingPromise::StopAfter(after) => after.0,
+        FencingPromise::Nothing | FencingPromise::Unknown => 0,
     };
     let kill = at.0.saturating_sub(KILL_MARGIN.0.min(promised / 4));
-    Until { stop: Millis(kill.saturating_sub(grace.0.min(promised / 2))), kill: Millis(kill) }
+    LeaseDeadline {
+        stop: Millis(kill.saturating_sub(grace.0.min(promised / 2))),
+        kill: Millis(kill),
+    }
 }
 
 /// Returns an id that is unique to this agent process: its pid and the current time.

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use muster_proto::v1 as wire;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{
-    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, Subject, is_broken,
-    is_certificate_rejected,
+    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, Subject,
+    is_certificate_rejected, is_transport_error,
 };
 use thiserror::Error;
 use tonic::Code;
@@ -119,7 +119,7 @@ pub(super) async fn credentials(
 /// Gets a certificate from one of the members with these addresses, separated by commas.
 async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<Identity, Error> {
     let Subject::Agent { node, agent } = subject else { return Err(Error::WrongSubject) };
-    let credentials = Credentials::pinned(&token.shown(), token.ca).ok_or(Error::Token)?;
+    let credentials = Credentials::pinned(&token.bearer(), token.ca).ok_or(Error::Token)?;
     let signing_request = KeyAndRequest::new().map_err(identity_error)?;
     let enrol = wire::EnrolAgent { node: node.clone(), agent: agent.clone() };
     let request = wire::EnrolRequest {
@@ -154,7 +154,7 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
             Err(status) => status,
         };
         let reason = explain(&status);
-        let is_transient = is_broken(&status)
+        let is_transient = is_transport_error(&status)
             || matches!(
                 status.code(),
                 Code::Unavailable
@@ -181,7 +181,7 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
         return Err(Error::WrongAuthority);
     }
     let identity = signing_request
-        .certified(&reply.certificate, &ca, &reply.cluster)
+        .to_identity(&reply.certificate, &ca, &reply.cluster)
         .map_err(identity_error)?;
     if identity.subject() != subject {
         return Err(Error::WrongSubject);
@@ -229,6 +229,6 @@ async fn request_renewal(identity: &Identity, link: &Link) -> Result<Identity, E
     let reply = link.trust().renew(request).await.map_err(Error::Renewal)?;
     let certificate = reply.into_inner().certificate;
     signing_request
-        .certified(&certificate, identity.ca(), identity.cluster())
+        .to_identity(&certificate, identity.ca(), identity.cluster())
         .map_err(identity_error)
 }

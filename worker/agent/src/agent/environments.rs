@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use muster_environments::{
-    BuildContext, EnvironmentStore, Error as BuildError, Gpu, ImageMap, MapError, Phase, Target,
-    Version, Wishes,
+    BuildContext, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu, ImageMap,
+    MapError, Phase, Target, Version,
 };
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
@@ -147,7 +147,7 @@ impl MappedImages {
         let ImageRequest { image, annotations, directory, .. } = *request;
         let origin = PodOptions::new(annotations).origin();
         let permanent = |reason: String| ImageError { reason, permanent: true };
-        let wishes = Wishes::from_annotations(annotations, directory.map(Path::new))
+        let wishes = EnvironmentRequest::from_annotations(annotations, directory.map(Path::new))
             .map_err(|error| permanent(error.describe(origin)))?;
         let resolved =
             self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;

@@ -20,7 +20,7 @@ use muster_proto::v1::{call_input, call_output};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::frame::{Frames, encode};
 use muster_shim::machine::socket;
-use muster_shim::{AGENT_SOCKET, BINARY};
+use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -52,7 +52,7 @@ pub(super) fn variables(data: &Path) -> Vec<(String, String)> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let mut variables =
         vec![(AGENT_SOCKET.to_owned(), text(&data.join(RANKS_DIRECTORY).join(RANKS_SOCKET)))];
-    variables.extend(std::env::current_exe().map(|file| (BINARY.to_owned(), text(&file))));
+    variables.extend(std::env::current_exe().map(|file| (BINARY_VARIABLE.to_owned(), text(&file))));
     variables
 }
 

@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_agent_core::Promise;
+use muster_agent_core::FencingPromise;
 use muster_disk::{Durability, write_atomic_private};
 use muster_model::Millis;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub(super) struct FencingAgreement {
     /// Whether an agreement exists.
     #[serde(default)]
     known: bool,
-    /// See [`Promise::Stops`], in milliseconds; `None` is [`Promise::Nothing`].
+    /// See [`FencingPromise::Stops`], in milliseconds; `None` is [`FencingPromise::Nothing`].
     #[serde(default)]
     cut_off: Option<u64>,
     /// The HOST:PORT addresses of the members to probe for a leader.
@@ -96,22 +96,22 @@ impl Identity {
     }
 
     /// Returns the agreed self-fencing promise and the member addresses.
-    pub(super) fn agreed(&self) -> (Promise, Vec<String>) {
+    pub(super) fn agreed(&self) -> (FencingPromise, Vec<String>) {
         let FencingAgreement { known, cut_off, members } = self.stored.agreed.clone();
         let promise = match (known, cut_off) {
-            (false, _) => Promise::Unknown,
-            (true, None) => Promise::Nothing,
-            (true, Some(after)) => Promise::Stops(Millis(after)),
+            (false, _) => FencingPromise::Unknown,
+            (true, None) => FencingPromise::Nothing,
+            (true, Some(after)) => FencingPromise::StopAfter(Millis(after)),
         };
         (promise, members)
     }
 
     /// Stores the self-fencing promise.
-    pub(super) fn set_promise(&mut self, promise: Promise) -> io::Result<()> {
+    pub(super) fn set_promise(&mut self, promise: FencingPromise) -> io::Result<()> {
         let (known, cut_off) = match promise {
-            Promise::Unknown => (false, None),
-            Promise::Nothing => (true, None),
-            Promise::Stops(after) => (true, Some(after.0)),
+            FencingPromise::Unknown => (false, None),
+            FencingPromise::Nothing => (true, None),
+            FencingPromise::StopAfter(after) => (true, Some(after.0)),
         };
         let members = self.stored.agreed.members.clone();
         self.set_agreement(FencingAgreement { known, cut_off, members })
@@ -183,15 +183,15 @@ mod tests {
     fn what_was_agreed_on_is_remembered() {
         let folder = tempfile::tempdir().unwrap();
         let mut identity = Identity::load(folder.path()).unwrap();
-        assert_eq!(identity.agreed(), (Promise::Unknown, Vec::new()));
-        identity.set_promise(Promise::Stops(Millis(60_000))).unwrap();
+        assert_eq!(identity.agreed(), (FencingPromise::Unknown, Vec::new()));
+        identity.set_promise(FencingPromise::StopAfter(Millis(60_000))).unwrap();
         identity.set_members(vec!["a:1".into()]).unwrap();
         identity.set_witness_port(7).unwrap();
         let reloaded = Identity::load(folder.path()).unwrap();
-        let expected = (Promise::Stops(Millis(60_000)), vec!["a:1".to_owned()]);
+        let expected = (FencingPromise::StopAfter(Millis(60_000)), vec!["a:1".to_owned()]);
         assert_eq!((reloaded.agreed(), reloaded.witness_port()), (expected, Some(7)));
-        identity.set_promise(Promise::Nothing).unwrap();
-        assert_eq!(Identity::load(folder.path()).unwrap().agreed().0, Promise::Nothing);
+        identity.set_promise(FencingPromise::Nothing).unwrap();
+        assert_eq!(Identity::load(folder.path()).unwrap().agreed().0, FencingPromise::Nothing);
     }
 
     #[test]

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_engine::login;
-use muster_images::{Error, Image, Login, Patience, Progress, Registries, Sharing, Source, Store};
+use muster_images::{
+    Error, Image, Login, Progress, Registries, RetryPolicy, Sharing, Source, Store,
+};
 use muster_model::PullPolicy;
 use muster_model::annotations::PodOptions;
 use muster_trust::Credentials;
@@ -119,7 +121,7 @@ impl ImagePuller {
                 self.record_failure(request.image);
                 return Ok(None);
             }
-            Err(Error::Unreachable { .. } | Error::GivenUp) => {}
+            Err(Error::Unreachable { .. } | Error::Cancelled) => {}
             // Record that the registry has replied, so that a later outage is not mistaken for an
             // air gap.
             _ => drop(marker.map(|marker| std::fs::write(marker, ""))),
@@ -153,7 +155,10 @@ impl ImagePuller {
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, Error> {
         let store = Store::open(&self.root)?;
-        let source = request.image.parse::<Source>()?.within(request.directory.map(Path::new))?;
+        let source = request
+            .image
+            .parse::<Source>()?
+            .resolve_relative_to(request.directory.map(Path::new))?;
         let cached = store.find(&source)?;
         let policy = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
         let always_pull = policy == PullPolicy::Always;
@@ -168,15 +173,19 @@ impl ImagePuller {
             _ => login.identitytoken.map(Login::IdentityToken),
         });
         let patience = match retry_fully {
-            true => Patience::default(),
-            false => Patience { tries: 2, silence: Duration::from_secs(5), ..Patience::default() },
+            true => RetryPolicy::default(),
+            false => RetryPolicy {
+                max_attempts: 2,
+                idle_timeout: Duration::from_secs(5),
+                ..RetryPolicy::default()
+            },
         };
         let sharing = request.gang.zip(self.credentials.as_ref());
         let sharing = sharing.map(|(gang, credentials)| Sharing {
             group: gang.id.to_owned(),
             neighbour: gang.fetch_from.map(|address| other_agent(address, credentials)),
         });
-        let registries = Registries { patience, sharing, ..self.registries.clone() };
+        let registries = Registries { retry_policy: patience, sharing, ..self.registries.clone() };
         match (
             pull_with_progress(request, &store, &source, &registries, login.as_ref(), progress),
             cached,
@@ -225,9 +234,9 @@ fn pull_with_progress(
         loop {
             tokio::select! {
                 pulled = &mut pulled => return pulled,
-                () = &mut cancelled => return Err(Error::GivenUp),
+                () = &mut cancelled => return Err(Error::Cancelled),
                 _ = ticks.tick() => {
-                    let Progress { done, total, trouble } = latest_progress.borrow().clone();
+                    let Progress { done, total, retry_reason: trouble } = latest_progress.borrow().clone();
                     report_progress(match trouble {
                         Some(trouble) => format!("fetching image {source}: {trouble}"),
                         None if total > 0 => {

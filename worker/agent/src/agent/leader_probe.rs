@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_agent_core::{Answer, Questions};
+use muster_agent_core::{LeaderQuery, LeaderStatus};
 use muster_proto::v1 as wire;
 use muster_proto::v1::witness_client::WitnessClient;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -24,17 +24,17 @@ pub(super) struct ProbeReply {
     pub(super) round: u64,
     /// The address of the member or agent that was probed.
     pub(super) address: String,
-    pub(super) answer: Answer,
+    pub(super) answer: LeaderStatus,
 }
 
 /// Probes all members and witnesses concurrently, and sends each reply to `replies`.
 pub(super) fn probe_all(
-    questions: Questions,
+    questions: LeaderQuery,
     credentials: &Credentials,
     replies: &mpsc::Sender<ProbeReply>,
     tasks: &Tasks,
 ) {
-    let Questions { round, members, witnesses } = questions;
+    let LeaderQuery { round, members, witnesses } = questions;
     let with_dialler = |addresses: Vec<String>, dialler: Dialler| {
         addresses.into_iter().map(move |address| (address, dialler.clone()))
     };
@@ -54,7 +54,7 @@ pub(super) fn probe_all(
 }
 
 /// Probes one address. Returns `None` if there is no reply, which proves nothing about a leader.
-async fn probe(address: &str, dialler: &Dialler, credentials: Credentials) -> Option<Answer> {
+async fn probe(address: &str, dialler: &Dialler, credentials: Credentials) -> Option<LeaderStatus> {
     let endpoint = dialler.endpoint(address).ok()?.connect_timeout(PROBE_TIMEOUT);
     let channel = dialler.channel(&endpoint);
     let mut client = WitnessClient::new(InterceptedService::new(channel, credentials));
@@ -62,10 +62,10 @@ async fn probe(address: &str, dialler: &Dialler, credentials: Credentials) -> Op
     request.set_timeout(PROBE_TIMEOUT);
     let response = tokio::time::timeout(PROBE_TIMEOUT, client.ask(request)).await.ok()?;
     match response {
-        Ok(reply) if reply.get_ref().leader => Some(Answer::Leader),
-        Ok(_) => Some(Answer::NoLeader),
+        Ok(reply) if reply.get_ref().leader => Some(LeaderStatus::Leader),
+        Ok(_) => Some(LeaderStatus::NoLeader),
         // A process that is not running cannot be the leader.
-        Err(status) => is_refused(&status).then_some(Answer::NoLeader),
+        Err(status) => is_refused(&status).then_some(LeaderStatus::NoLeader),
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         // A process that another test is spawning may briefly hold a copy of the listener.
         let no_leader = async {
             while probe(&address, credentials.dialler(), credentials.clone()).await
-                != Some(Answer::NoLeader)
+                != Some(LeaderStatus::NoLeader)
             {}
         };
         tokio::time::timeout(Duration::from_secs(20), no_leader).await.unwrap();

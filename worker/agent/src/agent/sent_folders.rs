@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 
 use muster_blobs::{Digest, Peer, Source};
-use muster_folders::{Arrivals, FetchError, List, Parts, Store, fetch};
+use muster_folders::{Arrivals, FetchError, FolderSource, List, Store, fetch};
 use muster_model::LaunchSpec;
 
 use super::blobs::other_agent;
@@ -52,7 +52,7 @@ impl SentFolders {
 
     /// The store as a source for other agents.
     pub(super) fn source(&self) -> Result<Arc<dyn Source>, muster_folders::Error> {
-        Ok(Arc::new(Parts::new(self.store()?, self.arrivals.clone())))
+        Ok(Arc::new(FolderSource::new(self.store()?, self.arrivals.clone())))
     }
 
     /// Writes the folder of a replica's job to `target`, which already holds the folder `previous` if that is given. Blocks.

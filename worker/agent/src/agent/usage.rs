@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::convert;
 use crate::machine::{self, Gpu, GpuActivity, GpuMonitor};
-use crate::runtime::{Runtime, Used};
+use crate::runtime::{ProcessUsage, Runtime};
 
 const ANSWER: TaskKind = TaskKind { name: "answer", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
@@ -80,7 +80,7 @@ impl NodeInspector {
     }
 }
 
-fn usage<'a>(used: Used, gpus: impl Iterator<Item = &'a GpuActivity>) -> wire::Usage {
+fn usage<'a>(used: ProcessUsage, gpus: impl Iterator<Item = &'a GpuActivity>) -> wire::Usage {
     let milliseconds = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let gpu = |gpu: &GpuActivity| wire::GpuUsage {
         index: gpu.index,

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use muster_agent_core::{Answer, Standing};
+use muster_agent_core::{LeaderStatus, LeaseTracker};
 use muster_blobs::BlobService;
 use muster_proto::MAX_MESSAGE_BYTES;
 use muster_proto::v1 as wire;
@@ -26,7 +26,7 @@ use super::daemon::Error;
 const WITNESS: TaskKind = TaskKind { name: "witness", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 /// The agent's self-fencing state, shared by the main loop and the witness service.
-pub(super) type SharedStanding = Arc<Mutex<Standing>>;
+pub(super) type SharedStanding = Arc<Mutex<LeaseTracker>>;
 
 #[derive(Debug)]
 struct WitnessService(SharedStanding);
@@ -35,7 +35,7 @@ struct WitnessService(SharedStanding);
 impl Witness for WitnessService {
     async fn ask(&self, _: Request<wire::AskRequest>) -> Result<Response<wire::AskReply>, Status> {
         let standing = self.0.lock();
-        let leader = standing.witness(since_boot()) == Answer::Leader;
+        let leader = standing.witness(since_boot()) == LeaderStatus::Leader;
         Ok(Response::new(wire::AskReply { leader }))
     }
 }

@@ -3,12 +3,15 @@
 use std::fs;
 use std::time::Duration;
 
-use muster_shim::machine::processes::{Used, time};
+use muster_shim::machine::processes::{ProcessUsage, ticks_to_duration};
 
 /// Returns the CPU time used since boot and the memory in use. Values that cannot be read are 0.
-pub(crate) fn used() -> Used {
+pub(crate) fn used() -> ProcessUsage {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    Used { cpu: busy_time(&read("/proc/stat")), memory: used_memory(&read("/proc/meminfo")) }
+    ProcessUsage {
+        cpu: busy_time(&read("/proc/stat")),
+        memory: used_memory(&read("/proc/meminfo")),
+    }
 }
 
 /// Sums the busy CPU time in the first line of `/proc/stat`. Its columns are user, nice, system,
@@ -16,7 +19,7 @@ pub(crate) fn used() -> Used {
 fn busy_time(stat: &str) -> Duration {
     let fields = stat.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1);
     let ticks = fields.take(7).enumerate().filter(|(column, _)| !(3..5).contains(column));
-    time(ticks.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum())
+    ticks_to_duration(ticks.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum())
 }
 
 fn used_memory(info: &str) -> u64 {
@@ -34,7 +37,7 @@ mod tests {
 
     #[test]
     fn idle_time_and_caches_are_not_in_use() {
-        assert_eq!(busy_time("cpu  1 2 3 400 500 6 7 800 9 10\ncpu0 1"), time(19));
+        assert_eq!(busy_time("cpu  1 2 3 400 500 6 7 800 9 10\ncpu0 1"), ticks_to_duration(19));
         assert_eq!(
             used_memory("MemTotal:  100 kB\nMemFree: 1 kB\nMemAvailable:  60 kB\n"),
             40 << 10

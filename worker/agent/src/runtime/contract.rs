@@ -22,8 +22,8 @@ use muster_model::{
 use tokio::sync::mpsc;
 
 use super::logs::{LogError, LogQuery, LogStream};
-pub use muster_shim::machine::processes::Used;
-pub use muster_shim::protocol::Until;
+pub use muster_shim::machine::processes::ProcessUsage;
+pub use muster_shim::protocol::LeaseDeadline;
 
 /// Runs replicas.
 pub trait Runtime: Send + Sync + 'static {
@@ -39,7 +39,7 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Sets the deadline at which a replica is stopped, even if the agent has died. `None` means no
     /// deadline. Each call replaces the previous deadline.
-    fn lease(&self, id: ReplicaId, fence: Fence, until: Option<Until>);
+    fn lease(&self, id: ReplicaId, fence: Fence, until: Option<LeaseDeadline>);
 
     /// Sends the checkpoint state to a replica's training processes, before any later call takes
     /// effect.
@@ -107,7 +107,7 @@ pub struct ReplicaUsage {
     /// The replica's attempt and generation.
     pub fence: Fence,
     /// The CPU time and memory used by the replica's processes.
-    pub used: Used,
+    pub used: ProcessUsage,
     /// The indices of the GPUs allocated to the replica.
     pub gpus: Vec<u32>,
 }

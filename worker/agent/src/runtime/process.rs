@@ -29,7 +29,7 @@ use muster_model::{
 };
 use muster_service::Tasks;
 
-use super::contract::{OpenedRuntime, ReplicaUsage, Runtime, Until, WorkingFolder};
+use super::contract::{LeaseDeadline, OpenedRuntime, ReplicaUsage, Runtime, WorkingFolder};
 use super::images::Images;
 use super::logs::{LogError, LogQuery, LogStream};
 pub use adopt::Error;
@@ -78,7 +78,7 @@ impl Runtime for ProcessRuntime {
         self.shared.order((id, fence), |orders| orders.stop_within(grace));
     }
 
-    fn lease(&self, id: ReplicaId, fence: Fence, until: Option<Until>) {
+    fn lease(&self, id: ReplicaId, fence: Fence, until: Option<LeaseDeadline>) {
         self.shared.order((id, fence), |orders| orders.lease = Some(until));
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
-use muster_agent::runtime::{EventKind, Stream, Until};
+use muster_agent::runtime::{EventKind, LeaseDeadline, Stream};
 use muster_model::{
     Content, Datum, EnvSource, EnvVar, ExitStatus, HostPathKind, LaunchSpec, Millis, Projection,
     PullPolicy, Resources, SourceKind, SourceRef, Volume, VolumeMount, VolumeSource,
@@ -161,7 +161,7 @@ const HTPASSWD: &str = "muster:$2y$04$BB56RNFzyBrjVJXvPqGKzeqwa3DawZrhRwob51vnom
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_is_pulled_with_the_login_of_its_registry() {
-    let Some(podman) = Podman::begin().map(Arc::new) else { return };
+    let Some(podman) = Podman::start().map(Arc::new) else { return };
     let lab = Lab::with(podman.clone());
     let port = podman.registry;
     let Some(registry) = Registry::serve(&lab.path("registry"), port) else { return };
@@ -342,7 +342,7 @@ async fn a_container_ends_with_its_monitor_and_with_its_shim() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_is_kept_without_an_engine_and_without_an_agent() {
-    let Some(podman) = Podman::begin().map(Arc::new) else { return };
+    let Some(podman) = Podman::start().map(Arc::new) else { return };
     let lab = Lab::with(podman.clone());
     let mut node = lab.open().await;
     let spec = sleeper(&lab, 1);
@@ -352,7 +352,7 @@ async fn a_lease_is_kept_without_an_engine_and_without_an_agent() {
     let clock = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let now = u64::try_from(clock.tv_sec).expect("it counts up") * 1000;
     // The replica ignores the immediate stop signal, and is killed within ten seconds.
-    let lease = Until { stop: Millis(now), kill: Millis(now + 10_000) };
+    let lease = LeaseDeadline { stop: Millis(now), kill: Millis(now + 10_000) };
     node.runtime.lease(spec.id, spec.fence, Some(lease));
     let notice = node.notice(&spec).await;
     assert!(notice.contains("cut off"), "{notice}");

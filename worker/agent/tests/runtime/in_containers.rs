@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use muster_agent::runtime::{
-    LogError, LogQuery, LogStream, ProcessRuntime, ReplicaUsage, Runtime, Until,
+    LeaseDeadline, LogError, LogQuery, LogStream, ProcessRuntime, ReplicaUsage, Runtime,
 };
 use muster_model::{
     Fence, GenerationContext, HostPathKind, JobId, LaunchSpec, Millis, Rank, ReplicaId, Stack,
@@ -24,7 +24,7 @@ pub(crate) fn shared() -> Option<Arc<Podman>> {
     if let Some(podman) = shared.upgrade() {
         return Some(podman);
     }
-    let podman = Arc::new(Podman::begin()?);
+    let podman = Arc::new(Podman::start()?);
     *shared = Arc::downgrade(&podman);
     Some(podman)
 }
@@ -79,7 +79,7 @@ impl Runtime for InContainers {
         self.runtime.stop(id, fence, grace);
     }
 
-    fn lease(&self, id: ReplicaId, fence: Fence, until: Option<Until>) {
+    fn lease(&self, id: ReplicaId, fence: Fence, until: Option<LeaseDeadline>) {
         self.runtime.lease(id, fence, until);
     }
 

@@ -261,7 +261,7 @@ impl Node {
     /// Runs a replica that fails to start. Returns the reason and whether the failure is permanent.
     pub(crate) async fn fail(&mut self, spec: &LaunchSpec) -> (String, bool) {
         match self.run(spec).await {
-            ExitStatus::StartFailed { why, permanent, .. } => (why, permanent),
+            ExitStatus::StartFailed { reason: why, permanent, .. } => (why, permanent),
             other => panic!("it was started: {other:?}"),
         }
     }

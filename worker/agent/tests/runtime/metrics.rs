@@ -38,7 +38,7 @@ with open('/metrics/run/events.out.tfevents.1', 'wb') as file:
 
 fn with_metrics(spec: LaunchSpec, source: MetricsSource) -> LaunchSpec {
     let names = vec!["loss".into()];
-    let metrics = Some(MetricsSpec { rank: spec.id.rank, names, source, every: Millis(100) });
+    let metrics = Some(MetricsSpec { rank: spec.id.rank, names, source, interval: Millis(100) });
     let mut spec = LaunchSpec { metrics, ..spec };
     let pod = &mut spec.role.pod;
     let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
@@ -109,7 +109,7 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
         let events = node.received(key(&spec));
         let metric =
             last_metric(events).unwrap_or_else(|| panic!("{:?}: {events:?}", spec.metrics));
-        let least = metric.least.map(|least| least.value);
+        let least = metric.min.map(|least| least.value);
         assert_eq!([Some(metric.latest.value), least], expected.map(|value| Some(value.into())));
     }
     node.finish(&lab).await;

@@ -62,7 +62,9 @@ async fn is_killed(lab: Lab) {
     let hangs = "test -e trapped || exit 0; echo hangs >&2; exit 3";
     main.probes = Probes { liveness: probe(hangs, 2), ..Probes::default() };
     let spec = replica(&lab.job, main);
-    let ExitStatus::Unhealthy { why } = node.run(&spec).await else { panic!("it ended otherwise") };
+    let ExitStatus::Unhealthy { reason: why } = node.run(&spec).await else {
+        panic!("it ended otherwise")
+    };
     assert_eq!(why, "its liveness probe failed 2 times in a row (exit code 3: hangs)");
     let output = node.output(&spec).await;
     assert!(output.starts_with("asked\n"), "{output}");

@@ -181,7 +181,7 @@ async fn what_is_missing_is_said_before_the_replica_is_ready() {
     for (spec, words) in &cases {
         node.runtime.prepare(spec.clone());
         let exit = node.exit(spec).await;
-        let ExitStatus::StartFailed { why, permanent, .. } = exit.status else {
+        let ExitStatus::StartFailed { reason: why, permanent, .. } = exit.status else {
             panic!("{words:?}: {:?}", exit.status)
         };
         for word in words {

@@ -87,7 +87,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         only_node: false,
         metrics: None,
         submit_dir: None,
-        ends: None,
+        deadline: None,
         contents: Vec::new(),
     }
 }

@@ -111,7 +111,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
         Volume { name: "host".into(), source: host },
     ];
     match run(&mut agent, &spec) {
-        ExitStatus::StartFailed { why, .. } if why.contains("user.max_user_namespaces") => {
+        ExitStatus::StartFailed { reason: why, .. } if why.contains("user.max_user_namespaces") => {
             skip!(Machine, "volumes of an ordinary user (this kernel does not let it): {why}");
         }
         status => {
@@ -168,7 +168,7 @@ fn an_ordinary_user_runs_images() {
         spec.gang_size = size;
         spec.role.pod.containers[0].image = archive.to_string_lossy().into_owned();
         let status = run(&mut agent, &spec);
-        if matches!(&status, ExitStatus::StartFailed { why, .. } if why.contains("user namespaces"))
+        if matches!(&status, ExitStatus::StartFailed { reason: why, .. } if why.contains("user namespaces"))
         {
             return skip!(Machine, "images of an ordinary user (this kernel does not let it)");
         }

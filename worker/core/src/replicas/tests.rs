@@ -53,7 +53,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         only_node: false,
         metrics: None,
         submit_dir: None,
-        ends: None,
+        deadline: None,
         contents: Vec::new(),
     })
 }
@@ -150,7 +150,7 @@ fn a_running_order_for_an_unknown_replica_reports_it_lost() {
 fn an_order_that_cannot_be_read_fails_the_start_and_leaves_what_runs_alone() {
     let unreadable = || (ID, fence(1), Order::Unreadable("a newer version".into()));
     let status =
-        ExitStatus::StartFailed { why: "a newer version".into(), permanent: true, cause: None };
+        ExitStatus::StartFailed { reason: "a newer version".into(), permanent: true, cause: None };
     let mut replicas = Replicas::new();
     let reported = [Action::Report(ID, fence(1), exit(status, false))];
     assert_eq!(replicas.apply_orders(true, [unreadable()]), reported);

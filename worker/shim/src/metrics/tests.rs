@@ -12,7 +12,7 @@ fn metrics(names: &[&str], filters: &[&str]) -> Metrics {
         rank: Rank(0),
         names: names.iter().map(|name| (*name).to_owned()).collect(),
         source: MetricsSource::Output { filters },
-        every: Millis(1000),
+        interval: Millis(1000),
     };
     Metrics::new(&spec).expect("the filters can be read")
 }
@@ -56,7 +56,7 @@ fn filters_of_the_user_say_what_a_metric_looks_like() {
         rank: Rank(0),
         names: vec!["a".into()],
         source: MetricsSource::Output { filters: vec!["(".into()] },
-        every: Millis(0),
+        interval: Millis(0),
     };
     assert!(Metrics::new(&spec).unwrap_err().to_string().starts_with("(: "));
 }

@@ -228,10 +228,10 @@ impl Supervisor {
         let file = monitor.file;
         let folder = self.directory.join(CONTAINERS_DIR);
         match record::read::<ExitStatus>(&folder, &monitor::exit_file(&file)) {
-            Ok(Some(ExitStatus::StartFailed { why, permanent, cause })) => {
+            Ok(Some(ExitStatus::StartFailed { reason: why, permanent, cause })) => {
                 let name = &self.container(ended.container).spec.name;
                 let why = format!("container {name} cannot be started: {why}");
-                ended.status = ExitStatus::StartFailed { why, permanent, cause };
+                ended.status = ExitStatus::StartFailed { reason: why, permanent, cause };
             }
             Ok(Some(status)) => ended.status = status,
             Ok(None) | Err(_) => self.remove_container(file, ended.container),

@@ -18,7 +18,7 @@ impl Supervisor {
     /// could not handle it yet.
     pub(super) fn schedule_early_signal(&mut self) {
         let spec = &self.launch.spec;
-        let Some(ends) = spec.ends else { return };
+        let Some(ends) = spec.deadline else { return };
         match spec.role.pod.options().signal() {
             Ok(None) => {}
             Ok(Some(early)) => {

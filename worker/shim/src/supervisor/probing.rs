@@ -275,8 +275,7 @@ impl Supervisor {
         self.control.notice(text);
         self.probing.health.remove(&container);
         if is_main {
-            self.exit_status =
-                self.exit_status.take().or(Some(ExitStatus::Unhealthy { why: reason }));
+            self.exit_status = self.exit_status.take().or(Some(ExitStatus::Unhealthy { reason }));
             self.terminate(|role| role == Role::Main, grace);
         } else {
             self.children.signal(container, |_| Some(Signal::TERM));

@@ -35,7 +35,7 @@ impl Supervisor {
     pub(super) fn prepare(&mut self) {
         // Register before the first report to the agent, which holds the environments until then.
         for users in &self.launch.environments {
-            match users.note(std::process::id()) {
+            match users.register(std::process::id()) {
                 Ok(user) => self.environments.push(user),
                 Err(error) => return self.fail(Failure::transient(error.to_string())),
             }

@@ -172,7 +172,7 @@ impl Supervisor {
             return;
         }
         let now = Instant::now();
-        self.phase = Phase::Killing { since: now, again: now };
+        self.phase = Phase::Killing { since: now, next_kill: now };
         self.reap();
     }
 

@@ -13,7 +13,7 @@ use muster_proto::v1::exec_input::Body as Input;
 use muster_proto::v1::exec_output::Body as Output;
 use muster_sessions::{
     Call, CallInputs, CallOutputs, ExecInputs, ExecOutputs, ReplicaLocation, first_input,
-    port_from_member, port_to_member, running,
+    locate_running, port_from_member, port_to_member,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -214,7 +214,7 @@ pub(super) async fn locate_pod(
         // A standalone pod has exactly one replica.
         let standalone =
             || Some(ReplicaId { job: state.job_by_uid(&uid)?, rank: muster_model::Rank(0) });
-        replica.or_else(standalone).map(|id| running(state, id))
+        replica.or_else(standalone).map(|id| locate_running(state, id))
     });
     let location = location.await.map_err(|error| driver_status(&error))?;
     let location = location.ok_or_else(|| ApiStatus::bad_request("the pod is gone"))?;

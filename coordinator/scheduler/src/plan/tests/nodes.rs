@@ -17,7 +17,7 @@ fn labelled(node: NodeView, value: &str) -> NodeView {
 }
 
 fn tolerant(role: RoleView) -> RoleView {
-    let toleration = Toleration { key: None, value: Tolerated::Any, effect: None, lasts: None };
+    let toleration = Toleration { key: None, value: Tolerated::Any, effect: None, duration: None };
     let rules = NodeRules { tolerations: vec![toleration], ..role.rules };
     RoleView { rules, ..role }
 }
@@ -93,7 +93,7 @@ fn nodes_that_are_not_used_are_named_beside_a_shortage() {
     let nodes = vec![cordoned(empty(0, cpu(4))), node(1, cpu(4), cpu(1))];
     let wait = wait(nodes, role("W", 1, cpu(2)));
     let Wait::NotEnoughFree { excluded, .. } = &wait else { panic!("{wait}") };
-    assert_eq!(*excluded, [Excluded { nodes: 1, why: Obstacle::Cordoned }]);
+    assert_eq!(*excluded, [Excluded { nodes: 1, reason: Obstacle::Cordoned }]);
     assert!(wait.to_string().ends_with("; not used: 1 node cordoned"), "{wait}");
 }
 

@@ -44,7 +44,7 @@ fn a_job_is_one_pod_unless_it_says_otherwise() {
     assert_eq!(size(&[("spec.completions", json!(3)), ("spec.parallelism", json!(4))]), 3);
     assert_eq!(errors(&job()), Vec::<String>::new());
     assert_eq!(warnings(&indexed()), Vec::<String>::new());
-    let at_a_time = |changes: &[(&str, Value)]| admitted(&with(job(), changes)).gang.at_a_time;
+    let at_a_time = |changes: &[(&str, Value)]| admitted(&with(job(), changes)).gang.parallelism;
     let three = ("spec.completions", json!(3));
     assert_eq!(at_a_time(std::slice::from_ref(&three)), Some(1));
     assert_eq!(at_a_time(&[three.clone(), ("spec.parallelism", json!(2))]), Some(2));

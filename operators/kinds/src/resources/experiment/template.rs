@@ -11,7 +11,7 @@ use crate::experiment::{
 };
 use crate::findings::Findings;
 use crate::node::Node;
-use crate::register::Resource;
+use crate::registry::Resource;
 
 pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
     let spec = experiment.field("spec");

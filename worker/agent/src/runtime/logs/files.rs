@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_model::Generation;
-use muster_shim::log_file::{newest_full, numbered, until_file};
+use muster_shim::log_file::{newest_rotation, rotated_path, until_file};
 
 /// An open file of a log. Files are numbered from 1, and keep their number when they are rotated.
 #[derive(Debug, Clone)]
@@ -46,9 +46,9 @@ pub(crate) fn remove_old_generations(folder: &Path, short_name: &str) {
     for generation in generations.iter().skip(1).take(surplus) {
         let log = path(folder, short_name, *generation);
         // Rotated files have their number as a suffix.
-        let full = newest_full(&log);
+        let full = newest_rotation(&log);
         for file in (1..=full).rev().map_while(|number| {
-            let file = numbered(&log, number);
+            let file = rotated_path(&log, number);
             file.exists().then_some(file)
         }) {
             let _ = fs::remove_file(file);
@@ -60,34 +60,34 @@ pub(crate) fn remove_old_generations(folder: &Path, short_name: &str) {
 
 /// Whether the file with this number has been rotated, so that it no longer grows.
 pub(super) fn is_full(log: &Path, number: u64) -> bool {
-    newest_full(log) >= number
+    newest_rotation(log) >= number
 }
 
 /// Opens the file with this number, or the oldest later one that still exists. Returns `None` if
 /// that file has not been created yet.
 pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> {
     loop {
-        let newest = newest_full(log);
+        let newest = newest_rotation(log);
         // The most recently rotated file is the oldest one that is kept.
         let wanted = number.max(newest).max(1);
         let (path, is_current) = match wanted > newest {
             true => (log.to_owned(), true),
-            false => (numbered(log, wanted), false),
+            false => (rotated_path(log, wanted), false),
         };
         match File::open(&path) {
             Ok(file) => {
                 // The file may have been rotated just before it was opened.
-                if is_current && newest_full(log) != newest {
+                if is_current && newest_rotation(log) != newest {
                     continue;
                 }
                 let number = if is_current { newest + 1 } else { wanted };
                 return Ok(Some(LogFile { file: Arc::new(file), number }));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if newest_full(log) == newest && is_current {
+                if newest_rotation(log) == newest && is_current {
                     return Ok(None);
                 }
-                if newest_full(log) == newest {
+                if newest_rotation(log) == newest {
                     // The file was deleted without a rotation, so the whole log is being removed.
                     return Err(error);
                 }
@@ -127,7 +127,7 @@ mod tests {
             for name in ["worker-1", "worker-10"] {
                 let log = path(folder.path(), name, Generation(generation));
                 fs::write(&log, "x").unwrap();
-                fs::write(numbered(&log, 1), "x").unwrap();
+                fs::write(rotated_path(&log, 1), "x").unwrap();
             }
         }
         remove_old_generations(folder.path(), "worker-1");

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use muster_agent_core::{Observation, Update};
 use muster_shim::protocol::{Report, Stage};
-use muster_shim::record::{self, EXIT, ExitRecord, LAUNCH, Launch, SHIM, ShimProcess};
+use muster_shim::record::{
+    self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess,
+};
 use thiserror::Error;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
@@ -142,11 +144,11 @@ fn scan(shared: &Shared) -> Result<Vec<(PathBuf, DirectoryState)>, Error> {
 }
 
 fn examine(path: &Path) -> io::Result<DirectoryState> {
-    let Some(launch) = record::read::<Launch>(path, LAUNCH)? else {
+    let Some(launch) = record::read::<Launch>(path, LAUNCH_FILE)? else {
         return Ok(DirectoryState::Incomplete);
     };
     let launch = Box::new(launch);
-    let read_exit = || record::read::<ExitRecord>(path, EXIT);
+    let read_exit = || record::read::<ExitRecord>(path, EXIT_FILE);
     if let Some(record) = read_exit()? {
         return Ok(DirectoryState::Ended(launch, record));
     }
@@ -160,7 +162,7 @@ fn examine(path: &Path) -> io::Result<DirectoryState> {
     if let Some(record) = read_exit()? {
         return Ok(DirectoryState::Ended(launch, record));
     }
-    match record::read::<ShimProcess>(path, SHIM)? {
+    match record::read::<ShimProcess>(path, SHIM_FILE)? {
         Some(_) => Ok(DirectoryState::Lost(launch)),
         None => Ok(DirectoryState::Incomplete),
     }

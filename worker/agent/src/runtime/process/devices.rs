@@ -39,7 +39,7 @@ impl Devices {
                     format!("replica {id} {fence} holds {}", devices.len())
                 })
                 .collect();
-            return Err(Failure::passing(format!(
+            return Err(Failure::transient(format!(
                 "it needs {count} GPUs, and {} of the node's {} are free ({})",
                 allocated.len(),
                 self.usable.len(),
@@ -99,8 +99,8 @@ mod tests {
         assert_eq!(devices.allocate(key(0), 2), Ok(vec![0, 1]));
         assert_eq!(devices.allocate(key(1), 1), Ok(vec![2]));
         let refused = devices.allocate(key(2), 2).unwrap_err();
-        assert!(refused.why.contains("1 of the node's 4"), "{}", refused.why);
-        assert!(refused.why.contains("1/0 a1g1 holds 2"), "{}", refused.why);
+        assert!(refused.reason.contains("1 of the node's 4"), "{}", refused.reason);
+        assert!(refused.reason.contains("1/0 a1g1 holds 2"), "{}", refused.reason);
         devices.free(key(0));
         assert_eq!(devices.allocate(key(2), 3), Ok(vec![0, 1, 3]));
         devices.free(key(2));

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use muster_model::{Generation, LaunchSpec, Uid};
 use muster_shim::machine::socket;
-use muster_shim::record::{EXEC_SOCKET, SOCKET};
+use muster_shim::record::{CONTROL_SOCKET, EXEC_SOCKET};
 use rustix::fs::{CWD, FlockOperation, Mode, OFlags, flock, openat};
 
 use super::config::CLAIMS;
@@ -96,12 +96,12 @@ pub(super) fn is_safe_component(text: &str) -> bool {
 
 /// Creates a replica's socket.
 pub(super) fn listen(directory: &Path) -> io::Result<UnixListener> {
-    socket::listen(directory, SOCKET)
+    socket::listen(directory, CONTROL_SOCKET)
 }
 
 /// Connects to a replica's shim.
 pub(super) fn connect(directory: &Path) -> io::Result<UnixStream> {
-    socket::connect(directory, SOCKET)
+    socket::connect(directory, CONTROL_SOCKET)
 }
 
 /// Connects to the exec socket of a replica's shim.

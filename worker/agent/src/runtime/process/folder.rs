@@ -45,7 +45,7 @@ pub(super) async fn materialize(
         let result = tokio::task::spawn_blocking(move || {
             // The lock is held here because this work continues if the replica is stopped.
             let _guard = guard;
-            let failed = |error| Failure::passing(format!("{}: {error}", folder.display()));
+            let failed = |error| Failure::transient(format!("{}: {error}", folder.display()));
             if previous.is_none() {
                 // Discard any partial copy left by a killed agent.
                 sweep::remove_directory(&folder).map_err(failed)?;
@@ -56,14 +56,14 @@ pub(super) async fn materialize(
                 .map_err(failed)?;
             let result = images.materialize_folder(&task_spec, &name, previous.as_deref(), &target);
             result.map_err(|error| Failure {
-                why: error.reason,
+                reason: error.reason,
                 permanent: error.permanent,
                 cause: None,
             })?;
             fs::write(folder.join(NAME_FILE), name).map_err(failed)
         });
         result.await.unwrap_or_else(|panic| {
-            Err(Failure::passing(format!("fetching the job's folder has failed: {panic}")))
+            Err(Failure::transient(format!("fetching the job's folder has failed: {panic}")))
         })?;
     }
     spec.submit_dir = Some(copy.to_string_lossy().into_owned());

@@ -17,7 +17,7 @@ use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::machine::cgroup::Limits;
 use muster_shim::machine::random;
 use muster_shim::record::{
-    self, ContainerPlan, ImagePlan, LAUNCH, LAYERS, Launch, LogPlan, SHIM_LOG,
+    self, ContainerPlan, ImagePlan, LAUNCH_FILE, LAYERS_DIR, Launch, LogPlan, SHIM_LOG,
 };
 use muster_shim::{Failure, names_file_in};
 use tokio::sync::oneshot;
@@ -137,9 +137,9 @@ async fn environment(
             let is_required = pod.options().requires_image() == Ok(true);
             let permanent =
                 error.permanent || is_required && spec.fence.generation == Generation(1);
-            Err(Failure { why: error.reason, permanent, cause: None })
+            Err(Failure { reason: error.reason, permanent, cause: None })
         }
-        Err(panic) => Err(Failure::passing(format!(
+        Err(panic) => Err(Failure::transient(format!(
             "finding the environment of an image has failed: {panic}"
         ))),
     }
@@ -199,7 +199,7 @@ fn plans(
         let environment = &environments[&container.image];
         let toolbox = environment.source.toolbox(&layers.join(index.to_string()));
         Ok(ContainerPlan {
-            toolbox: toolbox.map_err(|error| Failure::passing(error.to_string()))?,
+            toolbox: toolbox.map_err(|error| Failure::transient(error.to_string()))?,
             described: environment.description.clone(),
             gpus: gpus.iter().skip(offset).take(count).copied().collect(),
             engine: environment.source.engine(),
@@ -247,7 +247,10 @@ fn try_create_replica(
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
     let failed = |what: &str, error: &io::Error| {
-        Failure::passing(format!("cannot make {what} on node {}: {error}", shared.config.node.name))
+        Failure::transient(format!(
+            "cannot make {what} on node {}: {error}",
+            shared.config.node.name
+        ))
     };
     // Discard any partial directory left by a killed agent.
     sweep::remove_directory(&path)
@@ -266,7 +269,7 @@ fn try_create_replica(
         reports: None,
         marker: random::hexadecimal().map_err(|error| failed("a random marker", &error))?,
         node: shared.config.node.clone(),
-        containers: plans(&spec, &environments, gpus, &path.join(LAYERS))?,
+        containers: plans(&spec, &environments, gpus, &path.join(LAYERS_DIR))?,
         environments: environments
             .values()
             .filter_map(|environment| environment.source.users())
@@ -280,7 +283,7 @@ fn try_create_replica(
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
     }
-    record::write(&path, LAUNCH, &launch)
+    record::write(&path, LAUNCH_FILE, &launch)
         .map_err(|error| failed("the replica's launch file", &error))?;
     let (child, stream) =
         spawn_shim(shared, &path).map_err(|error| failed("the replica's shim", &error))?;

@@ -13,7 +13,7 @@ use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::Failure;
 use muster_shim::machine::cgroup::Limits;
 use muster_shim::protocol::{Order, Report, Stage};
-use muster_shim::record::{self, EXIT, ExitRecord, LAUNCH, Launch};
+use muster_shim::record::{self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch};
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
@@ -126,7 +126,7 @@ impl Replica {
         let started = self.start_shim(spec).await.and_then(|started| {
             let Some((started, start_permit)) = started else { return Ok(None) };
             let link = ShimLink::new(started.stream).map_err(|error| {
-                Failure::passing(format!("cannot talk to the replica's shim: {error}"))
+                Failure::transient(format!("cannot talk to the replica's shim: {error}"))
             })?;
             let shim = SupervisedShim {
                 launch: started.launch,
@@ -179,7 +179,7 @@ impl Replica {
         started
             .await
             .unwrap_or_else(|panic| {
-                Err(Failure::passing(format!("the preparation has failed: {panic}")))
+                Err(Failure::transient(format!("the preparation has failed: {panic}")))
             })
             .map(|started| Some((started, start_permit)))
     }
@@ -252,7 +252,7 @@ impl Replica {
     }
 
     fn recorded_exit(&self) -> Option<Exit> {
-        let record = record::read::<ExitRecord>(&self.path, EXIT).ok().flatten();
+        let record = record::read::<ExitRecord>(&self.path, EXIT_FILE).ok().flatten();
         record.map(|record| record.exit)
     }
 
@@ -358,7 +358,7 @@ impl Replica {
     async fn remove(self) {
         // Use the groups from the launch file, because an agent with another configuration may have
         // created them.
-        let launch = record::read::<Launch>(&self.path, LAUNCH).ok().flatten();
+        let launch = record::read::<Launch>(&self.path, LAUNCH_FILE).ok().flatten();
         if let Some(launch) = launch {
             sweep::remove_containers(&self.path, &launch).await;
             sweep::remove_groups(launch.groups).await;

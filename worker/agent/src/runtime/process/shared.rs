@@ -24,7 +24,7 @@ use super::devices::Devices;
 use super::directory::{self, DataDirectory};
 use super::sweep;
 use super::warm::ForkServers;
-use crate::runtime::contract::{EventKind, Events, RuntimeEvent, Until};
+use crate::runtime::contract::{EventKind, Events, LeaseDeadline, RuntimeEvent};
 use crate::runtime::images::{ImageLocks, Images};
 use crate::runtime::logs::{LogError, LogQuery, LogStream, Watcher};
 
@@ -49,7 +49,7 @@ pub(super) struct Orders {
     /// The deadline by which the replica must have exited.
     pub(super) stop: Option<Instant>,
     /// The lease, once one has been set. The inner `None` means no deadline.
-    pub(super) lease: Option<Option<Until>>,
+    pub(super) lease: Option<Option<LeaseDeadline>>,
     pub(super) training: Option<Box<TrainingOrder>>,
     pub(super) remove: bool,
 }

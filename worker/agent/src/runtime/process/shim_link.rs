@@ -2,7 +2,7 @@
 
 use std::io;
 
-use muster_shim::protocol::{self, LONGEST, Order, Report};
+use muster_shim::protocol::{self, MAX_LINE_BYTES, Order, Report};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -27,7 +27,7 @@ impl ShimLink {
         loop {
             let read = self.reader.read_until(b'\n', &mut self.line).await;
             let is_complete = self.line.last() == Some(&b'\n');
-            if !matches!(read, Ok(1..)) || !is_complete || self.line.len() > LONGEST {
+            if !matches!(read, Ok(1..)) || !is_complete || self.line.len() > MAX_LINE_BYTES {
                 return None;
             }
             let report = protocol::read(&self.line);

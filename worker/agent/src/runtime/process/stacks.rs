@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use muster_model::{JobId, Rank, Stack};
 use muster_shim::machine::socket;
-use muster_shim::protocol::LONGEST;
-use muster_shim::record::{TRAINING, TRAINING_SOCKET};
+use muster_shim::protocol::MAX_LINE_BYTES;
+use muster_shim::record::{TRAINING_DIR, TRAINING_SOCKET};
 
 use super::shared::Shared;
 
@@ -22,13 +22,13 @@ pub(super) fn collect(shared: &Shared, job: JobId) -> BTreeMap<Rank, Vec<Stack>>
     let requests: Vec<_> =
         replicas.map(|((id, _), path)| (id.rank, request_stacks(&path))).collect();
     let read = |stream: UnixStream| {
-        serde_json::from_reader(BufReader::new(stream.take(LONGEST as u64))).ok()
+        serde_json::from_reader(BufReader::new(stream.take(MAX_LINE_BYTES as u64))).ok()
     };
     requests.into_iter().filter_map(|(rank, stream)| Some((rank, read(stream.ok()?)?))).collect()
 }
 
 fn request_stacks(directory: &Path) -> io::Result<UnixStream> {
-    let mut stream = socket::connect(&directory.join(TRAINING), TRAINING_SOCKET)?;
+    let mut stream = socket::connect(&directory.join(TRAINING_DIR), TRAINING_SOCKET)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     stream.write_all(b"{\"stacks\":{}}\n")?;
     Ok(stream)

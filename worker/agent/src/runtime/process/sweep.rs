@@ -10,7 +10,7 @@ use muster_engine::Engine;
 use muster_model::{Exit, ExitStatus};
 use muster_shim::machine::cgroup::Groups;
 use muster_shim::machine::processes;
-use muster_shim::record::{self, EXIT, ExitRecord, Launch, SHIM, ShimProcess};
+use muster_shim::record::{self, EXIT_FILE, ExitRecord, Launch, SHIM_FILE, ShimProcess};
 
 /// Timeout for each cleanup step. A process that takes longer to die is hung in the kernel.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,8 +31,8 @@ pub(super) struct SweepResult {
 /// Kills all processes of a replica whose shim is dead or unresponsive, and returns its exit.
 /// `after_stop` is true if the replica had been ordered to stop, so that the exit is not its fault.
 pub(super) async fn sweep(directory: &Path, launch: &Launch, after_stop: bool) -> SweepResult {
-    if let Ok(Some(shim)) = record::read::<ShimProcess>(directory, SHIM) {
-        processes::kill_exactly(shim.pid, shim.started);
+    if let Ok(Some(shim)) = record::read::<ShimProcess>(directory, SHIM_FILE) {
+        processes::kill_if_started_at(shim.pid, shim.started);
     }
     let mut clean = kill_all(&launch.groups, &launch.marker).await;
     if !launch.engines().is_empty() {
@@ -41,7 +41,7 @@ pub(super) async fn sweep(directory: &Path, launch: &Launch, after_stop: bool) -
         clean = kill_all(&launch.groups, &launch.marker).await;
     }
     // The shim may have written its exit record just before it died.
-    let written = record::read::<ExitRecord>(directory, EXIT).ok().flatten();
+    let written = record::read::<ExitRecord>(directory, EXIT_FILE).ok().flatten();
     let exit = written.map(|record| record.exit).unwrap_or_else(|| {
         let exit = Exit {
             status: ExitStatus::Lost,
@@ -49,7 +49,7 @@ pub(super) async fn sweep(directory: &Path, launch: &Launch, after_stop: bool) -
 message: None,
         };
         let record = ExitRecord { exit: exit.clone(), metrics: Vec::new(), outputs: None };
-        if let Err(error) = record::write(directory, EXIT, &record) {
+        if let Err(error) = record::write(directory, EXIT_FILE, &record) {
             tracing::warn!(directory = %directory.display(), %error, "cannot record that a replica is lost");
         }
         exit
@@ -64,7 +64,7 @@ pub(super) async fn remove_containers(directory: &Path, launch: &Launch) {
         let removed = async { Engine::connect(socket).await?.remove_all(&replica).await };
         let removed = tokio::time::timeout(CLEANUP_TIMEOUT, removed).await;
         let failure = removed.map_or(Some("it takes too long".to_owned()), |removed| {
-            removed.err().map(|failure| failure.why)
+            removed.err().map(|failure| failure.reason)
         });
         if let Some(why) = failure {
             tracing::warn!(%replica, %why, "containers may be left");

@@ -1,7 +1,7 @@
 //! Resource usage of replicas.
 
 use muster_shim::machine::processes;
-use muster_shim::record::{self, SHIM, ShimProcess};
+use muster_shim::record::{self, SHIM_FILE, ShimProcess};
 
 use super::shared::Shared;
 use crate::runtime::contract::ReplicaUsage;
@@ -11,7 +11,7 @@ use crate::runtime::contract::ReplicaUsage;
 pub(super) fn measure(shared: &Shared) -> Vec<ReplicaUsage> {
     let replicas = shared.directories();
     let shims = replicas.into_iter().filter_map(|(key, path)| {
-        let shim = record::read::<ShimProcess>(&path, SHIM).ok()??;
+        let shim = record::read::<ShimProcess>(&path, SHIM_FILE).ok()??;
         Some((key, shim.pid))
     });
     let (keys, pids): (Vec<_>, Vec<_>) = shims.unzip();
@@ -20,5 +20,5 @@ pub(super) fn measure(shared: &Shared) -> Vec<ReplicaUsage> {
         let (id, fence) = key;
         ReplicaUsage { id, fence, used, gpus: devices.held_by(key) }
     };
-    keys.into_iter().zip(processes::used(&pids)).map(replica).collect()
+    keys.into_iter().zip(processes::usage(&pids)).map(replica).collect()
 }

@@ -14,9 +14,9 @@ use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
 use muster_model::Namespace;
 use muster_model::annotations::WarmStart;
-use muster_shim::BINARY;
+use muster_shim::BINARY_VARIABLE;
 use muster_shim::machine::{random, socket};
-use muster_shim::record::{LAYERS, Launch};
+use muster_shim::record::{LAYERS_DIR, Launch};
 use muster_shim::warm::Plan;
 use parking_lot::Mutex;
 
@@ -76,7 +76,7 @@ impl ForkServers {
         };
         let source = &environments[&pod.main_container().image].source;
         let (Source::Shared(environment), Some(binary)) =
-            (source, value_of(&launch.node.agent, BINARY))
+            (source, value_of(&launch.node.agent, BINARY_VARIABLE))
         else {
             return Ok(());
         };
@@ -96,7 +96,7 @@ impl ForkServers {
         let Some(socket) = self.socket(key, environment, &folder)? else { return Ok(()) };
         let index = pod.init_containers.len() + pod.main;
         let replica = data.replica(&directory::name(&launch.spec));
-        let layer = replica.join(LAYERS).join(index.to_string());
+        let layer = replica.join(LAYERS_DIR).join(index.to_string());
         let join = launch.groups.join(index);
         let groups =
             join.unified.map(|group| group.join("cgroup.procs")).into_iter().chain(join.files);
@@ -147,7 +147,7 @@ impl ForkServers {
             .stdin(OwnedFd::from(socket::listen(folder, &socket)?))
             .stdout(Stdio::piped())
             .spawn()?;
-        let user = environment.users().note(child.id()).map_err(io::Error::other)?;
+        let user = environment.users().register(child.id()).map_err(io::Error::other)?;
         servers.insert(key, Server { child, socket: socket.clone(), _user: user });
         Ok(Some(socket))
     }

@@ -49,7 +49,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         only_node: false,
         metrics: None,
         submit_dir: None,
-        ends: None,
+        deadline: None,
         contents: Vec::new(),
     }
 }
