@@ -18,6 +18,8 @@ mod nodes;
 mod pipeline;
 mod run;
 mod trust;
+#[cfg(test)]
+mod variables_reference;
 mod web;
 
 pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand};
