@@ -99,7 +99,23 @@ pub(crate) fn check(root: &Path) -> Findings {
     };
     let mut findings = check_metadata(&metadata);
     findings.extend(check_clippy(root, &metadata));
+    findings.extend(check_documented(root, &metadata));
     findings
+}
+
+/// Checks that the table of crates in `docs/architecture.md` lists every crate that has a layer.
+fn check_documented(root: &Path, metadata: &Value) -> Findings {
+    let page = fs::read_to_string(root.join("docs/architecture.md")).unwrap_or_default();
+    let cells =
+        page.lines().filter(|line| line.starts_with("| L")).filter_map(|row| row.split('|').nth(2));
+    let documented: Vec<_> = cells.flat_map(|cell| cell.split(',')).map(str::trim).collect();
+    let packages = metadata["packages"].as_array().into_iter().flatten();
+    packages
+        .filter(|package| layer(package).is_some())
+        .filter_map(|package| package["name"].as_str())
+        .filter(|name| !documented.contains(name))
+        .map(|name| format!("docs/architecture.md does not list the crate {name}"))
+        .collect()
 }
 
 /// Checks that every pure crate has a copy of [`PURE_CLIPPY`].
