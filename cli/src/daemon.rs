@@ -107,9 +107,11 @@ impl Endpoint {
             return Some(true);
         }
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
-        tokio::spawn(connection);
         let request = Request::get("/livez").header(HOST, address).body(String::new()).ok()?;
-        Some(sender.send_request(request).await.ok()?.status() == StatusCode::OK)
+        let exchange =
+            async move { sender.send_request(request).await.map(|response| response.status()) };
+        // The connection ends when the exchange drops its sender.
+        Some(tokio::join!(exchange, connection).0.ok()? == StatusCode::OK)
     }
 
     /// Writes the endpoint file.

@@ -105,7 +105,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     }
     let submit =
         async { rerun::create(&client, global, training, name).await.map(|job| vec![job]) };
-    submit_and_follow(&reconnect, &client, args, submit).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {
@@ -133,7 +133,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         }
         Ok(jobs)
     };
-    submit_and_follow(&reconnect, &client, args, submit).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
 }
 
 async fn submit_and_follow(

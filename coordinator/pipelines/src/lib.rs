@@ -4,6 +4,8 @@
 //! state of a run and the steps to start next from the records of the steps that have started. It
 //! is a pure function.
 
+#![allow(clippy::result_large_err, reason = "errors quote JSON values, and so do the results")]
+
 mod artifact;
 mod cache;
 mod contract;

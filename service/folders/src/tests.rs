@@ -290,8 +290,7 @@ fn a_folder_is_fetched_from_another_store() {
     origin.write("train.py", "print(1)");
     let scan = origin.scan().unwrap();
     origin.send(&scan).unwrap();
-    let source: Arc<dyn Source> =
-        Arc::new(FolderSource::new(origin.store.clone(), Arrivals::default()));
+    let source: Arc<dyn Source> = Arc::new(FolderSource::new(origin.store, Arrivals::default()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let fetch_from = |sources: &[Arc<dyn Source>]| {
         runtime.block_on(fetch(&target.store, &Arrivals::default(), scan.digest, sources))

@@ -15,6 +15,7 @@ use crate::store::{Progress, run_blocking};
 /// The number of downloaded chunks that may wait to be unpacked.
 const CHUNK_CHANNEL_CAPACITY: usize = 64;
 
+#[allow(clippy::large_enum_variant, reason = "there is one value for each pull")]
 pub(crate) enum Origin {
     Remote(Remote),
     Archive(Archive),

@@ -21,12 +21,12 @@ pub(crate) fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
     let mut quota = Quota::default();
     for (limited, amount) in resource.limits(manifest)? {
         match limited {
-            QuotaResource::Requests(resource) => drop(quota.requests.insert(resource, amount)),
+            QuotaResource::Requests(resource) => _ = quota.requests.insert(resource, amount),
             QuotaResource::Limits(resource) => {
-                drop(quota.requests.insert(limit_of(&resource), amount))
+                quota.requests.insert(limit_of(&resource), amount);
             }
             QuotaResource::Pods => quota.replicas = Some(amount),
-            QuotaResource::Jobs(kind) => drop(quota.jobs.insert(kind, amount)),
+            QuotaResource::Jobs(kind) => _ = quota.jobs.insert(kind, amount),
         }
     }
     Some(quota)

@@ -30,6 +30,7 @@ const START: TaskKind = TaskKind { name: "start", on_stop: OnStop::Abort, on_end
 
 /// How a replica's task starts.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "it is moved once, when the task starts")]
 pub(super) enum Origin {
     /// The replica must be prepared.
     New(Box<LaunchSpec>),
