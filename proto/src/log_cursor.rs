@@ -6,11 +6,12 @@ use crate::v1::LogLine;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogCursor {
     position: Position,
-    /// After a rewind: the lines that are still to be skipped.
+    /// The position up to which lines are skipped after a rewind.
     replay: Option<Position>,
 }
 
-/// Several lines can have the same time, so a position also counts them.
+/// A position in a log. Several lines can have the same time, so it also counts the lines at that
+/// time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Position {
     time_ns: u64,

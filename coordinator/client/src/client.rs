@@ -327,10 +327,10 @@ impl Client {
         call!(self, muster, get_training, job)
     }
 
-    /// Asks a job for a checkpoint.
+    /// Requests a checkpoint from a job.
     ///
     /// # Errors
-    /// If it is refused, or the call fails.
+    /// If the call fails or is refused.
     pub async fn request_checkpoint(
         &self,
         job: api::TrainingRequest,
@@ -392,10 +392,11 @@ impl Client {
         })
     }
 
-    /// Starts an all-reduce over nodes. Its one reply may take minutes.
+    /// Starts an all-reduce check of nodes. The stream yields a single reply, which may take
+    /// minutes.
     ///
     /// # Errors
-    /// If it is refused, or the call fails.
+    /// If the call fails or is refused.
     pub async fn check_nodes(
         &self,
         request: api::CheckNodesRequest,

@@ -16,7 +16,7 @@ pub enum Error {
         /// The transport's error message.
         reason: String,
     },
-    /// The coordinator refused.
+    /// The coordinator refused the call.
     #[error("{message}")]
     Refused {
         /// The stable code, such as `M1004`, if there is one.
@@ -132,7 +132,8 @@ impl Error {
     }
 }
 
-/// Whether the server answered with a TLS alert. As HTTP/2, its first bytes announce a frame of more than a megabyte.
+/// Whether the server answered with a TLS alert. When the alert is parsed as HTTP/2, its first
+/// bytes announce a frame of more than a megabyte, which is a frame size error.
 fn is_tls_alert(error: &(dyn std::error::Error + 'static)) -> bool {
     let reason = error.downcast_ref::<h2::Error>().and_then(h2::Error::reason);
     reason == Some(h2::Reason::FRAME_SIZE_ERROR) || error.source().is_some_and(is_tls_alert)

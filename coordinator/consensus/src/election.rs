@@ -165,16 +165,16 @@ impl Node {
     pub(crate) fn campaign_when_due(&mut self) {
         let Some(Campaign { term, at }) = self.failover.campaign else { return };
         let raft = &self.raw.raft;
-        let is_vacant = raft.term == term
+        let is_leaderless = raft.term == term
             && raft.state == StateRole::Follower
             && raft.leader_id == raft::INVALID_ID;
-        if is_vacant && (self.ticks < at || !guard::is_log_durable(&self.raw)) {
+        if is_leaderless && (self.ticks < at || !guard::is_log_durable(&self.raw)) {
             return;
         }
         self.failover.campaign = None;
-        if is_vacant && seeded_bug("campaign_without_pre_vote") {
+        if is_leaderless && seeded_bug("campaign_without_pre_vote") {
             self.raw.raft.campaign(raft::CAMPAIGN_ELECTION);
-        } else if is_vacant {
+        } else if is_leaderless {
             // Raft fails here only for an invalid message type.
             let _ = self.raw.campaign();
         }
@@ -192,7 +192,7 @@ impl Node {
         }
     }
 
-    /// A sole voter needs no other votes and does not wait for a timeout.
+    /// Campaigns at once if this member is the only voter, because it needs no other votes.
     pub(crate) fn campaign_if_sole_voter(&mut self) {
         let follows = self.raw.raft.state == StateRole::Follower;
         if follows && guard::is_sole_voter(&self.raw) && guard::is_log_durable(&self.raw) {

@@ -39,7 +39,7 @@ pub enum Error {
         /// [`crate::Config::max_receive_bytes`].
         limit: usize,
     },
-    /// The bytes do not decode, or no correct peer sends this.
+    /// The bytes do not decode, or no correct peer sends such a message.
     #[error("malformed peer message: {0}")]
     Malformed(&'static str),
     /// The message reached the wrong member, so addresses and member IDs are mixed up.
@@ -137,6 +137,7 @@ pub(crate) fn is_sole_voter(node: &RawNode<MemoryLog>) -> bool {
     raft.promotable() && raft.prs().conf().voters().ids().iter().all(|id| id == raft.id)
 }
 
+/// Checks the rules that do not depend on the receiver's state.
 fn check_form(message: &pb::Message) -> Result<(), &'static str> {
     let numbers = [
         message.term,

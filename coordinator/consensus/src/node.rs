@@ -129,8 +129,8 @@ impl Node {
     /// Advances the node's clock by one tick.
     pub fn tick(&mut self) {
         // A sole voter would win at once, and a leader's log must be durable up to its election.
-        let wins = guard::is_sole_voter(&self.raw) && self.raw.raft.state != StateRole::Leader;
-        if self.stopped || (wins && !guard::is_log_durable(&self.raw)) {
+        let would_win = guard::is_sole_voter(&self.raw) && self.raw.raft.state != StateRole::Leader;
+        if self.stopped || (would_win && !guard::is_log_durable(&self.raw)) {
             return;
         }
         self.ticks += 1;
@@ -316,7 +316,7 @@ impl Node {
         Some(Ready::take(self))
     }
 
-    /// Followers that wait for [`Node::supply_snapshot`], if this node leads and any do.
+    /// Returns the followers that are waiting for [`Node::supply_snapshot`], if there are any.
     #[must_use]
     pub fn snapshot_request(&self) -> Option<SnapshotRequest> {
         let members = self.raw.store().snapshot_requests();
@@ -336,7 +336,7 @@ impl Node {
         self.config.id
     }
 
-    /// The last entry of the log, durable or not.
+    /// Returns the index of the last entry of the log, whether or not it is durable.
     #[must_use]
     pub fn last(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
@@ -351,7 +351,7 @@ impl Node {
         })
     }
 
-    /// Role, term and leader.
+    /// Returns the current role, term and leader.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         Leadership::of(&self.raw)
@@ -399,7 +399,7 @@ impl Node {
         }
     }
 
-    /// The caller has checked that this node leads.
+    /// Appends an entry to the log. The caller has checked that this node is the leader.
     fn propose_entry(&mut self, entry: pb::Entry) -> Result<Position, ProposeError> {
         let mut message = pb::Message::default();
         message.set_msg_type(pb::MessageType::MsgPropose);

@@ -135,18 +135,18 @@ impl<'n> Ready<'n> {
         std::mem::take(&mut self.messages)
     }
 
-    /// Entries to apply; they are durable already. There are none when a snapshot is to be
-    /// installed.
+    /// Takes the entries to apply, which are already durable. There are none when a snapshot is to
+    /// be installed.
     pub fn take_committed(&mut self) -> Vec<Committed> {
         std::mem::take(&mut self.committed)
     }
 
-    /// Reads that may be answered.
+    /// Takes the reads that may be answered.
     pub fn take_reads(&mut self) -> Vec<ReadReady> {
         std::mem::take(&mut self.reads)
     }
 
-    /// Role, term and leader, when any of them has changed.
+    /// Returns the role, term and leader, if any of them has changed.
     #[must_use]
     pub fn leadership(&self) -> Option<Leadership> {
         self.leadership
@@ -195,6 +195,7 @@ impl Drop for Ready<'_> {
     }
 }
 
+/// Collects what a round must make durable.
 fn write(round: &raft::Ready, hard_state: Option<HardState>) -> Write {
     let snapshot = round.snapshot();
     let mut write = Write {
@@ -211,6 +212,7 @@ fn write(round: &raft::Ready, hard_state: Option<HardState>) -> Write {
     write
 }
 
+/// Converts a committed entry, and applies it if it is a membership change.
 fn commit(node: &mut Node, entry: pb::Entry) -> Committed {
     if entry.get_entry_type() == pb::EntryType::EntryNormal {
         return data_entry(entry);

@@ -33,7 +33,8 @@ pub struct View<'v> {
     pub object: &'v Object,
     /// The object's dependents, or `None` if it has none.
     pub owned: Option<&'v OwnedIndex>,
-    /// The answers received since the last committed step.
+    /// The answers to the controller's [`Outcome::questions`] that have arrived since the last
+    /// committed step.
     pub answers: &'v BTreeMap<Question, Answer>,
     /// The reason why the last step was refused, such as a full quota.
     pub refused: Option<&'v Reason>,
@@ -103,7 +104,8 @@ pub struct Outcome {
     pub questions: Vec<Question>,
     /// The time of the next reconcile, unless something triggers one earlier.
     pub wake: Option<Timestamp>,
-    /// The object needs no more work unless a user changes it, so the manager drops its cache.
+    /// Whether the object needs no more work unless a user changes it. The manager then drops its
+    /// cache.
     pub finished: bool,
 }
 

@@ -214,6 +214,7 @@ impl Experiment<'_> {
         self.message_of(trial, phase)
     }
 
+    /// Returns the message of one of a trial's conditions, prefixed with the name of the trial.
     fn message_of(&self, trial: &ObjectKey, condition: &str) -> Option<String> {
         let status = trial::status(self.view, trial)?;
         let message = status.conditions.get(condition)?.message.clone();
@@ -237,7 +238,7 @@ impl Experiment<'_> {
         active.into_iter().rev().take(count).map(|(_, key)| Owned::Object(key.clone())).collect()
     }
 
-    /// Returns the jobs of the active trials, and those active trials that have no job yet.
+    /// Returns the jobs of the active trials, and the active trials that have no job yet.
     fn active_jobs(&self) -> Vec<Owned> {
         let state = self.view.state;
         let active = Tally::ACTIVE.into_iter().flat_map(|phase| self.trials_in(phase));

@@ -1,4 +1,7 @@
 //! Tracks which objects need to be reconciled, and turns the outcomes into tasks.
+//!
+//! The work queue holds [`Concern`]s. The manager does no I/O: its caller performs the returned
+//! [`Task`]s and reports their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,7 @@ const REFUSAL_RETRY_DELAY: Millis = Millis(5_000);
 /// The delay before retrying a command that failed temporarily, for example on a full disk.
 const FAILURE_RETRY_DELAY: Millis = Millis(500);
 
-/// A unit of the manager's work. At most one command is in flight for each concern.
+/// A key of the manager's work queue. At most one command is in flight for each concern.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Concern {
     /// An object that has a controller.
@@ -63,7 +66,7 @@ pub struct Manager {
     orphan_candidates: BTreeSet<Owned>,
     /// The orphans in the last command. They are checked again unless it is committed.
     collecting: BTreeSet<Owned>,
-    /// Has entries only for objects with something to remember.
+    /// The manager's data for each object. Objects without any have no entry.
     objects: BTreeMap<ObjectKey, Tracked>,
 }
 
@@ -257,6 +260,8 @@ impl Manager {
         }
     }
 
+    /// Marks the concerns that a created, changed or deleted job or object affects. A uid is `None`
+    /// if the item does not exist in that state.
     fn item_changed(
         &mut self,
         old: &State,
@@ -292,6 +297,7 @@ impl Manager {
         }
     }
 
+    /// Marks a namespace as due if it is being deleted, because its contents have changed.
     fn namespace_changed(&mut self, state: &State, namespace: &str) {
         let (resource, name) = ("namespaces".to_owned(), namespace.to_owned());
         let key = ObjectKey { resource, namespace: String::new(), name };
@@ -300,6 +306,7 @@ impl Manager {
         }
     }
 
+    /// Marks the dependents of a job's pods as possible orphans.
     fn replicas_changed(&mut self, old: &State, new: &State, id: JobId) {
         if let Some(job) = old.job(id) {
             self.orphan_candidates.extend(new.owned_by_replicas(&job.uid));
@@ -323,9 +330,9 @@ impl Manager {
         if !self.orphan_candidates.is_empty() {
             self.due.insert(Concern::Orphans);
         }
-        let waiting: Vec<Concern> = self.due.difference(&self.in_flight).cloned().collect();
+        let runnable: Vec<Concern> = self.due.difference(&self.in_flight).cloned().collect();
         let mut tasks = Vec::new();
-        for concern in waiting {
+        for concern in runnable {
             self.due.remove(&concern);
             let body = match &concern {
                 Concern::Object(key) => self.reconcile(state, key, now, &mut tasks),
@@ -393,6 +400,7 @@ impl Manager {
         body
     }
 
+    /// Returns the command that deletes the next batch of orphans, if there are any.
     fn collect_orphans(&mut self, state: &State) -> Option<Body> {
         self.orphan_candidates.append(&mut self.collecting);
         let mut orphans = Vec::new();
@@ -415,6 +423,7 @@ fn has_effects(step: &Step) -> bool {
     !step.create.is_empty() || !step.delete.is_empty() || !step.events.is_empty() || step.release
 }
 
+/// Returns the next command of an owner's foreground deletion, if there is one.
 fn foreground(state: &State, owner: &Owned) -> Option<Body> {
     match foreground::next_action(state, owner)? {
         Action::RemoveFinalizer(body) => Some(*body),

@@ -122,13 +122,13 @@ fn plan(
     run: &Run,
     status: &mut RunStatus,
 ) -> Result<Plan, Vec<Question>> {
-    let before: BTreeSet<String> = status.cached.keys().cloned().collect();
+    let previously_cached: BTreeSet<String> = status.cached.keys().cloned().collect();
     let mut gone = BTreeSet::new();
     loop {
         let latest_attempt = |path: &str| records::latest_attempt(view.state, run, status, path);
         let mut progress = pipeline.progress(run, &latest_attempt);
         let mut starts = Vec::new();
-        let (mut reused, mut impossible) = (Vec::new(), Vec::new());
+        let (mut reused, mut unstartable) = (Vec::new(), Vec::new());
         let (due, later): (Vec<_>, Vec<_>) =
             progress.start.drain(..).partition(|step| step.not_before <= view.now.0);
         for mut step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {
@@ -144,12 +144,12 @@ fn plan(
             match (job::build(view, run, &step), claims::to_create(view, &step)) {
                 (Ok(job), Ok(claim)) => starts.push(StepStart { step, job, claim }),
                 (Err(error), _) | (_, Err(error)) => {
-                    impossible.push((step.path, error.to_string()))
+                    unstartable.push((step.path, error.to_string()))
                 }
             }
         }
-        if reused.is_empty() && impossible.is_empty() {
-            let new = status.cached.iter().filter(|(path, _)| !before.contains(*path));
+        if reused.is_empty() && unstartable.is_empty() {
+            let new = status.cached.iter().filter(|(path, _)| !previously_cached.contains(*path));
             let found = existing::check(view, &progress, &new.collect());
             if !found.questions.is_empty() {
                 return Err(found.questions);
@@ -160,15 +160,15 @@ fn plan(
             }
             // Later steps may have been cached on the basis of a result that is gone, so their
             // inputs differ now.
-            status.cached.retain(|path, _| before.contains(path));
+            status.cached.retain(|path, _| previously_cached.contains(path));
             gone.extend(found.gone);
         }
         status.cached.extend(reused);
-        status.impossible.extend(impossible);
+        status.impossible.extend(unstartable);
     }
 }
 
-/// Turns a plan into the step to commit.
+/// Turns a plan into the reconcile [`Step`] to commit, which is not a step of the pipeline.
 fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .. }: Plan) -> Step {
     let mut step = Step::default();
     let message = view.refused.map(|reason| format!("the next step cannot start yet: {reason}"));

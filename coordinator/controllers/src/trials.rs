@@ -155,14 +155,14 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
             return Some(Step { delete: vec![Owned::Job(job)], ..step });
         }
     };
-    let keeps = spec.retain_run || phase == JobPhase::Failed && keeps_failed(view);
-    let delete = if keeps { Vec::new() } else { vec![Owned::Job(job)] };
+    let keeps_job = spec.retain_run || phase == JobPhase::Failed && keeps_failed_job(view);
+    let delete = if keeps_job { Vec::new() } else { vec![Owned::Job(job)] };
     Some(Step { delete, ..step })
 }
 
-/// Returns whether a failed trial keeps its job for the log. It does not under a quota, where the
-/// job could keep later trials from starting.
-fn keeps_failed(view: &View<'_>) -> bool {
+/// Returns whether a failed trial keeps its job, so that its log can be read. It does not in a
+/// namespace with a quota, where the job could keep later trials from starting.
+fn keeps_failed_job(view: &View<'_>) -> bool {
     let trials =
         stopping::experiment(view).and_then(|experiment| view.state.owned_index(&experiment.uid));
     view.state.quotas(&view.key.namespace).next().is_none()

@@ -260,6 +260,8 @@ impl<A> LeaderServices<A> {
             .collect()
     }
 
+    /// Returns the command that gives up those of the node's jobs that its agent must have stopped
+    /// by `now`, if there are any.
     fn give_up(&mut self, unreachable: UnreachableNode, now: Millis) -> Option<CutOff> {
         let UnreachableNode { node, is_known, blocked } = unreachable;
         if !is_known {

@@ -161,10 +161,12 @@ impl<R, W> Member<R, W> {
     /// Returns whether a transfer is in progress.
     pub fn retire(&mut self) -> bool {
         self.retiring = true;
-        self.hand_over()
+        self.ensure_leader_transfer()
     }
 
-    fn hand_over(&mut self) -> bool {
+    /// Starts a leadership transfer unless one is in progress. Returns whether one is in progress
+    /// now.
+    fn ensure_leader_transfer(&mut self) -> bool {
         let is_under_way = self.node.status().transferring.is_some();
         is_under_way || self.transfer(None).is_ok()
     }
@@ -426,7 +428,7 @@ impl<R, W> Member<R, W> {
             self.reject_queued(&Refused::DiskFull(full), host);
             // Another member may have disk space. Return false, or a due timer would loop here
             // forever; messages of the transfer still trigger another round.
-            self.hand_over();
+            self.ensure_leader_transfer();
             return Ok(false);
         }
         let index = Index(self.node.last().0 + 1);
@@ -515,8 +517,8 @@ impl<R, W> Member<R, W> {
             self.node.withdraw_snapshot();
         }
         let wanted = self.node.snapshot_request().map(|wanted| wanted.at_least);
-        let suitable =
-            wanted.and_then(|least| host.newest_snapshot().filter(|meta| meta.at.index >= least));
+        let suitable = wanted
+            .and_then(|min_index| host.newest_snapshot().filter(|meta| meta.at.index >= min_index));
         let is_due = self.in_flight.is_none() && host.snapshot_is_due();
         if is_due || wanted.is_some() && suitable.is_none() {
             let meta = SnapshotMeta { at: self.applied, membership: self.node.membership() };

@@ -149,17 +149,17 @@ impl Disk {
         self.bytes_since_snapshot = 0;
         let records = state.export().map(|(version, write)| snapshot::record(version, &write));
         let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
-        let vacancy = match self.records.take().and_then(Recorder::finish) {
+        let rebuild_target = match self.records.take().and_then(Recorder::finish) {
             Some(records) => records.discard(),
             None => {
-                let reach = LogRange { snapshot: at.index, last: at.index };
-                match RecordStore::open(&self.dir.join("records"), self.cluster, reach)? {
+                let log_range = LogRange { snapshot: at.index, last: at.index };
+                match RecordStore::open(&self.dir.join("records"), self.cluster, log_range)? {
                     Records::Ready(records, _) => records.discard(),
-                    Records::Vacant(vacancy, _) => vacancy,
+                    Records::Vacant(rebuild_target, _) => rebuild_target,
                 }
             }
         };
-        let records = vacancy.rebuild(records.collect::<Vec<Record>>(), &applied)?;
+        let records = rebuild_target.rebuild(records.collect::<Vec<Record>>(), &applied)?;
         self.records = Some(start_recorder(&self.dir, records, RequestBatches::default())?);
         Ok(state)
     }

@@ -15,8 +15,8 @@ use crate::handle::{AddressBook, Reader, Reply};
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 
-/// Is notified of commits before callers get their replies. Its methods run on the Raft thread and
-/// must return quickly.
+/// Receives notifications of commits before callers get their replies. Its methods run on the Raft
+/// thread and must return quickly.
 pub trait Subscriber: Send {
     /// Called once an applied entry is visible in [`Driver::applied`](crate::Driver::applied).
     /// `None` means that a snapshot replaced the whole state.

@@ -61,25 +61,26 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
     if let Some(cut) = &recovered.cut {
         info!(?cut, "a torn write was cut off the end of the log; it was never acknowledged");
     }
-    let reach = LogRange { snapshot: recovered.snapshot.at.index, last: log.last().index };
-    let (records, batches, state) = match RecordStore::open(&dir.join("records"), cluster, reach)? {
-        Records::Ready(records, applied) => match load(&records, &applied) {
-            Ok((state, batches)) => (records, batches, state),
-            Err(reason) => rebuild(&log, &recovered, records.discard(), &reason.to_string())?,
-        },
-        // Only durable entries are applied, so the log has lost data. Do not rebuild from it: a
-        // single member's log is the only copy.
-        Records::Vacant(_, Rebuild::Ahead { applied, last }) => {
-            return Err(DiskError::LogLost {
-                dir: dir.join("log"),
-                applied: applied.0,
-                last: last.0,
-            });
-        }
-        Records::Vacant(vacancy, reason) => {
-            rebuild(&log, &recovered, vacancy, &reason.to_string())?
-        }
-    };
+    let log_range = LogRange { snapshot: recovered.snapshot.at.index, last: log.last().index };
+    let (records, batches, state) =
+        match RecordStore::open(&dir.join("records"), cluster, log_range)? {
+            Records::Ready(records, applied) => match load(&records, &applied) {
+                Ok((state, batches)) => (records, batches, state),
+                Err(reason) => rebuild(&log, &recovered, records.discard(), &reason.to_string())?,
+            },
+            // Only durable entries are applied, so the log has lost data. Do not rebuild from it: a
+            // single member's log is the only copy.
+            Records::Vacant(_, Rebuild::Ahead { applied, last }) => {
+                return Err(DiskError::LogLost {
+                    dir: dir.join("log"),
+                    applied: applied.0,
+                    last: last.0,
+                });
+            }
+            Records::Vacant(rebuild_target, reason) => {
+                rebuild(&log, &recovered, rebuild_target, &reason.to_string())?
+            }
+        };
     let boot = boot(recovered, &state)?;
     let applied = position_of(&boot, state.applied());
     let disk = Disk {
@@ -209,6 +210,7 @@ enum LoadError {
     Digest,
 }
 
+/// Loads the state from the applied records, and verifies its digest.
 fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatches), LoadError> {
     let (mut rows, mut reader, mut is_complete) = (Vec::new(), BatchReader::default(), true);
     let visit = |record: Record| match record.table {
@@ -234,7 +236,7 @@ fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatch
 fn rebuild(
     log: &LogStore,
     recovered: &Recovered,
-    vacancy: RebuildTarget,
+    rebuild_target: RebuildTarget,
     reason: &str,
 ) -> Result<(RecordStore, RequestBatches, State), DiskError> {
     let at = recovered.snapshot.at;
@@ -244,10 +246,11 @@ fn rebuild(
     info!(%reason, snapshot = at.index.0, "making the applied records from snapshot and log");
     let records = state.export().map(|(version, write)| snapshot::record(version, &write));
     let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
-    let store = vacancy.rebuild(records.collect::<Vec<Record>>(), &applied)?;
+    let store = rebuild_target.rebuild(records.collect::<Vec<Record>>(), &applied)?;
     Ok((store, RequestBatches::default(), state))
 }
 
+/// Converts the recovered log into the initial state of consensus.
 fn boot(recovered: Recovered, state: &State) -> Result<raft::Boot, DiskError> {
     let membership = raft::Membership::from_bytes(&recovered.snapshot.meta)?;
     Ok(raft::Boot {

@@ -67,7 +67,7 @@ pub struct DriverConfig {
 
 /// The Raft thread's connections to the rest of the coordinator.
 pub struct Parts {
-    /// Is notified of commits.
+    /// The receiver of commit notifications.
     pub subscriber: Box<dyn Subscriber>,
     /// The metrics to update.
     pub metrics: Metrics,
@@ -110,7 +110,7 @@ pub struct Opened {
     pub ended: oneshot::Receiver<Result<(), Fatal>>,
 }
 
-/// Recovers what is on disk and starts the thread.
+/// Recovers a member from its data directory and starts the Raft thread.
 ///
 /// # Errors
 /// See [`OpenError`].

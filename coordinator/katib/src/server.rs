@@ -87,8 +87,8 @@ impl DbManager for TrialMetrics {
     ) -> Result<Response<GetObservationLogReply>, Status> {
         let GetObservationLogRequest { trial_name, metric_name, start_time, end_time } =
             request.into_inner();
-        let measured = self.client.metrics(&self.namespace, &trial_name).await;
-        let measured = measured.map_err(|error| match error {
+        let reported = self.client.metrics(&self.namespace, &trial_name).await;
+        let reported = reported.map_err(|error| match error {
             Error::Refused { kind, message, .. } => Status::new(kind, message),
             error => Status::unavailable(error.to_string()),
         })?;
@@ -100,7 +100,7 @@ impl DbManager for TrialMetrics {
         };
         let (start, end) = (bound(&start_time)?, bound(&end_time)?);
         let mut logs = Vec::new();
-        for metric in measured.metrics {
+        for metric in reported.metrics {
             if !metric_name.is_empty() && metric.name != metric_name {
                 continue;
             }

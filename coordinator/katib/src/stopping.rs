@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use crate::protocol::invalid_argument;
 
-/// The bound is computed from at most this many of the latest trials.
+/// The early stopping threshold is computed from at most this many of the latest trials.
 const MAX_TRIALS: usize = 100;
 /// Timeout for connecting to and calling the `DBManager`.
 const DB_MANAGER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -112,6 +112,7 @@ fn read_token(token: &str) -> Result<PageToken> {
     token.ok_or_else(|| ApiStatus::bad_request("the page_token was not issued by this server"))
 }
 
+/// Returns the requested page size, capped at [`MAX_PAGE_SIZE`].
 fn size(query: &Query) -> Result<usize> {
     let size = match query.get("page_size").unwrap_or_default() {
         "" | "0" => DEFAULT_PAGE_SIZE,
@@ -154,6 +155,7 @@ fn resolve_field(schema: &ListSchema, name: &str) -> Result<&'static str> {
     })
 }
 
+/// Parses a filter into its predicates.
 fn predicates(filter: &str) -> Result<Vec<Value>> {
     if filter.is_empty() {
         return Ok(Vec::new());

@@ -29,6 +29,7 @@ pub(super) const RUNS: ListSchema = ListSchema {
     ],
 };
 
+/// Renders a run in the format of the API, without its pipeline.
 fn row(run: &StoredObject<RunSummary>) -> Value {
     let status = RunStatus::read(run.status.as_deref());
     let RunSummary {
@@ -40,14 +41,14 @@ fn row(run: &StoredObject<RunSummary>) -> Value {
         archived,
         retries,
     } = &run.spec;
-    let or =
+    let non_empty_or =
         |text: &str, other: &str| if text.is_empty() { other.to_owned() } else { text.to_owned() };
     let mut row = json!({
         "run_id": run.uid,
-        "display_name": or(display_name, &run.key.name),
+        "display_name": non_empty_or(display_name, &run.key.name),
         "created_at": run.created,
-        "scheduled_at": or(scheduled_time, &run.created),
-        "finished_at": or(&status.completion_time, "1970-01-01T00:00:00Z"),
+        "scheduled_at": non_empty_or(scheduled_time, &run.created),
+        "finished_at": non_empty_or(&status.completion_time, "1970-01-01T00:00:00Z"),
         "state": status.state_after(*retries),
         "storage_state": storage_state(*archived),
         "experiment_id": experiment,

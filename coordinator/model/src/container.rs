@@ -21,9 +21,9 @@ pub struct PodSpec {
     pub labels: BTreeMap<String, String>,
     /// Annotations of the template.
     pub annotations: BTreeMap<String, String>,
-    /// Run to completion, one after the other, before the containers start.
+    /// The containers that run to completion, one after the other, before `containers` start.
     pub init_containers: Vec<ContainerSpec>,
-    /// Run together. The one at `main` determines the replica's result.
+    /// The containers that run together. The one at index `main` determines the replica's result.
     pub containers: Vec<ContainerSpec>,
     /// Index of the main container.
     pub main: usize,
@@ -36,7 +36,7 @@ pub struct PodSpec {
     /// `affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution`: one of these terms must hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_affinity: Option<Vec<NodeTerm>>,
-    /// Taints of nodes that it tolerates.
+    /// The node taints that the pod tolerates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
     /// Secrets with registry credentials, for images that a container engine pulls.
@@ -47,33 +47,34 @@ pub struct PodSpec {
 /// One container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ContainerSpec {
-    /// Its name, unique in the pod.
+    /// The name of the container, unique in the pod.
     pub name: String,
     /// The image; the process runtime maps it to an environment.
     pub image: String,
-    /// The program and its first arguments. Empty: the image's entry point, which only the container runtime knows.
+    /// The program and its first arguments. If it is empty, the image's entrypoint is used, which
+    /// only the container runtime knows.
     pub command: Vec<String>,
     /// Further arguments.
     pub args: Vec<String>,
-    /// Where it starts. `None`: see [`crate::LaunchSpec::submit_dir`].
+    /// The working directory. For the default, see [`crate::LaunchSpec::submit_dir`].
     pub working_dir: Option<String>,
     /// The environment, in the order of the manifest; a later duplicate wins.
     pub env: Vec<EnvVar>,
     /// ConfigMaps and Secrets whose entries become variables; `env` takes precedence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env_from: Vec<EnvFrom>,
-    /// What the scheduler reserves. The default for a resource is its limit.
+    /// The resources that the scheduler reserves. The default for a resource is its limit.
     pub requests: Resources,
-    /// What the runtime enforces.
+    /// The resource limits that the runtime enforces.
     pub limits: Resources,
     /// The mounted volumes.
     pub mounts: Vec<VolumeMount>,
     /// Named ports.
     pub ports: Vec<PortSpec>,
-    /// Its health checks.
+    /// The container's health checks.
     #[serde(default, skip_serializing_if = "Probes::is_empty")]
     pub probes: Probes,
-    /// When its image is pulled.
+    /// When the image is pulled. For the default, see [`PullPolicy::default_for`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull: Option<PullPolicy>,
     /// The user and privileges of the container, if it runs from its image.
@@ -87,11 +88,12 @@ pub struct ContainerSpec {
 /// `imagePullPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PullPolicy {
-    /// Before each start; layers that the node already has are not transferred again.
+    /// Pulls the image before each start. Layers that the node already has are not transferred
+    /// again.
     Always,
-    /// Unless the node has it.
+    /// Pulls the image only if the node does not have it.
     IfNotPresent,
-    /// Never: the node must have it.
+    /// Never pulls the image, so the node must already have it.
     Never,
 }
 
@@ -117,21 +119,21 @@ pub struct EnvVar {
 /// Where the value of an environment variable comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EnvSource {
-    /// A text, in which `$(NAME)` refers to a variable defined before it.
+    /// A literal value, in which `$(NAME)` refers to a variable defined before it.
     Value(String),
     /// A field of the replica, such as `metadata.name` or `status.podIP`.
     Field(String),
     /// The node's capacity of a resource in multiples of `per`, rounded up.
     Capacity {
         resource: ResourceName,
-        /// In the resource's own smallest unit, see [`ResourceName::amount`].
+        /// The divisor, in the resource's smallest unit. See [`ResourceName::amount`].
         per: u64,
     },
     /// An entry of a ConfigMap or a Secret.
     Key {
-        /// The object.
+        /// The ConfigMap or Secret.
         source: SourceRef,
-        /// The entry.
+        /// The key of the entry.
         key: String,
         /// Whether the variable stays unset if the entry does not exist.
         optional: bool,
@@ -145,7 +147,7 @@ pub struct EnvFrom {
     pub source: SourceRef,
     /// The prefix of the variables' names.
     pub prefix: String,
-    /// Whether the container starts without the object.
+    /// Whether the container may start if the object does not exist.
     pub optional: bool,
 }
 
@@ -180,23 +182,24 @@ pub enum VolumeSource {
     HostPath {
         /// The absolute path.
         path: String,
-        /// What must exist there.
+        /// The type of file that must exist at the path.
         kind: HostPathKind,
     },
     /// Read-only files that are created when the replica is prepared.
     Projected {
-        /// Their sources; a later file with the same path wins.
+        /// The sources of the files. A later file with the same path wins.
         sources: Vec<Projection>,
         /// The default permission bits of the files.
         mode: u32,
     },
-    /// A directory that outlives the replica and is shared by all that use the same claim.
+    /// A directory that outlives the replica and is shared by all replicas that use the same claim.
     Claim {
         /// The PersistentVolumeClaim, in the namespace of the job.
         name: String,
         /// Whether it is read-only.
         read_only: bool,
-        /// Whether it belongs to the job, so that no PersistentVolumeClaim has to be created.
+        /// Whether the claim belongs to the job, so that no PersistentVolumeClaim has to be
+        /// created.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         of_job: bool,
     },
@@ -207,36 +210,37 @@ pub enum VolumeSource {
 pub enum Projection {
     /// Entries of a ConfigMap or a Secret.
     Object {
-        /// The object.
+        /// The ConfigMap or Secret.
         source: SourceRef,
-        /// The entries; empty: all of them, in files named after their keys.
+        /// The entries to project. If it is empty, every entry becomes a file named after its key.
         items: Vec<KeyPath>,
-        /// Whether the replica starts without the object or the entries.
+        /// Whether the replica may start if the object or the entries do not exist.
         optional: bool,
     },
     /// Fields of the replica (`downwardAPI`).
     Fields(Vec<FieldFile>),
 }
 
-/// An entry and its file.
+/// Maps an entry of a ConfigMap or a Secret to a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPath {
-    /// The entry.
+    /// The key of the entry.
     pub key: String,
-    /// The file, below the root of the volume.
+    /// The path of the file, relative to the root of the volume.
     pub path: String,
-    /// Its permission bits; `None`: those of the volume.
+    /// The permission bits of the file. `None` means the volume's default.
     pub mode: Option<u32>,
 }
 
-/// A field of the replica and its file.
+/// Maps a field of the replica to a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldFile {
-    /// The file, below the root of the volume.
+    /// The path of the file, relative to the root of the volume.
     pub path: String,
-    /// Its permission bits; `None`: those of the volume.
+    /// The permission bits of the file. `None` means the volume's default.
     pub mode: Option<u32>,
-    /// A text or a field. In addition to the fields for variables there are `metadata.labels` and `metadata.annotations`.
+    /// A literal value or a field. In addition to the fields that variables support,
+    /// `metadata.labels` and `metadata.annotations` are available.
     pub source: EnvSource,
 }
 
@@ -293,7 +297,7 @@ impl PodSpec {
         self.containers.iter().any(|container| container.probes.decide_readiness())
     }
 
-    /// The options that its annotations set.
+    /// Returns the options that the pod's annotations set.
     #[must_use]
     pub fn options(&self) -> PodOptions<'_> {
         PodOptions::new(&self.annotations)

@@ -42,27 +42,27 @@ pub struct RoleIndex(pub usize);
 pub struct RoleSpec {
     /// The type's name.
     pub name: RoleName,
-    /// How many there are.
+    /// The number of replicas.
     pub replicas: u32,
-    /// What happens when one of them fails.
+    /// The restart policy for a failed replica.
     pub restart: RestartPolicy,
     pub pod: PodSpec,
     /// The variables that the job kind injects into every container.
     pub env: Vec<EnvTemplate>,
-    /// The variables that it injects into the main container only, after `env`.
+    /// The variables that the job kind injects into the main container only, after `env`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub main_env: Vec<EnvTemplate>,
-    /// The files that it adds to every container.
+    /// The files that the job kind adds to every container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileTemplate>,
     /// How many processes of the main container's command each replica starts, each with its own local rank. 1 unless the
     /// job uses Muster as its launcher.
     pub processes: u32,
-    /// How its replicas are named.
+    /// How the role's replicas are named.
     #[serde(default, skip_serializing_if = "Naming::is_default")]
     pub naming: Naming,
-    /// Whether its programs only serve other replicas and never exit by themselves. They are stopped as soon as the job
-    /// has succeeded.
+    /// Whether the role's programs only serve other replicas and never exit by themselves. They are
+    /// stopped as soon as the job has succeeded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
 }
@@ -126,7 +126,7 @@ impl Naming {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoleNaming {
     pub role: RoleName,
-    /// How its replicas are named.
+    /// How the role's replicas are named.
     pub naming: Naming,
 }
 
@@ -137,25 +137,25 @@ const MAX_SIZE_WITH_PEER_NAMES: u32 = 512;
 /// How the ranks of a gang find each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Rendezvous {
-    /// Muster provides nothing.
+    /// Muster provides no rendezvous.
     None,
     /// A c10d store next to rank 0, new for every generation.
     TorchStore,
 }
 
-/// When a job has succeeded.
+/// The condition under which a job has succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SuccessRule {
-    /// When every replica of the role has succeeded; other roles are ignored.
+    /// Every replica of the role has succeeded. Other roles are ignored.
     All(RoleIndex),
-    /// When any replica of the role has succeeded.
+    /// Any replica of the role has succeeded.
     Any(RoleIndex),
-    /// When the first replica of the role has succeeded.
+    /// The first replica of the role has succeeded.
     First(RoleIndex),
 }
 
 impl SuccessRule {
-    /// The role whose replicas decide.
+    /// Returns the role whose replicas determine the job's success.
     #[must_use]
     pub fn role(self) -> RoleIndex {
         match self {
@@ -171,7 +171,8 @@ pub struct GangSpec {
     pub roles: Vec<RoleSpec>,
     /// How ranks find each other.
     pub rendezvous: Rendezvous,
-    /// When the job has succeeded. The same role determines when it is running.
+    /// The condition under which the job has succeeded. The same role determines when it is
+    /// running.
     pub success: SuccessRule,
     /// Restarts, deadlines and cleanup.
     pub run_policy: RunPolicy,
@@ -205,11 +206,11 @@ impl GangSpec {
     /// Returns how many slots the gang needs after `succeeded` of its replicas have succeeded.
     #[must_use]
     pub fn places(&self, succeeded: u32) -> u32 {
-        let left = self.size().saturating_sub(succeeded);
-        self.parallelism.map_or(left, |limit| limit.min(left))
+        let remaining = self.size().saturating_sub(succeeded);
+        self.parallelism.map_or(remaining, |limit| limit.min(remaining))
     }
 
-    /// How many replicas there are.
+    /// Returns the total number of replicas.
     #[must_use]
     pub fn size(&self) -> u32 {
         self.roles.iter().map(|role| role.replicas).sum()
@@ -224,7 +225,8 @@ impl GangSpec {
         &self.roles[index.0]
     }
 
-    /// The role of a rank and the index within it; `None` beyond the last rank.
+    /// Returns the role of a rank and its index within the role, or `None` if the gang has no such
+    /// rank.
     #[must_use]
     pub fn place(&self, rank: Rank) -> Option<(RoleIndex, u32)> {
         let mut rest = rank.0;
@@ -239,11 +241,11 @@ impl GangSpec {
 
     /// All ranks with their roles and indices within them, in order.
     pub fn ranks(&self) -> impl Iterator<Item = (Rank, RoleIndex, u32)> + '_ {
-        let places =
+        let role_and_index =
             self.roles.iter().enumerate().flat_map(|(role, spec)| {
                 (0..spec.replicas).map(move |index| (RoleIndex(role), index))
             });
-        places.zip(0..).map(|((role, index), rank)| (Rank(rank), role, index))
+        role_and_index.zip(0..).map(|((role, index), rank)| (Rank(rank), role, index))
     }
 
     /// Whether every replica receives the addresses of all others when a generation starts: to resolve their names, or
@@ -274,7 +276,7 @@ impl GangSpec {
         self.roles.iter().map(naming).collect()
     }
 
-    /// A replica's full name; `None` beyond the last rank.
+    /// Returns the full name of a replica, or `None` if the gang has no such rank.
     #[must_use]
     pub fn replica_name(&self, job: &JobName, rank: Rank) -> Option<String> {
         let (role, index) = self.place(rank)?;

@@ -24,7 +24,7 @@ pub enum JobPhase {
     Queued,
     /// Scheduled; the nodes prepare its replicas.
     Starting,
-    /// Its ranks are running.
+    /// The job's ranks are running.
     Running,
     /// A rank failed, and the whole gang restarts. Ends when the ranks are running again.
     Restarting,
@@ -48,7 +48,7 @@ impl JobPhase {
         }
         match self {
             Suspended => matches!(next, Queued | Failed),
-            // With nothing left to run it has succeeded.
+            // A queued job with nothing left to run has succeeded.
             Queued => matches!(next, Starting | Suspended | Succeeded | Failed),
             Starting => matches!(next, Running | Restarting | Queued | Suspended | Failed),
             Running => matches!(next, Succeeded | Failed | Restarting | Suspended),
@@ -57,7 +57,7 @@ impl JobPhase {
         }
     }
 
-    /// Its name in tables.
+    /// Returns the name of the phase, as shown in tables.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -101,7 +101,7 @@ pub enum GangPhase {
     },
     /// All ranks were told to stop; waiting for the agents to confirm.
     Stopping {
-        /// What happens then.
+        /// What happens once they have stopped.
         next: AfterStop,
     },
     /// Stopped and still placed; the next generation is prepared at the given time.
@@ -109,7 +109,7 @@ pub enum GangPhase {
         /// When the backoff ends.
         until: Timestamp,
     },
-    /// Has no placement and no resources.
+    /// The gang has no placement and holds no resources.
     Released,
 }
 
@@ -165,7 +165,7 @@ impl GangPhase {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaPhase {
-    /// Its agent is preparing it.
+    /// The agent is preparing the replica.
     Assigned,
     /// Prepared; waiting for the generation to start.
     Ready {
@@ -174,9 +174,9 @@ pub enum ReplicaPhase {
         /// A port that is reserved for the program, if there is one.
         free_port: Option<u16>,
     },
-    /// Its process is running.
+    /// The replica's process is running.
     Running { since: Timestamp },
-    /// It has ended.
+    /// The replica has exited.
     Exited {
         exit: Exit,
         /// When the coordinator received the report.
@@ -191,13 +191,13 @@ impl ReplicaPhase {
         matches!(self, Self::Exited { .. })
     }
 
-    /// Whether it succeeded, and not because it was told to stop.
+    /// Whether the replica exited successfully by itself, rather than after a stop order.
     #[must_use]
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Exited { exit, .. } if exit.status.is_success() && !exit.after_stop)
     }
 
-    /// How it ended, if it has.
+    /// Returns how the replica exited, or `None` if it has not.
     #[must_use]
     pub fn exit(&self) -> Option<&Exit> {
         match self {
@@ -222,7 +222,7 @@ impl ReplicaPhase {
         }
     }
 
-    /// Its name in tables.
+    /// Returns the name of the phase, as shown in tables.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {

@@ -31,7 +31,7 @@ pub enum Reason {
     /// Immutable fields would change.
     Immutable {
         job: JobKey,
-        /// The fields.
+        /// One error for each immutable field.
         errors: Vec<FieldError>,
     },
     /// The job is being deleted.
@@ -51,7 +51,7 @@ pub enum Reason {
     /// The job's restart policy does not allow its gang to start again.
     #[serde(rename = "NotToRestart")]
     RestartForbidden { job: JobKey },
-    /// A job cannot be asked for a checkpoint.
+    /// A checkpoint cannot be requested from the job.
     CannotCheckpoint {
         #[serde(rename = "why")]
         reason: NoCheckpoint,
@@ -72,7 +72,7 @@ pub enum Reason {
     MemberNotFound { member: MemberId },
     /// Another member has this address.
     MemberAddressTaken {
-        /// That member.
+        /// The member that has the address.
         member: MemberId,
         address: String,
     },
@@ -83,13 +83,13 @@ pub enum Reason {
     /// The manifest has the uid or version of another object.
     Conflict {
         job: JobKey,
-        /// What is different.
+        /// A description of the difference.
         #[serde(rename = "why")]
         reason: String,
     },
     /// The change does not fit into one log entry.
     TooLarge {
-        /// Its approximate size in bytes.
+        /// The approximate size of the change in bytes.
         bytes: usize,
         /// The largest size of an entry.
         limit: usize,
@@ -116,17 +116,17 @@ pub enum Reason {
     },
     /// There are too many tokens.
     TooManyTokens { limit: usize },
-    /// Some members of the coordinator have a version that cannot read what this would write.
+    /// Some members of the coordinator run a version that cannot read what the command would write.
     MembersTooOld {
         /// The version that all members need.
         needed: String,
-        /// What needs that version, such as `checkpoints`.
+        /// The feature that needs that version, such as `checkpoints`.
         #[serde(default)]
         feature: String,
     },
     /// Another agent has registered this name.
     NodeNameTaken {
-        /// The name.
+        /// The requested node name.
         node: NodeName,
         /// The address of that agent.
         address: String,
@@ -175,7 +175,7 @@ impl fmt::Display for Reason {
         match self {
             Self::Invalid { object, errors } => {
                 write!(f, "{object} is invalid:")?;
-                list(f, errors)
+                write_errors(f, errors)
             }
             Self::AlreadyExists { job } => write!(
                 f,
@@ -192,7 +192,7 @@ impl fmt::Display for Reason {
                     f,
                     "{job} cannot be changed in these fields after its creation; delete it and create it again:"
                 )?;
-                list(f, errors)
+                write_errors(f, errors)
             }
             Self::BeingDeleted { job } => write!(
                 f,
@@ -302,7 +302,7 @@ impl fmt::Display for Reason {
     }
 }
 
-fn list(f: &mut fmt::Formatter<'_>, errors: &[FieldError]) -> fmt::Result {
+fn write_errors(f: &mut fmt::Formatter<'_>, errors: &[FieldError]) -> fmt::Result {
     errors.iter().try_for_each(|error| write!(f, "\n  {error}"))
 }
 

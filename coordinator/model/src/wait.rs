@@ -39,11 +39,11 @@ pub enum Wait {
         replicas: u32,
         /// How many of them would fit now.
         would_fit: u32,
-        /// The role of the first replica that does not.
+        /// The role of the first replica that does not fit.
         role: String,
-        /// The resource that is missing for it.
+        /// The resource that this replica lacks.
         shortage: Shortage,
-        /// The nodes that it cannot use, and why.
+        /// The nodes that this replica cannot use, and why.
         excluded: Vec<Excluded>,
     },
     /// The gang would fit into the empty cluster, but not into the nodes that are schedulable now.
@@ -64,19 +64,19 @@ pub enum Wait {
         /// The resources of the first replica that does not fit.
         request: Resources,
     },
-    /// Waits for an older gang that must not be overtaken any more.
+    /// The gang waits behind an older gang that may no longer be overtaken.
     BehindOlder {
         /// The older gang's job.
         job: JobId,
     },
-    /// Its pods refer to something that does not exist.
+    /// The gang's pods refer to something that does not exist.
     #[serde(rename = "Lacks")]
     MissingRefs {
-        /// What is missing; never empty.
+        /// The missing references. There is at least one.
         #[serde(rename = "lacks")]
         missing_refs: Vec<MissingRef>,
     },
-    /// The scheduler has not planned it yet.
+    /// The scheduler has not planned the gang yet.
     NotTriedYet,
 }
 
@@ -92,9 +92,9 @@ pub struct Shortage {
     pub needs: u64,
     /// The largest amount on one node, in base units.
     pub largest: u64,
-    /// That node, if any has the resource.
+    /// The node that has the largest amount, if any has the resource.
     pub node: Option<NodeName>,
-    /// All resources of the replica.
+    /// The replica's whole resource request.
     pub request: Resources,
 }
 
@@ -117,6 +117,7 @@ impl Wait {
 }
 
 impl Shortage {
+    /// Formats an amount of the scarce resource with the resource's name.
     fn amount(&self, amount: u64) -> String {
         match self.resource.0.as_str() {
             "cpu" | "memory" => format!("{} {}", self.resource.show(amount), self.resource),

@@ -44,6 +44,7 @@ impl StepId {
     }
 }
 
+/// Hashes a text into a string in the format of a UUID.
 fn uuid(text: &str, seed: u64) -> String {
     let hash = format!("{:032x}", xxh3_128_with_seed(text.as_bytes(), seed));
     format!(

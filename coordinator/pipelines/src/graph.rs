@@ -98,6 +98,7 @@ impl Evaluation {
 }
 
 impl Evaluator<'_> {
+    /// Evaluates a component, which is either a DAG or a step.
     fn component(
         &self,
         task: &Task,
@@ -166,6 +167,8 @@ impl Evaluator<'_> {
         updated
     }
 
+    /// Evaluates a task of the DAG at `path`, whose inputs are `outer`. Checks its upstream tasks
+    /// and its condition first.
     fn task(
         &self,
         name: &str,
@@ -198,6 +201,7 @@ impl Evaluator<'_> {
         prepend_entry(evaluation, name, task, &task_path, &inputs)
     }
 
+    /// Evaluates the component of a task that may run: once, or once per iteration of a loop.
     fn run(&self, task: &Task, inputs: &Inputs, task_path: &str) -> Evaluation {
         let Some(component) = self.pipeline.component(task) else {
             return Evaluation::failed(&TaskError::MissingComponent);

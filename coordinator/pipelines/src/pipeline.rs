@@ -193,7 +193,7 @@ impl Pipeline {
 /// Parameter values by name. A missing parameter counts as null.
 pub type Parameters = BTreeMap<String, Value>;
 
-/// Why a run cannot have a value for a parameter. The message is shown after the name of the parameter.
+/// Why a parameter's value is invalid. The message is shown after the name of the parameter.
 #[derive(Debug, thiserror::Error)]
 enum ParameterError {
     #[error("is {}, not {}", values::abbreviate(value), values::name(*expected))]

@@ -1,4 +1,4 @@
-//! A node with its free resources while a plan is made.
+//! Tracks the free resources of nodes during planning, and scores the nodes.
 
 use std::cmp::Reverse;
 
@@ -33,7 +33,7 @@ impl Candidate<'_> {
         role.rules.obstacle(self.node.facts()).is_none()
     }
 
-    /// Whether a replica of a gang would fit if nothing ran here.
+    /// Whether any replica of a gang would fit if the node were empty.
     pub(crate) fn could_hold(&self, gang: &GangView) -> bool {
         let capacity = &self.node.capacity;
         let mut roles = gang.roles.iter().filter(|role| role.replicas > 0 && self.matches(role));
@@ -50,7 +50,7 @@ impl Candidate<'_> {
         request.iter().all(|(name, amount)| self.free.get(name) >= amount)
     }
 
-    /// How many replicas of a role fit now.
+    /// Returns how many replicas of a role fit now.
     pub(crate) fn count(&self, role: &RoleView) -> u32 {
         if !self.matches(role) {
             return 0;

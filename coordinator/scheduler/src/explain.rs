@@ -44,9 +44,9 @@ pub(crate) fn explain(view: &View, gang: &GangView, partial: &PartialFit<'_>) ->
         let request = gang.roles[role].request.clone();
         return Wait::ClusterTooSmall { replicas, would_fit: placed, request };
     }
-    let mut open: Vec<Candidate<'_>> =
+    let mut open_nodes: Vec<Candidate<'_>> =
         empty.into_iter().filter(|candidate| candidate.node.closed().is_none()).collect();
-    if let Fit::Partial { placed, role, .. } = fit(gang, &mut open) {
+    if let Fit::Partial { placed, role, .. } = fit(gang, &mut open_nodes) {
         let excluded = excluded(view, &gang.roles[role]);
         return Wait::NodesUnavailable { replicas, would_fit: placed, excluded };
     }
@@ -64,11 +64,11 @@ pub(crate) fn explain(view: &View, gang: &GangView, partial: &PartialFit<'_>) ->
 fn excluded(view: &View, role: &RoleView) -> Vec<Excluded> {
     let mut counts: BTreeMap<Obstacle, u32> = BTreeMap::new();
     for node in &view.nodes {
-        if let Some(why) = node.closed().or_else(|| role.rules.obstacle(node.facts())) {
-            *counts.entry(why).or_default() += 1;
+        if let Some(cause) = node.closed().or_else(|| role.rules.obstacle(node.facts())) {
+            *counts.entry(cause).or_default() += 1;
         }
     }
-    counts.into_iter().map(|(why, nodes)| Excluded { nodes, reason: why }).collect()
+    counts.into_iter().map(|(cause, nodes)| Excluded { nodes, reason: cause }).collect()
 }
 
 /// Returns the resource that a replica of a role lacks: one that no node has enough of, or else the
@@ -93,6 +93,7 @@ fn shortage(role: &RoleView, candidates: &[Candidate<'_>]) -> Shortage {
     }
 }
 
+/// Returns the node that lacks the fewest resources, and the first resource that it lacks.
 fn shortage_on_best_node<'a, 'v>(
     role: &RoleView,
     candidates: &'a [Candidate<'v>],

@@ -33,22 +33,22 @@ pub(crate) fn fit<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>) -> F
     if !is_spread && let Some(nodes) = fit_on_one_node(gang, candidates) {
         return Fit::Whole(nodes);
     }
-    let mut trial = candidates.clone();
+    let mut tentative = candidates.clone();
     let mut used = BTreeSet::new();
     let mut nodes: Vec<Vec<NodeId>> = vec![Vec::new(); gang.roles.len()];
     let mut placed = 0;
     for index in largest_first(gang) {
         let role = &gang.roles[index];
         nodes[index] = match role.spread {
-            true => spread_role(role, &mut trial),
-            false => place_role(role, &mut trial, &mut used),
+            true => spread_role(role, &mut tentative),
+            false => place_role(role, &mut tentative, &mut used),
         };
         placed += nodes[index].len() as u32;
         if nodes[index].len() < role.replicas as usize {
-            return Fit::Partial { placed, role: index, remaining: trial };
+            return Fit::Partial { placed, role: index, remaining: tentative };
         }
     }
-    *candidates = trial;
+    *candidates = tentative;
     Fit::Whole(nodes.concat())
 }
 
@@ -78,6 +78,7 @@ pub(crate) fn fit_most<'a>(gang: &GangView, candidates: &mut Vec<Candidate<'a>>)
     fit(&with_extra(low), candidates)
 }
 
+/// Places the whole gang on the best node that fits it, if there is one.
 fn fit_on_one_node(gang: &GangView, candidates: &mut [Candidate<'_>]) -> Option<Vec<NodeId>> {
     let mut sum = Resources::new();
     for role in &gang.roles {
@@ -107,6 +108,7 @@ fn fit_on_one_node(gang: &GangView, candidates: &mut [Candidate<'_>]) -> Option<
     Some(vec![best.node.id; size as usize])
 }
 
+/// Returns the indexes of the roles, sorted by their device and CPU requests in descending order.
 fn largest_first(gang: &GangView) -> Vec<usize> {
     let mut order: Vec<usize> = (0..gang.roles.len()).collect();
     let weight = |role: &RoleView| {
@@ -118,7 +120,7 @@ fn largest_first(gang: &GangView) -> Vec<usize> {
     order
 }
 
-/// As [`place_role`], on as many nodes as possible.
+/// Like [`place_role`], but uses as many nodes as possible.
 fn spread_role(role: &RoleView, candidates: &mut [Candidate<'_>]) -> Vec<NodeId> {
     let mut nodes = Vec::new();
     loop {
@@ -151,7 +153,7 @@ fn place_role(
     let mut nodes = Vec::new();
     let mut remaining = role.replicas;
     while remaining > 0 {
-        // Last resorts are used only if nothing else fits.
+        // Nodes that the role avoids (`PreferNoSchedule`) are used only if no other node fits.
         let fits = |candidate: &Candidate<'_>| candidate.count(role) > 0;
         let is_preferred = |candidate: &Candidate<'_>| !candidate.is_last_resort(role);
         let any_preferred =

@@ -14,7 +14,7 @@ use crate::policy::Policy;
 pub struct Plan {
     /// Gangs that can be placed, all at the same time.
     pub placements: Vec<Placement>,
-    /// Why the others have to wait.
+    /// Why each of the other gangs has to wait.
     pub waits: BTreeMap<JobId, Wait>,
 }
 

@@ -49,23 +49,27 @@ use crate::sessions::{AgentService, SessionContext};
 use crate::trust::{Error as TrustError, Trust, TrustApi};
 use crate::{controllers, folders, idle, token};
 
-const RAFT: TaskKind = TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
-const GRPC: TaskKind = TaskKind { name: "grpc", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
-const HTTP: TaskKind = TaskKind { name: "http", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
-const FEED: TaskKind = TaskKind { name: "feed", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const CONTROLLERS: TaskKind =
+const RAFT_TASK: TaskKind =
+    TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
+const GRPC_TASK: TaskKind =
+    TaskKind { name: "grpc", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
+const HTTP_TASK: TaskKind =
+    TaskKind { name: "http", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
+const FEED_TASK: TaskKind =
+    TaskKind { name: "feed", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const CONTROLLERS_TASK: TaskKind =
     TaskKind { name: "controllers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const ARTIFACTS: TaskKind =
+const ARTIFACTS_TASK: TaskKind =
     TaskKind { name: "artifacts", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const FOLDERS: TaskKind =
+const FOLDERS_TASK: TaskKind =
     TaskKind { name: "folders", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const LEADER: TaskKind =
+const LEADER_TASK: TaskKind =
     TaskKind { name: "leader", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const PEERS: TaskKind =
+const PEERS_TASK: TaskKind =
     TaskKind { name: "peers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const ANNOUNCE: TaskKind =
+const ANNOUNCE_TASK: TaskKind =
     TaskKind { name: "announce", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const RENEW: TaskKind =
+const RENEW_TASK: TaskKind =
     TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 
 /// The maximum number of concurrent streams per gRPC connection.
@@ -181,11 +185,13 @@ impl Started {
         self.trust.clone().map(Certifier)
     }
 
-    /// Waits until the coordinator has been idle for `span`: no requests, no watchers and no
-    /// unfinished jobs. Never returns if `span` is `None`.
-    pub async fn idle(self, span: Option<Duration>) {
-        match span {
-            Some(span) => idle::wait_until_idle(span, self.driver, self.hub, self.activity).await,
+    /// Waits until the coordinator has been idle for `timeout`: no requests, no watchers and no
+    /// unfinished jobs. Never returns if `timeout` is `None`.
+    pub async fn idle(self, timeout: Option<Duration>) {
+        match timeout {
+            Some(timeout) => {
+                idle::wait_until_idle(timeout, self.driver, self.hub, self.activity).await;
+            }
             None => std::future::pending().await,
         }
     }
@@ -213,21 +219,21 @@ impl Coordinator {
         config.validate()?;
         let grpc = listen(config.grpc, "--listen").await?;
         let http = listen(config.http, "--http-listen").await?;
-        let data = |source| Error::Data { path: config.data.display().to_string(), source };
-        create_private_dir(&config.data).map_err(data)?;
+        let data_error = |source| Error::Data { path: config.data.display().to_string(), source };
+        create_private_dir(&config.data).map_err(data_error)?;
         let token = match (config.is_tls(), config.join.as_ref().filter(|_| !is_member(&config))) {
             (true, _) => None,
             (false, join) => {
                 if let Some(JoinCredential::OwnersToken(token)) = join.map(|join| &join.with) {
-                    token::adopt(&config.data, token).map_err(data)?;
+                    token::adopt(&config.data, token).map_err(data_error)?;
                 }
-                Some(token::load_or_create(&config.data).map_err(data)?)
+                Some(token::load_or_create(&config.data).map_err(data_error)?)
             }
         };
-        let local_address = grpc.local_addr().map_err(data)?;
+        let local_address = grpc.local_addr().map_err(data_error)?;
         let address = config.advertise.clone().unwrap_or_else(|| local_address.to_string());
-        let browsers = BrowserGuard::open(&config.data, http.local_addr().map_err(data)?);
-        let browsers = Arc::new(browsers.map_err(data)?);
+        let browsers = BrowserGuard::open(&config.data, http.local_addr().map_err(data_error)?);
+        let browsers = Arc::new(browsers.map_err(data_error)?);
         Ok(Self { config, grpc, http, token, address, browsers })
     }
 
@@ -304,9 +310,9 @@ impl Coordinator {
         if !self.config.is_tls() {
             return Ok(None);
         }
-        let is_alone = driver.read_applied(|state| state.tables().members.len() <= 1);
-        let is_alone = is_alone && self.config.join.is_none();
-        let opened = Trust::open(&self.config.data, cluster, member, is_alone);
+        let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
+        let is_only_member = is_only_member && self.config.join.is_none();
+        let opened = Trust::open(&self.config.data, cluster, member, is_only_member);
         opened.map(Some).map_err(|error: TrustError| Error::Trust(error.to_string()))
     }
 
@@ -333,7 +339,7 @@ impl Coordinator {
         let authorities = AuthCache::new(driver.states(), changes);
         let driver_stopped = CancellationToken::new();
         let stopped_guard = driver_stopped.clone().drop_guard();
-        tasks.spawn(RAFT, async move {
+        tasks.spawn(RAFT_TASK, async move {
             let _stopped_guard = stopped_guard;
             // The sender is dropped without a result only if the thread panicked.
             ended.await.unwrap_or(Err(Fatal::Panicked))
@@ -351,7 +357,7 @@ impl Coordinator {
                 .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
         };
         let renewer = https.clone();
-        tasks.spawn(RENEW, async move {
+        tasks.spawn(RENEW_TASK, async move {
             let never: Result<(), Infallible> = Err(renewer.renew().await);
             never
         });
@@ -367,17 +373,17 @@ impl Coordinator {
             tasks: tasks.clone(),
             driver_stopped: driver_stopped.clone(),
         };
-        tasks.spawn(PEERS, run_with_driver(peers::run(peers.clone(), driver.clone())));
+        tasks.spawn(PEERS_TASK, run_with_driver(peers::run(peers.clone(), driver.clone())));
         let announce =
             peers::announce(driver.clone(), dialer.clone(), member, self.address.clone());
-        tasks.spawn(ANNOUNCE, run_with_driver(announce));
+        tasks.spawn(ANNOUNCE_TASK, run_with_driver(announce));
         let pending_reasons = Arc::new(PendingReasons::default());
         let preparation = Arc::new(PreparationProgress::default());
         let lease = self.config.lease;
         let leader =
             Leader::new(driver.clone(), Arc::clone(&hub), Arc::clone(&pending_reasons), lease);
         let leader = Arc::new(leader);
-        tasks.spawn(LEADER, run_with_driver(Arc::clone(&leader).run()));
+        tasks.spawn(LEADER_TASK, run_with_driver(Arc::clone(&leader).run()));
         let calls = Arc::new(AgentCalls::new(Arc::clone(&hub), tasks.token().clone()));
         let feed = Feed::new(
             driver.clone(),
@@ -387,9 +393,9 @@ impl Coordinator {
         );
         let feed = Arc::new(feed);
         let feed_task = Arc::clone(&feed);
-        tasks.spawn(FEED, async move { run_with_driver(feed_task.run()).await });
+        tasks.spawn(FEED_TASK, async move { run_with_driver(feed_task.run()).await });
         tasks.spawn(
-            CONTROLLERS,
+            CONTROLLERS_TASK,
             run_with_driver(controllers::run(
                 driver.clone(),
                 Arc::clone(&calls),
@@ -401,14 +407,14 @@ impl Coordinator {
             limit: self.config.artifact_limit,
             cluster: cluster.clone(),
         };
-        tasks.spawn(ARTIFACTS, run_with_driver(artifacts.collect_garbage(driver.clone())));
+        tasks.spawn(ARTIFACTS_TASK, run_with_driver(artifacts.collect_garbage(driver.clone())));
         caches::save_settings(&self.config);
         let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
         let folders = folders.map_err(|error| Error::Store(error.to_string()))?;
         let arrivals = Arrivals::default();
         let replicate =
             folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
-        tasks.spawn(FOLDERS, run_with_driver(replicate));
+        tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
         let writer = Writer::new(driver.clone(), Arc::clone(&hub), cluster.clone());
         let streams =
             Arc::new(WebStreams::new(Arc::clone(&pending_reasons), Arc::clone(&preparation)));
@@ -460,6 +466,7 @@ impl Coordinator {
         Ok(started)
     }
 
+    /// Spawns the gRPC and HTTP servers.
     fn serve(
         self,
         apis: Apis,
@@ -507,12 +514,12 @@ impl Coordinator {
         let is_joining = self.config.join.is_some();
         let metrics = http.metrics.clone();
         let stop = tasks.token().clone();
-        tasks.spawn(GRPC, async move {
+        tasks.spawn(GRPC_TASK, async move {
             // A single member accepts connections only once it leads; until then they wait in the
             // backlog. A member of a larger cluster must accept them at once to take part
             // in elections.
-            let is_alone = driver.read_applied(|state| state.tables().members.len() <= 1);
-            if is_alone && !is_joining && driver.leads().await.is_err() {
+            let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
+            if is_only_member && !is_joining && driver.leads().await.is_err() {
                 return Ok(());
             }
             let limits = ListenerLimits::grpc();
@@ -529,12 +536,12 @@ impl Coordinator {
             }
         });
         let connections = tasks.clone();
-        tasks.spawn(HTTP, async move {
+        tasks.spawn(HTTP_TASK, async move {
             let address = self.http.local_addr()?;
             // Loopback also accepts plaintext: it cannot be eavesdropped on, and metrics scrapers
             // do not know the certificate authority.
-            let new = if address.ip().is_loopback() { Listener::tls_or_plain } else { Listener::tls };
-            let (incoming, accept_loop) = new(self.http, &https, ListenerLimits::http()).open();
+            let new_listener = if address.ip().is_loopback() { Listener::tls_or_plain } else { Listener::tls };
+            let (incoming, accept_loop) = new_listener(self.http, &https, ListenerLimits::http()).open();
             http.metrics.track_listener("http", incoming.counts());
             let routes = router(http, rest);
             tokio::select! {

@@ -160,6 +160,7 @@ impl Leader {
         Ok(())
     }
 
+    /// Performs one task, and returns its follow-up tasks.
     async fn perform(&self, task: Task<Outbound>) -> Result<Vec<Task<Outbound>>, DriverError> {
         match task {
             Task::ConfirmLeadership => {

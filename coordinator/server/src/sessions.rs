@@ -47,7 +47,7 @@ const MAX_REPORTS_PER_COMMAND: usize = 1000;
 /// The approximate maximum size of a message of orders.
 const MAX_ORDERS_BYTES: usize = 1 << 20;
 
-const SESSION: TaskKind =
+const SESSION_TASK: TaskKind =
     TaskKind { name: "agent-session", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 /// The state that all sessions share.
@@ -80,11 +80,12 @@ impl AgentService {
         Self { context, lighthouses, instances: Arc::default() }
     }
 
+    /// Validates an agent's `Hello` and registers its node.
     async fn admit(&self, hello: &wire::Hello) -> Result<NodeId, Status> {
-        let ours = env!("CARGO_PKG_VERSION");
+        let own_version = env!("CARGO_PKG_VERSION");
         if hello.protocol != muster_proto::SESSION_PROTOCOL {
             return Err(Status::failed_precondition(format!(
-                "this coordinator ({ours}) speaks session protocol {}, the agent ({}) speaks {}; \
+                "this coordinator ({own_version}) speaks session protocol {}, the agent ({}) speaks {}; \
                  install the same minor version on both",
                 muster_proto::SESSION_PROTOCOL,
                 hello.version,
@@ -163,6 +164,8 @@ impl AgentService {
         self.instances.lock()
     }
 
+    /// Runs a session until it ends. `certificate` holds the subject and issue time of the agent's
+    /// certificate.
     async fn run(
         self,
         node: NodeId,
@@ -184,10 +187,10 @@ impl AgentService {
         info!(node.name = %hello.node_name, "agent connected");
         let ended = tokio::select! {
             Err(status) = self.ensure_registered(node, &hello) => Err(status),
-            ended = write(context, node, &hello, &inbox, &outbound) => ended.map(|never| match never {}),
-            ended = read(context, node, inbound, &outbound) => ended,
+            ended = run_writer(context, node, &hello, &inbox, &outbound) => ended.map(|never| match never {}),
+            ended = run_reader(context, node, inbound, &outbound) => ended,
             deposed = context.driver.deposed() => Err(status_of(&deposed)),
-            status = revoked(context, certificate) => Err(status),
+            status = wait_until_revoked(context, certificate) => Err(status),
             // The agent may still be using this session if its replacement was a delayed older
             // attempt, so it must be notified.
             Err(_) = replaced => Err(Status::aborted("the node has another session or needs one; connect again")),
@@ -261,7 +264,7 @@ impl wire::agents_server::Agents for AgentService {
             let span = info_span!("session", muster.node.id = %node);
             service.run(node, certificate, hello, inbound, outbound).instrument(span).await
         };
-        self.context.tasks.spawn(SESSION, session.in_current_span());
+        self.context.tasks.spawn(SESSION_TASK, session.in_current_span());
         answer.await.map_err(|_| status_of(&DriverError::Stopping))??;
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -323,7 +326,10 @@ fn verify_identity(caller: &Caller, hello: &wire::Hello) -> Result<Option<String
 }
 
 /// Waits until the certificate that the session was opened with is revoked.
-async fn revoked(context: &SessionContext, certificate: Option<(String, i64)>) -> Status {
+async fn wait_until_revoked(
+    context: &SessionContext,
+    certificate: Option<(String, i64)>,
+) -> Status {
     let Some((subject, since)) = certificate else { return std::future::pending().await };
     match context.authorities.revoked(&subject, since).await {
         true => with_code(
@@ -361,7 +367,8 @@ async fn send_orders(
     send(outbound, ToAgent::Orders(batch)).await
 }
 
-async fn write(
+/// Sends the agent its `Welcome` and all of its orders, then every later change.
+async fn run_writer(
     context: &SessionContext,
     node: NodeId,
     hello: &wire::Hello,
@@ -415,6 +422,7 @@ async fn write(
     }
 }
 
+/// Sends the changed orders, the deleted jobs and the new calls to the agent.
 async fn send_changes(
     context: &SessionContext,
     node: NodeId,
@@ -452,7 +460,8 @@ async fn send_changes(
     Ok(())
 }
 
-async fn read(
+/// Handles the agent's messages until the stream ends or the agent is silent for a whole lease.
+async fn run_reader(
     context: &SessionContext,
     node: NodeId,
     mut inbound: Streaming<wire::AgentMessage>,
@@ -502,10 +511,11 @@ async fn store_topology(context: &SessionContext, node: NodeId, json: &[u8]) {
     }
 }
 
+/// Sets or removes the node's disk-pressure taint to match `is_full`.
 async fn taint_full_disk(context: &SessionContext, node: NodeId, is_full: bool) {
     let known = context.driver.read_applied(|state| {
         let node = state.node(node)?;
-        let is_tainted = node.taints.iter().any(|mark| mark.taint.key == DISK_PRESSURE);
+        let is_tainted = node.taints.iter().any(|node_taint| node_taint.taint.key == DISK_PRESSURE);
         Some((node.name.to_string(), is_tainted))
     });
     let Some((name, _)) = known.filter(|(_, is_tainted)| *is_tainted != is_full) else { return };

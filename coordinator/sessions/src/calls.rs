@@ -1,8 +1,9 @@
 //! Calls to agents: logs, files, programs, ports and questions.
 //!
-//! The coordinator does not dial agents. It announces a call in the agent's session, and the agent answers with a stream of its
-//! own, which is handed to the caller as it is. Nothing is stored in between, so a slow caller slows only its own call. The
-//! answer to a question is small and comes back in the session.
+//! The coordinator does not dial agents. It announces a call in the agent's session, and the agent
+//! opens a new stream, which is passed to the caller unchanged. Nothing is buffered in between, so
+//! a slow caller slows only its own call. A question is a request with a small response, which
+//! comes back in the session.
 
 mod downloads;
 mod exec;
@@ -41,10 +42,10 @@ use crate::location::ReplicaLocation;
 /// How long an agent may take to open the stream for a program or a port.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a caller sends to a program or a port.
+/// The input stream from a caller to a program or a port.
 pub type CallInputs = BoxStream<'static, call_input::Body>;
 
-/// What an agent sends to a caller. Dropping it cancels a log or a transfer of files.
+/// The output stream from an agent to a caller. Dropping it cancels a log or a file transfer.
 pub type CallOutputs = BoxStream<'static, Result<CallOutput, CallError>>;
 
 /// A request to an agent.
@@ -57,7 +58,8 @@ pub enum Call {
     Exec { replica: ReplicaLocation, inputs: CallInputs },
     /// Connects to a TCP port, and yields [`CallOutput::Data`]. The call ends when `inputs` ends.
     Port { replica: ReplicaLocation, port: u32, inputs: CallInputs },
-    /// Yields one [`CallOutput::Answer`]. An agent that does not know the question stays silent.
+    /// Yields one [`CallOutput::Answer`]. An agent that does not support the question does not
+    /// respond.
     Question(question::About),
 }
 
@@ -77,12 +79,12 @@ pub enum CallError {
     NotConnected,
     #[error("the connection to the replica's node was lost")]
     Disconnected,
-    /// The agent cannot do what was asked, and has said why.
+    /// The agent could not perform the call, and sent this message.
     #[error("{0}")]
     Failed(String),
 }
 
-/// What a session has to tell its agent about a call.
+/// A message about a call that a session must send to its agent.
 #[derive(Debug)]
 pub enum CallOrder {
     Open {
@@ -90,7 +92,7 @@ pub enum CallOrder {
         kind: Kind,
     },
     Ask(wire::Question),
-    /// Nobody reads this log or these files any more.
+    /// The caller has stopped reading the log or the files.
     Close {
         id: u64,
     },
@@ -103,7 +105,8 @@ pub struct AgentCalls {
     pending: Mutex<BTreeMap<u64, PendingCall>>,
 }
 
-/// A call that depends on its agent's session: a download until it ends, any other call until the agent has responded.
+/// A call that depends on its agent's session. A download (a log or files) does so until it ends,
+/// and any other call until the agent has responded.
 struct PendingCall {
     session: Arc<Inbox<SessionChanges>>,
     is_download: bool,
@@ -188,7 +191,7 @@ impl AgentCalls {
         Ok(download.fuse().boxed())
     }
 
-    /// Accepts the stream with which an agent responds to a call, and returns what its caller sends.
+    /// Accepts the stream with which an agent responds to a call, and returns the caller's inputs.
     pub async fn accept(
         &self,
         mut outputs: Streaming<wire::CallOutput>,
@@ -214,7 +217,8 @@ impl AgentCalls {
         Ok(self.until_stop(caller.inputs))
     }
 
-    /// Fails the calls that depend on a session. Programs and ports that are connected go on.
+    /// Fails the calls that depend on a session. Programs and ports that are already connected
+    /// continue.
     pub fn session_ended(&self, session: &Arc<Inbox<SessionChanges>>) {
         self.pending.lock().retain(|_, call| !Arc::ptr_eq(&call.session, session));
     }
@@ -224,7 +228,7 @@ impl AgentCalls {
         self.pending.lock().values().filter(|call| call.is_download).count()
     }
 
-    /// Ends a stream when this member stops, so that its client turns to another member.
+    /// Ends a stream when this member stops, so that its client reconnects to another member.
     pub fn until_stop<S: Stream + Send + 'static>(&self, stream: S) -> BoxStream<'static, S::Item> {
         stream.take_until(self.stop.clone().cancelled_owned()).boxed()
     }

@@ -20,7 +20,7 @@ pub fn replica(wire: Option<wire::ReplicaRef>) -> Option<(ReplicaId, Fence)> {
 /// Converts an agent's report. Returns `None` if it is malformed or unknown to this version.
 pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
     let (id, fence) = replica(wire.replica)?;
-    let what = match wire.what? {
+    let change = match wire.what? {
         wire::report::What::Ready(ready) => Reported::Ready {
             store_port: port(ready.store_port)?,
             free_port: port(ready.free_port)?,
@@ -42,7 +42,7 @@ pub fn report(wire: wire::Report) -> Option<ReplicaReport> {
             Reported::Metrics(metrics.into_iter().filter_map(metric).collect())
         }
     };
-    Some(ReplicaReport { id, fence, change: what })
+    Some(ReplicaReport { id, fence, change })
 }
 
 fn metric(wire: wire::Metric) -> Option<Metric> {
@@ -60,6 +60,7 @@ fn sample(wire: wire::MetricSample) -> Sample {
     Sample { number: wire.number, at: Timestamp(wire.at_ms), value: wire.value }
 }
 
+/// Converts an optional port. The outer `None` means that it is out of range.
 fn port(wire: Option<u32>) -> Option<Option<u16>> {
     wire.map(|port| u16::try_from(port).ok()).map_or(Some(None), |port| port.map(Some))
 }
@@ -70,7 +71,7 @@ fn exit(wire: wire::Exited) -> Option<Exit> {
         Status::Code(code) => ExitStatus::Code(u8::try_from(code).ok()?),
         Status::Signal(signal) => ExitStatus::Signal(u8::try_from(signal).ok()?),
         Status::OutOfMemory(_) => ExitStatus::OutOfMemory,
-        Status::Unhealthy(why) => ExitStatus::Unhealthy { reason: why },
+        Status::Unhealthy(reason) => ExitStatus::Unhealthy { reason },
         Status::StartFailed(failed) => {
             let cause = failed.cause.map(|cause| match cause {
                 wire::start_failed::Cause::HostPathMissing(wire::HostPathMissing {
@@ -119,16 +120,18 @@ pub fn heartbeat(wire: &wire::Heartbeat) -> Heartbeat {
 
 /// Converts an order for sending to its agent. The launch spec gets all labels of the replica's
 /// pod, because the program may read them.
-pub fn order_for_agent(state: &State, mut ordered: ReplicaOrder) -> wire::Order {
-    if let (Order::Prepare(spec), Some(job)) = (&mut ordered.order, state.job(ordered.id.job)) {
-        spec.role.pod.labels = replica_labels(&job.key, &job.gang, ordered.id.rank);
+pub fn order_for_agent(state: &State, mut replica_order: ReplicaOrder) -> wire::Order {
+    if let (Order::Prepare(spec), Some(job)) =
+        (&mut replica_order.order, state.job(replica_order.id.job))
+    {
+        spec.role.pod.labels = replica_labels(&job.key, &job.gang, replica_order.id.rank);
     }
-    order(&ordered)
+    order(&replica_order)
 }
 
-fn order(ordered: &ReplicaOrder) -> wire::Order {
+fn order(replica_order: &ReplicaOrder) -> wire::Order {
     use wire::order::What;
-    let what = match &ordered.order {
+    let action = match &replica_order.order {
         Order::Prepare(spec) => What::Prepare(wire::Prepare {
             launch_spec: serde_json::to_vec(spec)
                 .expect("a launch spec is plain data with string keys"),
@@ -144,8 +147,12 @@ fn order(ordered: &ReplicaOrder) -> wire::Order {
         Order::Clear => What::Clear(wire::Clear {}),
     };
     let json = |order| serde_json::to_vec(order).expect("an order has only strings as keys");
-    let training = ordered.training.as_ref().map(json).unwrap_or_default();
-    wire::Order { replica: Some(reference(ordered.id, ordered.fence)), what: Some(what), training }
+    let training = replica_order.training.as_ref().map(json).unwrap_or_default();
+    wire::Order {
+        replica: Some(reference(replica_order.id, replica_order.fence)),
+        what: Some(action),
+        training,
+    }
 }
 
 /// Returns an order that clears a replica which is no longer in the state, regardless of its fence.

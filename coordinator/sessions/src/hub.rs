@@ -30,7 +30,7 @@ pub struct SessionChanges {
     pub replicas: BTreeSet<ReplicaId>,
     /// Jobs that have been deleted.
     pub gone: BTreeSet<Uid>,
-    /// Calls that were opened or closed, in their order.
+    /// Calls that were opened or closed, in chronological order.
     pub calls: Vec<CallOrder>,
 }
 
@@ -80,7 +80,7 @@ pub struct Hub {
 #[derive(Debug)]
 pub struct HttpWatchGuard(Arc<Hub>);
 
-/// A watcher's subscription; dropping it ends it.
+/// A watcher's subscription, which ends when it is dropped.
 #[derive(Debug)]
 pub struct Watcher {
     id: u64,
@@ -91,7 +91,7 @@ pub struct Watcher {
 // === impl Inbox ===
 
 impl<T: Default> Inbox<T> {
-    /// Waits until something has changed and takes it.
+    /// Waits until something has changed, and takes the changes.
     pub async fn take(&self) -> T {
         self.wake.notified().await;
         std::mem::take(&mut *self.changed.lock())
@@ -287,7 +287,7 @@ impl Drop for HttpWatchGuard {
 // === impl Watcher ===
 
 impl Watcher {
-    /// Waits until something has changed and takes it.
+    /// Waits until something has changed, and takes the changes.
     pub async fn take(&self) -> WatchChanges {
         self.inbox.take().await
     }

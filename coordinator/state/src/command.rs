@@ -94,13 +94,13 @@ pub enum Body {
     NodesMeasured(NodesMeasured),
     /// An agent reports how its node's devices are connected.
     NodeTopology(NodeTopology),
-    /// A lighthouse has found a new quorum.
+    /// A lighthouse, torchft's quorum service, has found a new quorum.
     ChangeQuorum(ChangeQuorum),
     /// Requests an immediate checkpoint of a job.
     RequestCheckpoint(JobId),
     /// Removes checkpoints from a job's records.
     RemoveCheckpoints(RemoveCheckpoints),
-    /// A timer is due.
+    /// Fires the timers that are due.
     Tick,
 }
 
@@ -274,7 +274,7 @@ pub struct NodeTopology {
 /// See [`Body::ChangeQuorum`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeQuorum {
-    /// `NAMESPACE/NAME`.
+    /// The lighthouse, as `NAMESPACE/NAME`.
     pub lighthouse: String,
     /// The new quorum. Its id is [`crate::State::next_quorum_id`] of the state that it was computed
     /// from.
@@ -304,7 +304,7 @@ pub struct ReportReplicas {
     pub reports: Vec<ReplicaReport>,
 }
 
-/// One thing that happened to a replica.
+/// An agent's report about one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaReport {
     pub id: ReplicaId,

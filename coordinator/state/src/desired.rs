@@ -54,17 +54,17 @@ pub struct BlockedJobs {
     pub jobs: Vec<(JobId, Vec<NodeId>)>,
 }
 
-/// Limit for the witnesses of a node. A partitioned agent must reach all its witnesses to keep
-/// running without members, and the leader must stay in contact with one of them to declare it
-/// fenced. The limit is low enough to query them all at once, and high enough that one is likely to
-/// be alive.
+/// The maximum number of a node's witnesses (see [`State::witnesses`]). A partitioned agent must
+/// reach all its witnesses to keep running without members, and the leader must stay in contact
+/// with one of them to declare it fenced. The limit is low enough to query them all at once, and
+/// high enough that one is likely to be alive.
 const MAX_WITNESSES: usize = 8;
 
 /// The number of nodes to which each node forwards an image.
 const IMAGE_FAN_OUT: u32 = 4;
 
 impl State {
-    /// The order for a replica and the node that it goes to; `None` when the replica is gone.
+    /// Returns the node of a replica and the order for it, or `None` if the replica does not exist.
     #[must_use]
     pub fn order(&self, id: ReplicaId) -> Option<(NodeId, ReplicaOrder)> {
         let replica = self.replica(id)?;
@@ -95,8 +95,8 @@ impl State {
     #[must_use]
     pub fn orders_for(&self, node: NodeId) -> Vec<ReplicaOrder> {
         self.replicas_on(node)
-            .filter_map(|id| self.order(id).map(|(_, ordered)| ordered))
-            .filter(|ordered| ordered.order != Order::Clear)
+            .filter_map(|id| self.order(id).map(|(_, replica_order)| replica_order))
+            .filter(|replica_order| replica_order.order != Order::Clear)
             .collect()
     }
 
@@ -105,12 +105,13 @@ impl State {
     /// single node.
     #[must_use]
     pub fn witnesses(&self, job: JobId, node: NodeId) -> Vec<NodeId> {
-        let own = self.replicas_on(node).find(|id| id.job == job).map_or(Rank(0), |id| id.rank);
+        let own_rank =
+            self.replicas_on(node).find(|id| id.job == job).map_or(Rank(0), |id| id.rank);
         let id = |rank| ReplicaId { job, rank: Rank(rank) };
         let replicas = &self.tables().replicas;
-        let after = replicas.range(id(own.0)..=id(u32::MAX));
+        let after = replicas.range(id(own_rank.0)..=id(u32::MAX));
         let mut witnesses: Vec<NodeId> = Vec::new();
-        for (_, replica) in after.chain(replicas.range(id(0)..id(own.0))) {
+        for (_, replica) in after.chain(replicas.range(id(0)..id(own_rank.0))) {
             if replica.node != node && !witnesses.contains(&replica.node) {
                 witnesses.push(replica.node);
                 if witnesses.len() == MAX_WITNESSES {
@@ -187,8 +188,8 @@ impl State {
             }
             GangPhase::Running | GangPhase::Draining { .. } => Order::Run(context(gang)?),
             GangPhase::Stopping { .. } => {
-                let own = job.gang.role(replica.role).pod.termination_grace;
-                Order::Stop { grace: gang.stop_grace.unwrap_or(own) }
+                let pod_grace = job.gang.role(replica.role).pod.termination_grace;
+                Order::Stop { grace: gang.stop_grace.unwrap_or(pod_grace) }
             }
             GangPhase::Waiting | GangPhase::Backoff { .. } | GangPhase::Released => Order::Clear,
         })
@@ -199,7 +200,7 @@ impl State {
         let role = spec.role(replica.role);
         let index_in_role = spec.place(id.rank).map_or(0, |(_, index)| index);
         let short_name = spec.rank_name(id.rank);
-        let others = self.witnesses(id.job, replica.node).into_iter();
+        let witness_nodes = self.witnesses(id.job, replica.node).into_iter();
         let peer_address =
             |node| self.node(node).map(|node| node.peer_address.clone()).unwrap_or_default();
         let contents =
@@ -211,9 +212,9 @@ impl State {
             .replicas_on(replica.node)
             .filter(|other| other.job == id.job && holds_resources(other));
         let deadline = TimerKey { job: id.job, kind: TimerKind::Deadline };
-        let mut launched = role.clone();
+        let mut launch_role = role.clone();
         let training = self.tables().trainings.get(&id.job);
-        launched.env.extend(training.into_iter().flat_map(Training::resume_variables));
+        launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
         LaunchSpec {
             id,
             fence: replica.fence,
@@ -223,14 +224,14 @@ impl State {
             short_name,
             role_index: replica.role,
             index_in_role,
-            role: launched,
+            role: launch_role,
             naming: spec.naming(),
             gang_size: spec.size(),
             replicas_on_node: neighbours.count() as u32,
             holds_store: id.rank == Rank(0)
                 && spec.rendezvous == muster_model::Rendezvous::TorchStore,
             reserves_port: spec.reserves_ports(replica.role),
-            witnesses: others.map(peer_address).collect(),
+            witnesses: witness_nodes.map(peer_address).collect(),
             fetch_from: self
                 .fetch_from(id.job, replica, spec)
                 .map(peer_address)
@@ -255,6 +256,8 @@ fn should_pause(gang: &Gang, replica: &Replica) -> bool {
     restarts && replica.survivor != Survivor::No
 }
 
+/// Returns what a replica's training processes must do while its gang restarts with surviving
+/// replicas.
 fn recovery(gang: &Gang, replica: &Replica) -> Option<Recovery> {
     if should_pause(gang, replica) {
         Some(Recovery::Pause(gang.generation))
@@ -265,6 +268,7 @@ fn recovery(gang: &Gang, replica: &Replica) -> Option<Recovery> {
     }
 }
 
+/// Returns the context of the gang's current generation, or `None` if it has not opened.
 fn context(gang: &Gang) -> Option<GenerationContext> {
     let open = gang.rendezvous.as_ref()?;
     Some(GenerationContext {

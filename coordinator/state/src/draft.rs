@@ -247,7 +247,7 @@ impl<'a> Draft<'a> {
         quotas.try_for_each(|(key, quota)| quota.check(&key.name, &used, new))
     }
 
-    /// Writes a resource, or deletes it with its events and metrics.
+    /// Writes an object, or deletes it with its events and metrics.
     pub(crate) fn set_object(&mut self, key: ObjectKey, object: Option<Object>) {
         if object.is_none() {
             if let Some(uid) = self.objects.get(key.clone()).map(|old| old.uid.clone()) {
@@ -262,9 +262,9 @@ impl<'a> Draft<'a> {
         self.objects.set(key, object);
     }
 
-    /// Adds an event to a resource, or increments the count of the last event if it is identical.
-    /// Drops the oldest event at the limit. Does nothing until every member supports resource
-    /// events.
+    /// Adds an event to an object, or increments the count of the last event if it is identical.
+    /// Drops the oldest event at the limit. Does nothing until every member supports events of
+    /// objects.
     pub(crate) fn object_event(&mut self, key: &ObjectKey, uid: &Uid, notice: &Notice) {
         if !self.supports(Feature::ResourceEvents) {
             return;
@@ -516,7 +516,7 @@ impl<'a> Draft<'a> {
         self.rank_event(job, None, severity, reason, message);
     }
 
-    /// Like [`Self::event`], and stores the rank that has reported it.
+    /// Like [`Self::event`], and also stores the rank that reported the event.
     pub(crate) fn rank_event(
         &mut self,
         job: JobId,

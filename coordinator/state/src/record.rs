@@ -40,7 +40,7 @@ pub struct Meta {
 pub struct Job {
     pub id: JobId,
     pub uid: Uid,
-    /// Its kind, namespace and name.
+    /// The job's kind, namespace and name.
     pub key: JobKey,
     /// When it was created.
     pub created: Timestamp,
@@ -73,7 +73,7 @@ pub struct JobStatus {
     pub conditions: Conditions,
     /// When the job became active after it was created or last resumed.
     pub started: Option<Timestamp>,
-    /// When it ended.
+    /// When the job ended.
     pub completed: Option<Timestamp>,
     /// How often the gang was restarted after a failure.
     pub restarts: u32,
@@ -92,7 +92,7 @@ pub struct JobStatus {
 /// The state of a job's gang, from which the agents' orders are derived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gang {
-    /// The current placement.
+    /// The number of the current placement.
     pub attempt: Attempt,
     /// The current generation.
     pub generation: Generation,
@@ -113,7 +113,7 @@ pub struct Gang {
     /// Whether the gang's nodes still have to pass a preflight check.
     #[serde(rename = "unchecked", default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_preflight: bool,
-    /// How many of its replicas are [`Survivor::Paused`].
+    /// The number of replicas that are [`Survivor::Paused`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: u32,
 }
@@ -185,7 +185,7 @@ pub struct FailedGeneration {
 pub struct Replica {
     pub role: RoleIndex,
     pub node: NodeId,
-    /// The placement and generation for which it was started.
+    /// The placement and generation for which the replica was started.
     pub fence: Fence,
     pub phase: ReplicaPhase,
     /// Whether the replica's resource request is reserved on its node.
@@ -195,7 +195,7 @@ pub struct Replica {
     /// ([`muster_model::PodSpec::decides_readiness`]).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serving: bool,
-    /// Whether its processes outlive a generation.
+    /// Whether the replica's processes outlive a generation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub survivor: Survivor,
     /// The gang's current fence, if the replica has survived from an earlier generation. Its agent
@@ -224,7 +224,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// A node that has registered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its unique name.
+    /// The node's unique name.
     pub name: NodeName,
     /// The address at which other nodes reach this node's replicas, without brackets or port.
     pub address: String,
@@ -239,7 +239,7 @@ pub struct Node {
     /// When the node was cordoned; `None` if it is schedulable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cordoned: Option<Timestamp>,
-    /// Its taints, in the order of keys and effects.
+    /// The node's taints, sorted by key and effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<NodeTaint>,
     /// The version of its agent.
@@ -259,7 +259,7 @@ pub struct Node {
     /// The sorted member addresses that the agent contacts to find a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
-    /// How its devices are connected.
+    /// How the node's devices are connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology: Option<Topology>,
     /// The latest bandwidth measurements that included this node, newest first.
@@ -303,11 +303,11 @@ pub struct Token {
     pub expires: Option<Timestamp>,
 }
 
-/// An event of a resource. Consecutive identical events are merged and counted. Jobs use
+/// An event of an [`Object`]. Consecutive identical events are merged and counted. Jobs use
 /// [`muster_model::Event`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectEvent {
-    /// The uid of the resource.
+    /// The uid of the object.
     pub uid: Uid,
     pub severity: Severity,
     /// The machine-readable cause.
@@ -416,7 +416,7 @@ pub enum NodePhase {
     Unreachable { since: Timestamp },
 }
 
-/// What a timer is for. One of each kind per job.
+/// The purpose of a timer. A job has at most one timer of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TimerKind {
     /// `activeDeadlineSeconds`.
@@ -453,7 +453,7 @@ pub struct Timer {
 /// The outcome of a request, stored so that a retry gets the same reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestRecord {
-    /// When it was decided.
+    /// When the request was decided.
     pub at: Timestamp,
     /// The jobs that the request affected.
     pub jobs: Vec<JobId>,
@@ -494,7 +494,7 @@ impl Replica {
 }
 
 impl RoleTally {
-    /// The counter that a phase belongs to.
+    /// Returns the counter for a phase.
     pub(crate) fn slot(&mut self, phase: &ReplicaPhase) -> &mut u32 {
         match phase {
             ReplicaPhase::Assigned => &mut self.assigned,
@@ -538,7 +538,8 @@ impl Gang {
         self.tally.iter().map(|role| role.total() - role.exited()).sum::<u32>() == self.paused
     }
 
-    /// Whether every replica is prepared; those that keep their success from an earlier generation need not be.
+    /// Whether every replica is prepared. With limited parallelism, replicas that have already
+    /// succeeded count as prepared.
     #[must_use]
     pub fn all_ready(&self, spec: &GangSpec) -> bool {
         let done = |role: &RoleTally| if spec.parallelism.is_some() { role.succeeded } else { 0 };
@@ -590,10 +591,9 @@ impl NodePhase {
     }
 }
 
-/// The id of a replica from its job and rank.
 pub(crate) fn replica_id(job: JobId, rank: Rank) -> ReplicaId {
     ReplicaId { job, rank }
 }
 
-/// Requests are pruned in the order of their times.
+/// A key of the index by which request records are pruned, oldest first.
 pub(crate) type RequestTime = (Timestamp, RequestId);

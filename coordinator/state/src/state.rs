@@ -173,7 +173,7 @@ impl State {
         self.digest
     }
 
-    /// The counters.
+    /// Returns the cluster-wide counters.
     #[must_use]
     pub fn meta(&self) -> Meta {
         self.tables.meta.get(&()).cloned().unwrap_or_default()
@@ -248,7 +248,7 @@ impl State {
         self.indexes.job_by_uid.get(uid).copied()
     }
 
-    /// A resource by its uid.
+    /// Returns the key of the object with this uid.
     #[must_use]
     pub fn object_by_uid(&self, uid: &Uid) -> Option<&ObjectKey> {
         self.indexes.object_by_uid.get(uid).map(|key| &**key)
@@ -279,13 +279,13 @@ impl State {
         self.indexes.owners.owned.keys()
     }
 
-    /// The owners of a job or a resource.
+    /// Returns the uids of the owners of a job or an object.
     #[must_use]
     pub fn owners_of(&self, dependent: &Owned) -> &[Uid] {
         self.indexes.owners.of(dependent)
     }
 
-    /// The jobs and resources in a namespace.
+    /// Returns the jobs and objects in a namespace.
     pub fn in_namespace(&self, namespace: &Namespace) -> impl Iterator<Item = Owned> {
         let name = JobName::new("a").expect("a letter is a name");
         let first = JobKey { namespace: namespace.clone(), kind: JobKind(String::new()), name };
@@ -355,7 +355,7 @@ impl State {
         self.indexes.node_by_name.get(name).copied()
     }
 
-    /// The replicas that were placed on a node, whatever their phase.
+    /// Returns the replicas that were placed on a node, regardless of their phase.
     pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = ReplicaId> {
         self.indexes.replicas_by_node.get(&node).into_iter().flatten().copied()
     }

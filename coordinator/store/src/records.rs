@@ -73,7 +73,7 @@ pub struct RecordWrite {
 pub struct Applied {
     /// The last applied entry.
     pub index: Index,
-    /// The caller's digest of the state after it.
+    /// The caller's digest of the state after that entry.
     pub digest: Bytes,
 }
 
@@ -172,14 +172,14 @@ pub struct RecordStore {
 // === impl RecordStore ===
 
 impl RecordStore {
-    /// Opens the records in a folder. `reach` is the range that snapshot and log cover.
+    /// Opens the records in a folder. `log_range` is the range that snapshot and log cover.
     ///
     /// # Errors
     /// If the folder cannot be used at all, for example because another process has locked it.
-    pub fn open(dir: &Path, cluster: ClusterId, reach: LogRange) -> Result<Opened, Error> {
+    pub fn open(dir: &Path, cluster: ClusterId, log_range: LogRange) -> Result<Opened, Error> {
         let vacant = |reason| {
-            let vacancy = RebuildTarget { dir: dir.to_owned(), cluster };
-            Ok(Opened::Vacant(vacancy, reason))
+            let rebuild_target = RebuildTarget { dir: dir.to_owned(), cluster };
+            Ok(Opened::Vacant(rebuild_target, reason))
         };
         if !dir.exists() {
             return vacant(Rebuild::Missing);
@@ -203,7 +203,7 @@ impl RecordStore {
         if stamp.cluster != cluster {
             return vacant(Rebuild::Cluster(stamp.cluster));
         }
-        let (applied, LogRange { snapshot, last }) = (stamp.applied.index, reach);
+        let (applied, LogRange { snapshot, last }) = (stamp.applied.index, log_range);
         if applied > last {
             return vacant(Rebuild::Ahead { applied, last });
         }
@@ -264,7 +264,8 @@ impl RecordStore {
         synced.map_err(|error| failed("flush", &self.dir, error.to_string()))
     }
 
-    /// Gives up the records, for example because the digest of the loaded state does not match.
+    /// Discards the records so that they can be rebuilt, for example because the digest of the
+    /// loaded state does not match.
     #[must_use]
     pub fn discard(self) -> RebuildTarget {
         RebuildTarget { dir: self.dir, cluster: self.cluster }
@@ -289,16 +290,19 @@ impl RecordStore {
         }
     }
 
+    /// Encodes the stamp: the record that holds the format version, the cluster and the applied
+    /// position.
     fn stamp(&self, applied: &Applied) -> Vec<u8> {
         Stamp { version: keys::FORMAT_VERSION, cluster: self.cluster, applied: applied.clone() }
             .to_bytes()
     }
 }
 
-// === impl Vacancy ===
+// === impl RebuildTarget ===
 
 impl RebuildTarget {
-    /// Deletes the folder and writes all records again. After a crash in between, the folder is vacant again.
+    /// Deletes the folder and writes all records again. After a crash in between,
+    /// [`RecordStore::open`] requests another rebuild.
     ///
     /// # Errors
     /// See [`Error`].

@@ -112,8 +112,8 @@ impl Snapshots {
         self.lock().files.keys().copied().collect()
     }
 
-    /// The newest snapshot that matches the log and is completely intact. It is kept until the log moves to a
-    /// newer one.
+    /// Finds the newest snapshot that matches the log and is completely intact, and makes it the
+    /// anchor. It is kept until the log moves to a newer one.
     pub(crate) fn anchor(
         &self,
         is_in_log: impl Fn(Position) -> bool,

@@ -52,7 +52,7 @@ pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
 /// The contents of an opened log.
 #[derive(Debug)]
 pub(crate) struct Contents {
-    /// Whether it was initialised by a reset.
+    /// Whether the log was initialised by a reset.
     pub(crate) is_initialized: bool,
     pub(crate) hard_state: HardState,
     pub(crate) entries: VecDeque<Entry>,
@@ -92,7 +92,7 @@ struct Active {
     file: File,
     segment: Segment,
     offset: u64,
-    /// A failed write may have left data up to here. The next write overwrites it.
+    /// A failed write may have left data up to this offset. The next write overwrites it.
     dirty: u64,
 }
 
@@ -150,7 +150,7 @@ impl Wal {
             buffer: Vec::new(),
             stopped: false,
         };
-        // After a crash between a compaction mark and its deletions.
+        // Finish the deletions, in case the process crashed after writing a compaction mark.
         wal.delete_compacted();
         let contents = Contents {
             is_initialized: image.is_initialized,
@@ -398,6 +398,7 @@ impl Wal {
         }
     }
 
+    /// Converts an I/O error. Any error other than a full disk stops the log.
     fn failed(&mut self, action: &'static str, error: io::Error, needed: u64) -> Error {
         if is_full(&error) {
             return disk_full(&self.dir, needed);

@@ -98,6 +98,7 @@ impl Model<'_> {
         GaussianProcess::new(process.kernel, points, &values)
     }
 
+    /// Moves each numeric coordinate to the nearest allowed value.
     fn snap(&self, mut point: Point) -> Point {
         for (axis, at) in self.space.axes.iter().zip(&mut point) {
             if let Values::Numbers(numbers) = &axis.values {

@@ -84,6 +84,7 @@ impl Space {
         self.axes.iter().map(coordinate).collect()
     }
 
+    /// Converts a point to assignments. This is the inverse of [`Self::read`].
     pub(crate) fn write(&self, point: &Point) -> BTreeMap<String, String> {
         let texts = self.axes.iter().zip(point);
         texts.map(|(axis, at)| (axis.name.clone(), axis.values.write(*at))).collect()
@@ -173,15 +174,15 @@ impl Values {
     }
 
     /// Returns the coordinate at a quantile of the prior distribution.
-    pub(crate) fn quantile(&self, share: f64) -> f64 {
+    pub(crate) fn quantile(&self, probability: f64) -> f64 {
         match self {
-            Self::Choices(choices) => (share * choices.len() as f64).floor(),
+            Self::Choices(choices) => (probability * choices.len() as f64).floor(),
             Self::Numbers(numbers) => numbers.snap(match numbers.is_normal {
                 true => {
-                    0.5 + normal::quantile(share, HALF_RANGE_DEVIATIONS) * 0.5
+                    0.5 + normal::quantile(probability, HALF_RANGE_DEVIATIONS) * 0.5
                         / HALF_RANGE_DEVIATIONS
                 }
-                false => share,
+                false => probability,
             }),
         }
     }

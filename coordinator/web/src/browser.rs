@@ -151,6 +151,7 @@ impl BrowserGuard {
             .map_err(forbidden)
     }
 
+    /// Exchanges a valid, unused login code for a session.
     fn redeem(&self, code: &str, now: Timestamp) -> Option<String> {
         self.verify(LOGIN_CODE, code, now).filter(|issued| *issued >= self.started)?;
         let mut used = self.used.lock();

@@ -34,7 +34,7 @@ pub(super) struct JobRow<'s> {
 /// The jobs that a user may see, by phase and in display order.
 #[derive(Default)]
 struct JobLists {
-    /// Each with its position in the whole queue.
+    /// The queued jobs, each with its position in the whole queue.
     waiting: Vec<(usize, JobId)>,
     /// The length of the whole queue, including jobs that the user may not see.
     all_waiting: usize,
@@ -48,14 +48,14 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
     let summary = job_summary(state, leader, id)?;
     let wait = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
-    let anonymous = wait.and_then(|wait| anonymous_wait(state, caller, &wait));
+    let anonymous_reason = wait.and_then(|wait| anonymous_wait(state, caller, &wait));
     let JobKey { kind, namespace, name } = &job.key;
     let deadline = state.tables().timers.get(&TimerKey { job: id, kind: TimerKind::Deadline });
     Some(JobRow {
         key: &job.key,
         uid: &job.uid,
         phase: if summary.deleting { "Deleting".into() } else { summary.phase },
-        detail: anonymous.unwrap_or_else(|| truncate_text(&summary.detail)),
+        detail: anonymous_reason.unwrap_or_else(|| truncate_text(&summary.detail)),
         gpus: gpus_at_once(&job.gang),
         ranks: job.gang.size(),
         restarts: summary.restarts,

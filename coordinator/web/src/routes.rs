@@ -31,7 +31,8 @@ pub fn is_call_path(path: &str) -> bool {
     path.starts_with("/web/")
 }
 
-/// Serves the page. As a tower service it offers the page's calls as plain HTTP/2 among the gRPC services, behind their guard.
+/// Serves the web page. It is also a tower service, which serves the page's API calls as plain
+/// HTTP/2 on the gRPC listener, behind the same authentication as the gRPC services.
 #[derive(Debug, Clone)]
 pub struct WebService {
     pub context: RestContext,

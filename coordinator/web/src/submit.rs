@@ -107,6 +107,8 @@ pub(super) async fn submit(
     Ok(json!({"problems": problems}))
 }
 
+/// Builds the write that creates a document's object, if the page supports its kind and the caller
+/// may create it.
 fn write(
     caller: &Caller,
     document: &Document,

@@ -115,6 +115,8 @@ impl FieldSet {
         fields.into()
     }
 
+    /// Filters this set against `other`. `keep` decides whether a path stays a member, and
+    /// `keeps_rest` whether subtrees that `other` lacks are visited or dropped.
     fn combine(&self, other: &Self, keep: fn(&Self, &Self) -> bool, keeps_rest: bool) -> Self {
         let empty = Self::default();
         let mut children = BTreeMap::new();

@@ -227,16 +227,16 @@ pub fn apply_configuration(
     let differing = set.differing(Some(live), Some(&config), "");
     let others = |entry: &&mut Entry| !entry.belongs_to(manager, "Apply");
     let mut conflicts = Vec::new();
-    let taken = client_side_applied_fields(live, manager);
+    let client_side_fields = client_side_applied_fields(live, manager);
     for entry in managed.iter_mut().filter(others) {
-        let both = entry.fields.intersection(&differing);
+        let contested = entry.fields.intersection(&differing);
         let mut paths = Vec::new();
-        both.difference(&taken).paths("", &mut paths);
+        contested.difference(&client_side_fields).paths("", &mut paths);
         let manager = entry.display_manager();
         conflicts.extend(
             paths.into_iter().map(|field| FieldConflict { manager: manager.clone(), field }),
         );
-        entry.fields = entry.fields.difference(&both);
+        entry.fields = entry.fields.difference(&contested);
     }
     if !force && !conflicts.is_empty() {
         return Err(conflicts);

@@ -73,7 +73,7 @@ impl Verb {
     /// The read-only verbs.
     pub const READ: &'static [Self] = &[Self::Get, Self::List, Self::Watch];
 
-    /// Its name, as in discovery and in access rules.
+    /// Returns the name of the verb, as used in discovery and access rules.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -6,7 +6,7 @@
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-/// A selector that cannot be read.
+/// A syntax error in a selector.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0}")]
 pub struct SelectorError(String);
@@ -102,13 +102,13 @@ impl FieldSelector {
         parts.map(read).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Selects the objects with this value.
+    /// Returns a selector for the objects whose field at `path` equals `value`.
     #[must_use]
     pub fn equal(path: &str, value: &str) -> Self {
         Self(vec![FieldRequirement { path: path.into(), value: value.into(), equal: true }])
     }
 
-    /// The value that a field must have, if there is one.
+    /// Returns the non-empty value that the selector requires for a field, if there is one.
     #[must_use]
     pub fn get(&self, path: &str) -> Option<&str> {
         let found = self.0.iter().find(|requirement| requirement.equal && requirement.path == path);

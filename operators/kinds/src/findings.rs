@@ -32,9 +32,9 @@ pub enum WarningKind {
     },
     /// The field is known but has no effect in Muster.
     NotActedOn {
-        /// How many more places set it.
+        /// The number of other places that set the field.
         others: usize,
-        /// What to do instead; may be empty.
+        /// What to do instead. May be empty.
         advice: String,
     },
     /// The manifest sets an environment variable that the job kind sets, too. The kind's value
@@ -42,7 +42,7 @@ pub enum WarningKind {
     Overridden {
         /// The name of the variable.
         name: String,
-        /// How many more places set it.
+        /// The number of other places that set the variable.
         others: usize,
     },
     /// Anything else, as a sentence.
@@ -92,7 +92,7 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// The errors if there are any, else the warnings.
+    /// Returns the errors if there are any, otherwise the warnings.
     pub(crate) fn finish(mut self) -> Result<Vec<Warning>, Vec<FieldError>> {
         if self.errors.is_empty() {
             return Ok(self.warnings);
@@ -165,12 +165,12 @@ impl Findings {
         self.error(path, Problem::Duplicate { value }, advice);
     }
 
-    /// How many errors there are.
+    /// Returns the number of errors, including those that are not listed.
     pub(crate) fn errors(&self) -> usize {
         self.errors.len() + self.unlisted as usize
     }
 
-    /// Whether further errors are counted and no longer listed; then their advice is not needed.
+    /// Whether further errors are only counted, so that callers can skip building their advice.
     pub(crate) fn lists_no_more_errors(&self) -> bool {
         self.errors.len() >= MAX_LISTED
     }
@@ -197,7 +197,7 @@ impl Findings {
         self.type_error(path, "a string", found, &advice);
     }
 
-    /// Reports a value that should be of another type than a string.
+    /// Reports a value of the wrong type. For an expected string, use [`Self::not_a_string`].
     pub(crate) fn wrong_type(&mut self, path: &FieldPath, expected: &str, found: &Value) {
         let is_quoted_number = found.as_str().is_some_and(|text| text.parse::<i64>().is_ok());
         self.type_error(

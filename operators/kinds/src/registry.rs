@@ -160,25 +160,26 @@ impl Resource {
         self.definition().source()
     }
 
-    /// Whether its objects are jobs; a pod is one if it was submitted as such.
+    /// Whether the resource's objects are jobs. A pod is a job if it was submitted on its own.
     #[must_use]
     pub fn is_job(self) -> bool {
         self.job().is_some()
     }
 
-    /// Whether its objects are jobs, or start some.
+    /// Whether the resource's objects are jobs or create jobs.
     #[must_use]
     pub fn starts_jobs(self) -> bool {
         self.definition().starts_jobs()
     }
 
-    /// The action of this name, if its objects have one.
+    /// Returns the resource's action with this name, if there is one.
     #[must_use]
     pub fn action(self, name: &str) -> Option<Action> {
         self.definition().actions().into_iter().find(|action| action.name == name)
     }
 
-    /// The JSON pointer of the field that suspends one of its objects; `None` if they cannot be suspended.
+    /// Returns the JSON pointer of the field that suspends an object, or `None` if the resource
+    /// cannot be suspended.
     #[must_use]
     pub fn suspend_path(self) -> Option<&'static str> {
         self.job()?.suspend_path()
@@ -190,7 +191,7 @@ impl Resource {
         self.definition().access()
     }
 
-    /// The columns of its table.
+    /// Returns the columns of the resource's table.
     #[must_use]
     pub fn columns(self) -> &'static [Column] {
         self.definition().columns()

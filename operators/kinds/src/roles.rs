@@ -68,24 +68,24 @@ impl ReplicaSpec<'_> {
     }
 }
 
-/// Reads the map, in the order of ranks.
+/// Reads a job's map of replica specs, and returns them in rank order.
 pub(crate) fn read<'m>(
     map: &Node<'m>,
     rules: &RoleRules,
     findings: &mut Findings,
 ) -> Vec<ReplicaSpec<'m>> {
-    let same = |written: &str, role: &str| match rules.any_case {
+    let names_role = |written: &str, role: &str| match rules.any_case {
         true => written.eq_ignore_ascii_case(role),
         false => written == role,
     };
     for name in keys(map) {
-        if !rules.types.iter().any(|role| same(name, role)) {
+        if !rules.types.iter().any(|role| names_role(name, role)) {
             findings.not_supported(map.field(name).path(), name, rules.types);
         }
     }
     let mut replica_specs: Vec<ReplicaSpec<'m>> = Vec::new();
     for &role in rules.types {
-        let mut written = keys(map).filter(|name| same(name, role));
+        let mut written = keys(map).filter(|name| names_role(name, role));
         let Some(name) = written.next() else { continue };
         for duplicate_name in written {
             let advice = format!("{role} is described above");
@@ -225,20 +225,21 @@ pub(crate) fn assemble<'m>(
         });
     }
     let run_policy = job.policies.run.clone();
-    let (success, at_a_time) = (success?, None);
+    let (success, parallelism) = (success?, None);
     Some(GangSpec {
         roles,
         rendezvous,
         success,
         run_policy,
         scheduling,
-        parallelism: at_a_time,
+        parallelism,
         metrics: None,
         elastic: None,
     })
 }
 
-/// The scheduling policy of a job: its own priority class, else that of the first template with one.
+/// Returns the scheduling policy of a job. The priority class is the job's own, or else that of the
+/// first template that has one.
 fn scheduling(policies: &Policies, roles: &[ReplicaSpec<'_>]) -> SchedulingPolicy {
     let mut scheduling = policies.scheduling.clone();
     if scheduling.priority_class.is_none() {
@@ -248,6 +249,7 @@ fn scheduling(policies: &Policies, roles: &[ReplicaSpec<'_>]) -> SchedulingPolic
     scheduling
 }
 
+/// Parses a `restartPolicy` field.
 fn restart(field: &Node<'_>, default: RestartPolicy, findings: &mut Findings) -> RestartPolicy {
     let Some(text) = field.nonempty() else {
         return default;

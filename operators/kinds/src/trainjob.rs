@@ -92,17 +92,17 @@ impl Kind for TrainJob {
         trainer::check(&trainer, &blueprint.policy, findings);
         patches::apply(&job.spec, &mut blueprint.steps, findings);
         trainer::initialize(&job.spec, &mut blueprint, findings);
-        let moved = trainer::apply(&trainer, &mut blueprint);
+        let path_mappings = trainer::apply(&trainer, &mut blueprint);
         let nodes = set_nodes(job, &mut blueprint, findings);
         claims::add(&mut blueprint, job.name);
 
-        let mut found = Findings::default();
-        let mut replica_specs = read(&blueprint, &mut found);
+        let mut step_findings = Findings::default();
+        let mut replica_specs = read(&blueprint, &mut step_findings);
         replica_specs.iter_mut().for_each(|replica_spec| {
             claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name)
         });
-        findings.absorb(found, |path| {
-            let at = moved.iter().find_map(|(from, origin)| path.rebase(from, origin));
+        findings.absorb(step_findings, |path| {
+            let at = path_mappings.iter().find_map(|(from, origin)| path.rebase(from, origin));
             at.unwrap_or(path)
         });
         let sizes = Sizes::of(&trainer, &replica_specs, &blueprint, nodes, findings);
@@ -241,6 +241,7 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
     Some(blueprint)
 }
 
+/// Rejects a runtime that has no trainer or whose policy is not supported.
 fn check_policy(job: &Job<'_>, blueprint: &Blueprint, findings: &mut Findings) {
     let reference = job.spec.field("runtimeRef");
     let mut refuse = |advice: &str| findings.forbidden(reference.path(), advice);
@@ -290,6 +291,7 @@ fn set_nodes(job: &Job<'_>, blueprint: &mut Blueprint, findings: &mut Findings) 
     nodes
 }
 
+/// Returns the name of the trainer's step, or an empty string if there is none.
 fn main_name(blueprint: &Blueprint) -> &str {
     blueprint.trainer().map_or("", |index| &blueprint.steps[index].name)
 }
@@ -315,9 +317,9 @@ fn read<'b>(blueprint: &'b Blueprint, findings: &mut Findings) -> Vec<ReplicaSpe
         if is_mpi && step.name == NODE {
             mpi::replace_sshd_with_idle(&mut replica_spec, findings);
         }
-        let mut before = Vec::new();
-        collect_dependencies(blueprint, step, &mut before, 0);
-        for earlier in before.into_iter().rev() {
+        let mut dependencies = Vec::new();
+        collect_dependencies(blueprint, step, &mut dependencies, 0);
+        for earlier in dependencies.into_iter().rev() {
             prepend(replicas(earlier, PodRules::PLAIN, findings).pod, &mut replica_spec.pod);
         }
         replica_specs.push(replica_spec);
@@ -359,6 +361,7 @@ fn prepend(earlier: PodSpec, pod: &mut PodSpec) {
     }
 }
 
+/// Reads the replica spec of one step of the runtime.
 fn replicas<'b>(step: &'b Step, rules: PodRules, findings: &mut Findings) -> ReplicaSpec<'b> {
     let node = Node::new(Some(&step.job), trainer::path_of(&step.name));
     let template = node.field("template");
@@ -396,7 +399,7 @@ fn success_role(blueprint: &Blueprint, replica_specs: &[ReplicaSpec<'_>]) -> Opt
 /// Returns the gang's restart limit, from the runtime's failure policy or the trainer's
 /// `backoffLimit`.
 fn restart_limit(blueprint: &Blueprint) -> Option<u32> {
-    let of_job = blueprint.trainer().and_then(|index| blueprint.steps[index].backoff_limit);
-    let limit = blueprint.max_restarts.or(of_job)?;
+    let trainer_limit = blueprint.trainer().and_then(|index| blueprint.steps[index].backoff_limit);
+    let limit = blueprint.max_restarts.or(trainer_limit)?;
     u32::try_from(limit.max(0)).ok()
 }

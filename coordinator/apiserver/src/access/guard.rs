@@ -67,6 +67,7 @@ impl Guard {
         Ok(caller)
     }
 
+    /// Identifies the caller from the subject of a certificate that was issued at `since`.
     fn authenticate_certificate(&self, subject: &Subject, since: i64) -> Result<Caller, Status> {
         if self.auth_cache.snapshot().is_revoked(&subject.to_string(), since) {
             return Err(with_code(
@@ -130,6 +131,8 @@ impl Guard {
         Caller::User { name, groups: groups.into(), grants: grants.into(), rules }
     }
 
+    /// Returns the permissions of a user token, or `None` if it is unknown, has expired or is a
+    /// join token.
     fn grants_of(&self, id: &TokenId) -> Option<Vec<Grant>> {
         let auth = self.auth_cache.snapshot();
         let token = auth.token(id)?;

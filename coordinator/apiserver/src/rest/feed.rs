@@ -117,6 +117,7 @@ impl Feed {
         }
     }
 
+    /// Runs the feed for one term of leadership.
     async fn lead(&self) -> Result<(), DriverError> {
         let inbox = self.hub.attach_feed();
         let result = self.follow(&inbox).await;
@@ -125,7 +126,9 @@ impl Feed {
         result
     }
 
-    async fn follow(&self, details: &Arc<Inbox<BTreeSet<JobId>>>) -> Result<(), DriverError> {
+    /// Renders the whole state, then each change, until this member is no longer the leader.
+    /// `job_updates` delivers the jobs that have changed without a commit.
+    async fn follow(&self, job_updates: &Arc<Inbox<BTreeSet<JobId>>>) -> Result<(), DriverError> {
         let mut keys = KeysByOrigin::default();
         let mut states = self.driver.states();
         self.pod_inputs.lock().clear();
@@ -140,11 +143,11 @@ impl Feed {
         loop {
             tokio::select! {
                 changed = states.changed() => changed.map_err(|_| DriverError::Stopping)?,
-                () = details.changed() => {}
+                () = job_updates.changed() => {}
                 _ = self.driver.deposed() => return Ok(()),
             }
             let state = Arc::clone(&states.borrow_and_update());
-            let batch = self.render(state, Some(previous), details.take_now()).await?;
+            let batch = self.render(state, Some(previous), job_updates.take_now()).await?;
             previous = Arc::clone(&batch.state);
             run_blocking_if_large(batch.rendered.len(), || {
                 if let Some(history) = self.lock().as_mut() {
@@ -155,20 +158,21 @@ impl Feed {
         }
     }
 
-    /// Renders the records that differ from `older`, or all records without it. This can take
-    /// seconds, so all but small changes are rendered on a blocking thread.
+    /// Renders `updated_jobs` and the records that differ from `older`, or all records if `older`
+    /// is `None`. This can take seconds, so all but small changes are rendered on a blocking
+    /// thread.
     async fn render(
         &self,
         state: Arc<State>,
         older: Option<Arc<State>>,
-        details: BTreeSet<JobId>,
+        updated_jobs: BTreeSet<JobId>,
     ) -> Result<RenderBatch, DriverError> {
         let (waits, pod_inputs) = (Arc::clone(&self.waits), Arc::clone(&self.pod_inputs));
-        let is_inline = details.is_empty()
+        let is_inline = updated_jobs.is_empty()
             && older.as_ref().is_some_and(|older| is_small_change(older, &state));
         let render = move || {
             let mut changed = ChangedRecords::between(older.as_deref(), &state);
-            changed.jobs.extend(details);
+            changed.jobs.extend(updated_jobs);
             let (rendered, namespaces) = render(&state, &waits, changed, &mut pod_inputs.lock());
             RenderBatch { state, rendered, namespaces }
         };
@@ -178,6 +182,8 @@ impl Feed {
         tokio::task::spawn_blocking(render).await.map_err(|_| DriverError::Stopping)
     }
 
+    /// Adds a batch to the history. `is_initial` marks the first batch, which holds the whole
+    /// state.
     fn apply_batch(
         &self,
         history: &mut History,
@@ -315,7 +321,7 @@ struct ChangedRecords {
 }
 
 impl ChangedRecords {
-    /// Collects the records that differ from `older`, or all records without it.
+    /// Collects the records that differ from `older`, or all records if `older` is `None`.
     fn between(older: Option<&State>, state: &State) -> Self {
         let tables = state.tables();
         let Some(older) = older else {
@@ -367,6 +373,7 @@ impl ChangedRecords {
     }
 }
 
+/// Renders the changed records. Also returns the namespaces that they are in.
 fn render(
     state: &State,
     waits: &PendingReasons,

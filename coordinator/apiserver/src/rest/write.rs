@@ -89,8 +89,10 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
 
 /// Reads the write options of a request.
 fn options(request: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
-    let agent = request.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-    let agent = agent.and_then(|agent| agent.split('/').next()).unwrap_or("unknown");
+    let user_agent =
+        request.headers.get(header::USER_AGENT).and_then(|user_agent| user_agent.to_str().ok());
+    let user_agent =
+        user_agent.and_then(|user_agent| user_agent.split('/').next()).unwrap_or("unknown");
     let unknown_fields = match request.query.get("fieldValidation") {
         None | Some("Warn") => UnknownFields::Warn,
         Some("Ignore") => UnknownFields::Ignore,
@@ -101,7 +103,7 @@ fn options(request: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
         }
     };
     Ok(WriteOptions {
-        manager: request.query.get("fieldManager").unwrap_or(agent).to_owned(),
+        manager: request.query.get("fieldManager").unwrap_or(user_agent).to_owned(),
         dry_run: is_dry_run(request)?,
         unknown_fields,
         submit_dir: String::new(),
@@ -189,6 +191,7 @@ fn apply_change(request: &ResourceRequest) -> Result<Change, ApiStatus> {
     Ok(Change::Apply { config, force: request.query.flag("force"), allow_create: true })
 }
 
+/// Performs a write, and responds with the resulting object.
 pub(super) async fn write(
     context: &RestContext,
     request: &ResourceRequest,
@@ -315,8 +318,9 @@ pub(super) async fn delete(
     if !deletion.dry_run {
         // Compare uids, because a built-in runtime of the same name may have reappeared.
         let remaining = find_entry(context, request, name).await?;
-        if let Some(held) = remaining.filter(|remaining| uid(&remaining.object) == deleted.0) {
-            return Ok(response::json(200, &held.object));
+        if let Some(terminating) = remaining.filter(|remaining| uid(&remaining.object) == deleted.0)
+        {
+            return Ok(response::json(200, &terminating.object));
         }
     }
     let last_version = before.filter(|before| uid(&before.object) == deleted.0);
@@ -373,6 +377,7 @@ async fn explain_replica_error(
     Ok(Some(replica_refusal(info, name, &pod.object, operation)))
 }
 
+/// Builds the error for an attempt to change or delete the pod of a replica.
 fn replica_refusal(info: &ResourceInfo, name: &str, pod: &Value, operation: &str) -> ApiStatus {
     let owner = &pod["metadata"]["ownerReferences"][0];
     let kind = owner["kind"].as_str().unwrap_or("a job");

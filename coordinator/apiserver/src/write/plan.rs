@@ -43,18 +43,18 @@ impl Planner<'_> {
         let old = name
             .and_then(|name| existing::find(self.state, self.cluster, resource, namespace, name));
         // A stored object can override a built-in object of the same name.
-        let is_shipped =
+        let is_builtin =
             |old: &Existing| old.version.is_none() && resource.source() == Source::Stored;
         match (&write.change, old) {
             (Change::Create(_), Some(old)) if old.is_deleting => {
                 Err(Refusal::BeingDeleted { uid: old.uid })
             }
-            (Change::Create(_), Some(old)) if !is_shipped(&old) || resource.keeps_shipped() => {
+            (Change::Create(_), Some(old)) if !is_builtin(&old) || resource.keeps_shipped() => {
                 Err(Refusal::Exists { uid: old.uid })
             }
-            (_, Some(old)) if is_shipped(&old) && resource.keeps_shipped() => Err(Refusal::Shipped),
+            (_, Some(old)) if is_builtin(&old) && resource.keeps_shipped() => Err(Refusal::Shipped),
             (Change::Create(object), _) => self.create(write, object, context),
-            (Change::Apply { config, .. }, Some(old)) if is_shipped(&old) => {
+            (Change::Apply { config, .. }, Some(old)) if is_builtin(&old) => {
                 self.create(write, config, context)
             }
             (Change::Apply { config, allow_create: true, .. }, None) => {
@@ -107,7 +107,7 @@ impl Planner<'_> {
         let mut new = match change {
             Change::Create(object) | Change::Replace(object) => object.clone(),
             Change::Apply { config, .. } => config.clone(),
-            Change::Patch(patch) => patched(&old.rendered, patch)?,
+            Change::Patch(patch) => apply_patch(&old.rendered, patch)?,
         };
         check_preconditions(&new, old)?;
         check_finalizers(&new, old)?;
@@ -149,8 +149,8 @@ impl Planner<'_> {
         }
         // An override needs its own uid. The built-in object reappears when the override is
         // deleted, and clients that wait for the deletion must be able to tell them apart.
-        let is_shipped = old.version.is_none() && resource.source() == Source::Stored;
-        let uid = if is_shipped { new_uid() } else { old.uid.clone() };
+        let is_builtin = old.version.is_none() && resource.source() == Source::Stored;
+        let uid = if is_builtin { new_uid() } else { old.uid.clone() };
         let warnings = self.warnings(admission.warnings())?;
         planned(Accepted { resource, admission, managed, uid, warnings }, outcome, Some(old))
     }
@@ -249,6 +249,7 @@ fn planned(
     }
 }
 
+/// Describes a written object for the response.
 fn written(
     resource: Resource,
     manifest: &Value,
@@ -261,7 +262,7 @@ fn written(
     WrittenObject { resource, namespace, name, uid, outcome, warnings }
 }
 
-fn patched(rendered: &Value, patch: &Patch) -> Result<Value, Refusal> {
+fn apply_patch(rendered: &Value, patch: &Patch) -> Result<Value, Refusal> {
     Ok(match patch {
         Patch::Merge(patch) => {
             let mut new = rendered.clone();

@@ -58,7 +58,7 @@ struct LeaseInterval {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Absent {
     since: Millis,
-    /// Its node was declared unreachable.
+    /// Whether the agent's node was declared unreachable.
     declared: bool,
 }
 
@@ -225,20 +225,20 @@ impl Contacts {
         witnesses: &[NodeId],
     ) -> Option<Millis> {
         let since = self.absent.get(&node)?.since;
-        let span = cut_off.0;
+        let timeout = cut_off.0;
         let stopped = if witnesses.is_empty() {
-            Some(since.0 + span)
+            Some(since.0 + timeout)
         } else {
             let lease_held = witnesses.iter().filter_map(|node| self.present.get(node)?.lease_held);
             let deadlines = lease_held.filter_map(|lease_held| {
                 let begin = since.0.max(lease_held.from.0);
-                (lease_held.to.0 >= begin + span).then_some(begin + span)
+                (lease_held.to.0 >= begin + timeout).then_some(begin + timeout)
             });
             deadlines.min()
         };
         let is_early = muster_model::seeded_bug("give_up_early");
         let stopped = if is_early { Some(since.0) } else { stopped };
-        let margin = if is_early { 0 } else { span / CLOCK_DRIFT_DIVISOR + STOP_MARGIN.0 };
+        let margin = if is_early { 0 } else { timeout / CLOCK_DRIFT_DIVISOR + STOP_MARGIN.0 };
         stopped.map(|at| Millis(at + margin))
     }
 }

@@ -159,6 +159,7 @@ fn prepare_step(
     })
 }
 
+/// Evaluates a step from the record of an attempt that has started.
 fn evaluate_record(record: Record, contract: &Contract<'_>) -> Result<Evaluation, TaskError> {
     let evaluation = match record {
         Record::Running => Evaluation::new(TaskState::Running),
@@ -175,8 +176,8 @@ fn evaluate_record(record: Record, contract: &Contract<'_>) -> Result<Evaluation
     Ok(Evaluation { has_started: true, ..evaluation })
 }
 
-/// Evaluates an importer. Unless it reimports, equal type, URI and metadata give the same artifact
-/// id.
+/// Evaluates an importer. Unless `reimport` is set, imports with the same type, URI and metadata
+/// get the same artifact id.
 fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, TaskError> {
     let placeholders = Placeholders { contract };
     let uri = match (&importer.artifact_uri.constant, &importer.artifact_uri.runtime_parameter) {

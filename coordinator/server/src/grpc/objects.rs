@@ -98,6 +98,7 @@ pub(super) fn to_wire(object: &Value) -> wire::Object {
     wire::Object { r#ref: Some(reference), json: object.to_string().into(), summary: None }
 }
 
+/// Returns whether one of the object's owners has the name `job`.
 fn is_owned(object: &Value, job: &str) -> bool {
     let owners = object["metadata"]["ownerReferences"].as_array();
     owners.into_iter().flatten().any(|owner| owner["name"] == job)

@@ -24,11 +24,11 @@ use super::image::Image;
 use super::record::{self, Record};
 use super::segment;
 
-/// The log at start.
+/// The result of reading the log at start.
 #[derive(Debug)]
 pub(crate) struct Replayed {
     pub(crate) image: Image,
-    /// Oldest first; writing continues in the last one.
+    /// The segments, oldest first. Writing continues in the last one.
     pub(crate) segments: Vec<Segment>,
     /// Where the next frame goes in the last segment.
     pub(crate) offset: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Replayed {
 pub(crate) struct Segment {
     pub(crate) path: PathBuf,
     pub(crate) head: segment::Head,
-    /// The highest valid entry in it, 0 if there is none.
+    /// The index of the highest valid entry in the segment, or 0 if there is none.
     pub(crate) highest: Index,
 }
 
@@ -111,14 +111,15 @@ struct Reader {
     offset: usize,
     next_batch: u64,
     previous: u32,
-    /// Nothing was read yet, so number and CRC of the previous batch are unknown.
+    /// Whether no frame has been read yet, so that the number and CRC of the previous batch are
+    /// unknown.
     is_first_frame: bool,
     cut: Option<TornWrite>,
 }
 
 impl Reader {
-    fn new(headless: bool) -> Self {
-        let image = Image::new(headless);
+    fn new(is_compacted: bool) -> Self {
+        let image = Image::new(is_compacted);
         Self { image, offset: 0, next_batch: 1, previous: 0, is_first_frame: true, cut: None }
     }
 
