@@ -39,11 +39,11 @@ pub(crate) fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
 
 /// Returns a client of the coordinator. Does not start a coordinator.
 pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
-    if let Some(client) = configured(global)? {
+    if let Some(client) = configured_client(global)? {
         return Ok(client);
     }
     match Endpoint::find_running(&data_dir(global)?) {
-        Some(endpoint) => local(global, &endpoint),
+        Some(endpoint) => local_client(global, &endpoint),
         None => Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
             "no coordinator is configured and none runs here; start one with `muster up`, set one with --server, or log \
@@ -54,7 +54,7 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
 
 /// As [`connect`], but starts a coordinator and an agent on this machine if necessary.
 pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
-    if let Some(client) = configured(global)? {
+    if let Some(client) = configured_client(global)? {
         return Ok(client);
     }
     let data = data_dir(global)?;
@@ -62,7 +62,7 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
         Some(endpoint) => endpoint,
         None => daemon::start(global, &data)?,
     };
-    local(global, &endpoint)
+    local_client(global, &endpoint)
 }
 
 /// How long to wait for a stopped daemon to be started again.
@@ -71,7 +71,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// Like [`connect_or_start`], for a client that lost its connection. Restarts a daemon that
 /// crashed, but not one that was stopped.
 pub(crate) fn reconnect_or_restart(global: &Global) -> Result<Client, Failure> {
-    if configured(global)?.is_none() {
+    if configured_client(global)?.is_none() {
         let (data, started) = (data_dir(global)?, Instant::now());
         while !Endpoint::file_exists(&data) {
             if started.elapsed() > RESTART_TIMEOUT {
@@ -86,11 +86,11 @@ pub(crate) fn reconnect_or_restart(global: &Global) -> Result<Client, Failure> {
 }
 
 /// Returns a client of the coordinator that a flag or the login names, if any.
-fn configured(global: &Global) -> Result<Option<Client>, Failure> {
+fn configured_client(global: &Global) -> Result<Option<Client>, Failure> {
     if let Some(server) = &global.server {
         return client(server, credentials(global, server)?).map(Some);
     }
-    // A data directory refers to the coordinator that runs on it.
+    // An explicit `--data-dir` selects the coordinator that runs on it, so the login is ignored.
     if global.data_dir.is_some() {
         return Ok(None);
     }
@@ -102,8 +102,8 @@ fn configured(global: &Global) -> Result<Option<Client>, Failure> {
     client(&login.server, credentials).map(Some)
 }
 
-/// A client of the coordinator that runs on the data directory.
-fn local(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure> {
+/// Returns a client of the coordinator that runs on the data directory.
+fn local_client(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure> {
     let credentials = match &global.token_file {
         Some(path) => from_file(&endpoint.grpc, path)?,
         None => from_data_dir(&endpoint.grpc, &data_dir(global)?)?,
@@ -119,7 +119,7 @@ fn client(server: &str, credentials: Credentials) -> Result<Client, Failure> {
     Ok(client.with_member_callback(move |member| last_member::remember(&server, member)))
 }
 
-/// The credentials for `--server`.
+/// Returns the credentials for `--server`.
 fn credentials(global: &Global, server: &str) -> Result<Credentials, Failure> {
     if let Some(path) = &global.token_file {
         return from_file(server, path);
@@ -137,7 +137,8 @@ fn is_tls(server: &str) -> bool {
     server.starts_with("https://")
 }
 
-/// The credentials in a data directory: the operator's certificate, or, without TLS, the owner's token.
+/// Reads the credentials in a data directory: the operator's certificate or, without TLS, the
+/// owner's token.
 fn from_data_dir(server: &str, data: &Path) -> Result<Credentials, Failure> {
     if !is_tls(server) {
         return from_file(server, &muster_coordinator::token_path(data));
@@ -159,7 +160,7 @@ fn unauthenticated(error: &dyn std::fmt::Display) -> Failure {
     Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string())
 }
 
-/// The token in a file: a user's, or, without TLS, an owner's.
+/// Reads the credentials in a token file: a user token or, without TLS, the owner's token.
 fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
     let token = read_token(path)?;
     if UserToken::has_prefix(&token) {
@@ -167,7 +168,7 @@ fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
             user(&token)
         } else {
             let token = UserToken::parse(&token).map_err(|error| unauthenticated(&error))?;
-            plain(&token.bearer())
+            plain_credentials(&token.bearer())
         };
     }
     if JoinToken::has_prefix(&token) {
@@ -183,10 +184,10 @@ fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
             path.display()
         )));
     }
-    plain(&token)
+    plain_credentials(&token)
 }
 
-fn plain(token: &str) -> Result<Credentials, Failure> {
+fn plain_credentials(token: &str) -> Result<Credentials, Failure> {
     Credentials::plain(token).ok_or_else(|| unauthenticated(&"the token has invalid characters"))
 }
 

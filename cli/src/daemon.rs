@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RECHECK_DELAY: Duration = Duration::from_millis(200);
 /// A larger log is rotated when the daemon starts.
 const MAX_LOG_BYTES: u64 = 10 << 20;
-/// What a daemon in the background writes to its standard output, a pipe, when it is ready.
+/// The line that a background daemon writes to its standard output, a pipe, when it is ready.
 const READY_MESSAGE: &str = "ready";
 
 /// The addresses of a running daemon.
@@ -262,7 +262,8 @@ pub(crate) fn background(
     }
     command.stdin(Stdio::null()).stdout(writer).stderr(log);
     let mut child = command.spawn().map_err(failed)?;
-    // The command has the other end of the pipe, which must be closed here.
+    // `command` holds the write end of the pipe. Close it, so that the read below ends if the
+    // daemon exits.
     drop(command);
     let mut line = String::new();
     BufReader::new(reader).read_line(&mut line).map_err(failed)?;

@@ -11,7 +11,7 @@ pub(crate) struct Target {
     pub(crate) name: String,
 }
 
-/// Whether a word means jobs of every kind.
+/// Whether a type argument selects jobs of every kind.
 fn means_any_job(word: &str) -> bool {
     word.is_empty() || word.eq_ignore_ascii_case("job") || word.eq_ignore_ascii_case("jobs")
 }
@@ -22,7 +22,7 @@ pub(crate) fn is_job(kind: &str) -> bool {
 }
 
 impl Target {
-    /// Reads NAME or TYPE/NAME.
+    /// Parses `NAME` or `TYPE/NAME`.
     pub(crate) fn parse(text: &str) -> Self {
         match text.split_once('/') {
             Some((kind, name)) => Self { kind: kind.into(), name: name.into() },
@@ -30,7 +30,7 @@ impl Target {
         }
     }
 
-    /// Reads NAME..., TYPE/NAME... or TYPE NAME...
+    /// Parses `NAME...`, `TYPE/NAME...` or `TYPE NAME...`.
     pub(crate) fn parse_all(words: &[String]) -> Vec<Self> {
         let kind = match words {
             [first, _, ..] if !Resource::named(first).is_empty() => Some(first),
@@ -38,11 +38,11 @@ impl Target {
         };
         let names = &words[usize::from(kind.is_some())..];
         let kind = kind.filter(|kind| !means_any_job(kind)).map_or("", String::as_str);
-        let named = |word: &String| {
+        let to_target = |word: &String| {
             let target = Self::parse(word);
             if target.kind.is_empty() { Self { kind: kind.to_owned(), ..target } } else { target }
         };
-        names.iter().map(named).collect()
+        names.iter().map(to_target).collect()
     }
 }
 
@@ -56,7 +56,8 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// Reads TYPE[,TYPE...] [NAME...] or TYPE/NAME... A category such as `arguments` is replaced by its types.
+    /// Parses `TYPE[,TYPE...] [NAME...]` or `TYPE/NAME...`. A category such as `all` is replaced by
+    /// its types.
     ///
     /// # Errors
     /// If both forms are mixed.
@@ -64,12 +65,12 @@ impl Selection {
         let Some((first, names)) = words.split_first() else {
             return Ok(vec![Self { kind: "jobs".into(), names: Vec::new() }]);
         };
-        let with_name = words.iter().filter(|word| word.contains('/')).count();
-        if with_name == 0 {
+        let qualified_count = words.iter().filter(|word| word.contains('/')).count();
+        if qualified_count == 0 {
             let kinds = first.split(',').filter(|kind| !kind.is_empty()).flat_map(expand_category);
             return Ok(kinds.map(|kind| Self { kind, names: names.to_vec() }).collect());
         }
-        if with_name < words.len() {
+        if qualified_count < words.len() {
             let message = format!("use either TYPE NAME... or TYPE/NAME..., not both: {words:?}");
             return Err(Failure::usage(message));
         }

@@ -40,8 +40,8 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "sobol_burley",
 ];
 
-/// The crates that may depend on crates of their own layer: on those that are not listed here, and
-/// on those listed before them.
+/// The crates that may depend on other crates of their own layer. Each may depend on the crates
+/// listed before it, and on crates that are not listed.
 const SAME_LAYER_ORDER: &[&str] = &[
     "muster-coordinator-core",
     "muster-kinds",
@@ -148,17 +148,17 @@ fn check_metadata(metadata: &Value) -> Findings {
     }
     for package in &packages {
         let name = package["name"].as_str().unwrap_or_default();
-        let Some(own) = layers.get(name).copied() else { continue };
+        let Some(own_layer) = layers.get(name).copied() else { continue };
         let dependencies = package["dependencies"].as_array().cloned().unwrap_or_default();
         for dependency in dependencies.iter().filter(|d| d["kind"].is_null()) {
             let other = dependency["name"].as_str().unwrap_or_default();
             match layers.get(other) {
-                Some(below) if *below < own => {}
-                Some(below) if *below == own && may_use(name, other) => {}
-                Some(below) => findings.push(format!(
-                    "{name} (L{own}) depends on {other} (L{below}): an import may only point down"
+                Some(other_layer) if *other_layer < own_layer => {}
+                Some(other_layer) if *other_layer == own_layer && may_use(name, other) => {}
+                Some(other_layer) => findings.push(format!(
+                    "{name} (L{own_layer}) depends on {other} (L{other_layer}): an import may only point down"
                 )),
-                None => findings.extend(check_external(name, own, other)),
+                None => findings.extend(check_external(name, own_layer, other)),
             }
         }
     }
@@ -186,10 +186,13 @@ fn check_external(name: &str, layer: u8, dependency: &str) -> Option<String> {
     if name == "muster-shim" && !SHIM_DEPENDENCIES.contains(&dependency) {
         return Some(format!("{name} depends on {dependency}, and must stay small"));
     }
-    if let Some((_, home)) = RESTRICTED_DEPENDENCIES.iter().find(|(only, _)| *only == dependency) {
-        let upper = matches!(dependency, "tonic" | "prost" | "tonic-prost") && layer >= 2;
-        return (name != *home && !upper)
-            .then(|| format!("{name} depends on {dependency}, which only {home} may"));
+    if let Some((_, allowed_crate)) =
+        RESTRICTED_DEPENDENCIES.iter().find(|(restricted, _)| *restricted == dependency)
+    {
+        let is_grpc_in_upper_layer =
+            matches!(dependency, "tonic" | "prost" | "tonic-prost") && layer >= 2;
+        return (name != *allowed_crate && !is_grpc_in_upper_layer)
+            .then(|| format!("{name} depends on {dependency}, which only {allowed_crate} may"));
     }
     (layer <= 1 && !PURE_DEPENDENCIES.contains(&dependency)).then(|| {
         format!(

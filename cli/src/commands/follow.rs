@@ -262,6 +262,7 @@ impl Follower {
         false
     }
 
+    /// Updates the status line. Major changes are printed at once; minor ones are debounced.
     async fn show(&mut self) {
         let summary = &self.summary;
         let is_waiting = summary.gang_phase == "Waiting";
@@ -296,7 +297,7 @@ impl Follower {
         }
     }
 
-    /// The first Ctrl-C suspends the job.
+    /// Handles the first Ctrl-C by suspending the job.
     async fn interrupt(&mut self, client: &Client) -> Result<(), WatchError> {
         self.interrupted = true;
         let target = Target { kind: self.job.kind.clone(), name: self.job.name.clone() };
@@ -314,12 +315,14 @@ impl Follower {
         set.map(|_| ()).map_err(WatchError::Failure)
     }
 
-    fn ended(&self, logs_over: bool) -> Option<Ended> {
+    /// Returns the job's outcome once its gang is released and, unless it was interrupted, its logs
+    /// have ended.
+    fn ended(&self, logs_ended: bool) -> Option<Ended> {
         let released = self.summary.gang_phase == "Released";
         match &*self.summary.phase {
             "Suspended" if self.interrupted && released => Some(Ended::Interrupted),
-            "Succeeded" if released && logs_over => Some(Ended::Succeeded(self.summary.clone())),
-            "Failed" if released && logs_over => Some(Ended::Failed(self.summary.clone())),
+            "Succeeded" if released && logs_ended => Some(Ended::Succeeded(self.summary.clone())),
+            "Failed" if released && logs_ended => Some(Ended::Failed(self.summary.clone())),
             _ => None,
         }
     }
@@ -332,7 +335,7 @@ impl Follower {
                 self.print(chunk).await;
             }
         };
-        // Ends with the log or with the timeout.
+        // The timeout is expected for a suspended job, whose logs stay open.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
     }
 }
@@ -389,10 +392,10 @@ fn watch_ended(client: &Client) -> ClientError {
 /// Formats a job's state as one line: `Starting: Master 1/1 ready, Worker 2/3 ready (fetching
 /// torch)`.
 fn status_line(summary: &api::JobSummary) -> String {
-    let counts = |count: fn(&api::RoleSummary) -> u32, word: &str| {
+    let counts = |count: fn(&api::RoleSummary) -> u32, suffix: &str| {
         let roles = summary.roles.iter();
         let roles: Vec<String> = roles
-            .map(|role| format!("{} {}/{}{word}", role.name, count(role), role.replicas))
+            .map(|role| format!("{} {}/{}{suffix}", role.name, count(role), role.replicas))
             .collect();
         roles.join(", ")
     };

@@ -1,4 +1,4 @@
-//! `muster run`: submit, follow, and exit with the jobs' result.
+//! `muster run`: submits jobs, follows them, and exits with their result.
 
 mod environment;
 mod experiment;
@@ -327,11 +327,11 @@ async fn attach(
     suspended: &[api::Ref],
 ) -> Result<Option<Vec<api::Ref>>, Failure> {
     let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
-    let has = |code| reply.refused.iter().any(|refusal| code_of(refusal) == code);
-    if has(ErrorCode::BEING_DELETED) {
+    let is_refused_with = |code| reply.refused.iter().any(|refusal| code_of(refusal) == code);
+    if is_refused_with(ErrorCode::BEING_DELETED) {
         return Ok(None);
     }
-    if has(ErrorCode::IMMUTABLE_FIELD) && !suspended.is_empty() {
+    if is_refused_with(ErrorCode::IMMUTABLE_FIELD) && !suspended.is_empty() {
         for job in suspended {
             node_files::save(client, global, job).await?;
             replace(client, job, "suspended").await?;

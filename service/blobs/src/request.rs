@@ -29,7 +29,8 @@ pub struct BlobRequest {
     pub offset: u64,
 }
 
-/// What blobs belong to. It selects the store, and tells it which download is worth waiting for.
+/// The group that blobs belong to. It selects the store, and identifies the running download that a
+/// request may wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Collection {
     /// A folder, named by the digest of its list.

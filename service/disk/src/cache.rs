@@ -9,7 +9,7 @@ use std::time::SystemTime;
 /// A unit of eviction, such as one image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The name under which its cache knows it.
+    /// The entry's id within its cache.
     pub id: String,
     /// The bytes that evicting it frees, after all less recently used entries have been evicted.
     pub size: u64,
@@ -29,14 +29,15 @@ pub trait Cache {
     /// When the cache cannot be read.
     fn entries(&self) -> io::Result<Vec<Entry>>;
 
-    /// Deletes the given entries and all data that no remaining entry needs. Entries that have been taken into use since
-    /// they were listed are kept.
+    /// Deletes the given entries and all data that no remaining entry needs. Entries that have come
+    /// into use since they were listed are kept.
     ///
     /// # Errors
     /// When the cache cannot be changed.
     fn evict(&self, ids: &[String]) -> io::Result<()>;
 
-    /// Deletes what interrupted processes left behind. This is called even while the cache is within its limit.
+    /// Deletes the files left by interrupted processes. This is called even while the cache is
+    /// within its limit.
     fn remove_leftovers(&self) {}
 }
 

@@ -12,7 +12,8 @@ use crate::cache::Cache;
 #[derive(Clone, Copy)]
 pub struct Member<'a> {
     pub cache: &'a dyn Cache,
-    /// The part of the pool's limit, in bytes, that this cache keeps as long as other caches can give up space.
+    /// The bytes of the pool's limit that are reserved for this cache while other caches have
+    /// entries to evict.
     pub share: u64,
 }
 
@@ -45,7 +46,7 @@ impl Pool<'_> {
         let mut candidates = Vec::new();
         for (index, Member { cache, .. }) in self.members.iter().enumerate() {
             if is_over(&usage, index) {
-                // Data that belongs to no entry goes first.
+                // First delete the data that belongs to no entry.
                 cache.evict(&[])?;
                 usage[index] = cache.usage();
                 let unused = cache.entries()?.into_iter().filter(|entry| !entry.is_held);

@@ -1,7 +1,8 @@
 //! Deletes directories without exposing a half-deleted state.
 //!
-//! A directory is first renamed into the trash, which is atomic, and then deleted there, which can take seconds. The
-//! deleting process holds a flock(2) on it, so whatever is unlocked in the trash was left by a process that died.
+//! A directory is first renamed into the trash, which is atomic, and then deleted there, which can
+//! take seconds. The deleting process holds a flock(2) on it, so an unlocked entry in the trash was
+//! left by a process that died.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -10,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-/// A directory for things that are being deleted. It must be on the same file system as they are.
+/// A directory for files and directories that are being deleted. It must be on the same file system
+/// as they are.
 #[derive(Debug, Clone)]
 pub struct Trash {
     directory: PathBuf,
@@ -25,7 +27,7 @@ pub struct Discarded {
 }
 
 impl Trash {
-    /// The trash in `directory`, which is created on first use.
+    /// Creates a handle to the trash in `directory`. The directory is created on first use.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
@@ -55,7 +57,7 @@ impl Trash {
         Ok(())
     }
 
-    /// The contents of the trash that no process is deleting.
+    /// Returns the entries in the trash that no process is deleting.
     #[must_use]
     pub fn leftovers(&self) -> Vec<Discarded> {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();

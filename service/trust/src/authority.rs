@@ -200,7 +200,8 @@ impl Authority {
     }
 }
 
-/// 16 random bytes; RFC 5280 requires a positive number of at most 20.
+/// Returns a serial number of 16 random bytes. RFC 5280 requires a positive number of at most 20
+/// bytes.
 fn serial() -> Result<SerialNumber, Error> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(crypto("randomness"))?;

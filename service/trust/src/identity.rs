@@ -59,7 +59,7 @@ impl KeyAndRequest {
     pub fn new() -> Result<Self, CsrError> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
-        // The authority decides about the subject.
+        // The authority sets the subject.
         params.distinguished_name = DistinguishedName::new();
         let request = params.serialize_request(&key)?.der().to_vec();
         Ok(Self { key_pem: key.serialize_pem(), request })
@@ -71,7 +71,7 @@ impl KeyAndRequest {
         &self.request
     }
 
-    /// The identity, with the certificate that was issued for the request.
+    /// Combines the key with the certificate that was issued for its request.
     ///
     /// # Errors
     /// If certificate, key and authority do not match.
@@ -163,19 +163,19 @@ impl Identity {
         let subject = Subject::of_certificate(&leaf, &cluster)?;
         let (_, parsed) =
             X509Certificate::from_der(&leaf).map_err(|_| IdentityError::Part("certificate"))?;
-        let at = |seconds: i64| {
+        let from_timestamp = |seconds: i64| {
             SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
         };
         let validity = parsed.validity();
-        let valid_from = at(validity.not_before.timestamp());
-        let expires = at(validity.not_after.timestamp());
+        let valid_from = from_timestamp(validity.not_before.timestamp());
+        let expires = from_timestamp(validity.not_after.timestamp());
         let key = any_supported_type(&key).map_err(|_| IdentityError::Part("key"))?;
-        let to_identity = CertifiedKey::new(vec![leaf.clone(), ca.der().clone()], key);
-        to_identity
+        let certified_key = CertifiedKey::new(vec![leaf.clone(), ca.der().clone()], key);
+        certified_key
             .keys_match()
             .map_err(|_| IdentityError::Part("key, which does not match the certificate,"))?;
         let text = zeroize::Zeroizing::new(text.to_owned());
-        let current = Current { key: Arc::new(to_identity), text, valid_from, expires };
+        let current = Current { key: Arc::new(certified_key), text, valid_from, expires };
         Ok(Self(Arc::new(Shared { current: RwLock::new(current), subject, ca, cluster })))
     }
 
@@ -226,7 +226,8 @@ impl Identity {
         self.read().expires
     }
 
-    /// How long from `now` until it should be renewed: after two thirds of its lifetime, as kubelets do.
+    /// Returns the time from `now` until renewal is due: after two thirds of the certificate's
+    /// lifetime, as for kubelets.
     #[must_use]
     pub fn renews_in(&self, now: SystemTime) -> Duration {
         let current = self.read();

@@ -46,9 +46,10 @@ pub(crate) fn server(identity: &Identity, protocols: &[&[u8]]) -> Arc<ServerConf
 /// Which servers a client trusts.
 #[derive(Debug, Clone)]
 pub(crate) enum TrustAnchor {
-    /// Those with a certificate from this authority.
+    /// Servers with a certificate from this authority.
     Ca(CaCertificate),
-    /// Those that send the authority with this fingerprint.
+    /// Servers with a certificate from the authority that has this fingerprint. They must send the
+    /// authority's certificate too.
     Pinned(Fingerprint),
 }
 

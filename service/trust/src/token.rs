@@ -1,9 +1,10 @@
 //! Join tokens and user tokens.
 //!
-//! With `mst1.<id>.<secret>.<fingerprint>` a machine requests a certificate; `msu1.<name>.<secret>.<fingerprint>`
-//! authenticates a user. Both pin the authority by its fingerprint, as the tokens of k3s and kubeadm do, so that a client
-//! cannot be tricked into connecting to another cluster. The coordinator stores only a hash. Secrets have 160 random
-//! bits, so an unsalted hash is safe.
+//! A machine requests a certificate with `mst1.<id>.<secret>.<fingerprint>`, and a user
+//! authenticates with `msu1.<name>.<secret>.<fingerprint>`. Both pin the authority by its
+//! fingerprint, as the tokens of k3s and kubeadm do, so that a client cannot be tricked into
+//! connecting to another cluster. The coordinator stores only a hash. Secrets have 160 random bits,
+//! so an unsalted hash is safe.
 
 use std::fmt;
 
@@ -154,12 +155,12 @@ const USER_PREFIX: &str = "msu1";
 /// Splits a token into its id or name, secret and fingerprint.
 fn parts<'a>(
     text: &'a str,
-    what: &'static str,
+    token_kind: &'static str,
     prefix: &'static str,
 ) -> Result<(&'a str, Secret, Fingerprint), Error> {
     let parts: Vec<&str> = text.trim().split('.').collect();
     if parts.first() != Some(&prefix) {
-        return Err(Error::Prefix(what, prefix));
+        return Err(Error::Prefix(token_kind, prefix));
     }
     let [_, id, secret, ca] = parts[..] else { return Err(Error::Parts) };
     let secret = Secret::parse(secret).ok_or(Error::Part("secret"))?;

@@ -48,13 +48,14 @@ pub(crate) struct Setup {
 
 pub(crate) struct Copier {
     pub(crate) setup: Setup,
-    /// How this copier introduces itself to the others.
+    /// The address, node and ranks with which this copier registers with the first copier.
     pub(crate) identity: Member,
     pub(crate) local: Store,
     pub(crate) storage: Store,
     pub(crate) order: watch::Sender<CopierOrder>,
     pub(crate) report: watch::Sender<CopierReport>,
-    /// The copiers that have joined, by their first rank. Only the first copier, that of rank 0, has any.
+    /// The copiers that have registered, by their first rank. This is empty except in the first
+    /// copier, which belongs to rank 0.
     pub(crate) members: RefCell<BTreeMap<u32, Member>>,
 }
 

@@ -28,7 +28,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LINE_BYTES: u64 = 16 << 20;
 
-/// A copier, as it registers with the first one.
+/// The registration of a copier with the first copier, which belongs to rank 0.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) address: String,
@@ -109,7 +109,8 @@ impl Copier {
         }
     }
 
-    /// Has the next node pull this replica's shards. There is no timeout, because shards may be of any size.
+    /// Asks the copier on the next node to pull this replica's shards. There is no timeout, because
+    /// shards may be of any size.
     pub(crate) async fn copy_to_neighbor(&self, checkpoint: Committed) -> Result<Shards> {
         let neighbor = self.find_peers(Request::Neighbor).await?.pop().ok_or(Error::NoNeighbor)?;
         let request = Request::Pull {

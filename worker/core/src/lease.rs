@@ -216,11 +216,11 @@ impl LeaseTracker {
     /// Counts an expiry of the lease. Must be called before any renewal, so that no expiry is
     /// missed.
     fn check_lease(&mut self, now: Millis) {
-        let holds = self.lease_expiry().is_some_and(|until| now < until);
-        if !holds && !self.lapsed {
+        let is_valid = self.lease_expiry().is_some_and(|until| now < until);
+        if !is_valid && !self.lapsed {
             self.lapses += 1;
         }
-        self.lapsed = !holds;
+        self.lapsed = !is_valid;
     }
 
     /// Records a peer's answer in the query round `number`.
@@ -240,7 +240,8 @@ impl LeaseTracker {
 // Derived state.
 
 impl LeaseTracker {
-    /// Returns when the lease expires. Until then this agent answers that there is a leader.
+    /// Returns when the lease expires. Until then, this agent reports to other agents that there is
+    /// a leader.
     #[must_use]
     pub fn lease_expiry(&self) -> Option<Millis> {
         self.alive_at.map(|at| Millis(at.0 + self.lease.0))
@@ -318,15 +319,15 @@ impl LeaseTracker {
     /// Returns the time by which the job's replicas on this node must have stopped.
     #[must_use]
     pub fn deadline(&self, job: JobId) -> Deadline {
-        let promised = match self.promise {
+        let fencing_timeout = match self.promise {
             FencingPromise::Unknown => return Deadline::Unchanged,
             FencingPromise::Nothing => return Deadline::Never,
             FencingPromise::StopAfter(after) => after,
         };
-        let proofs = [self.alive_at, self.outage_at, self.alone_at.get(&job).copied()];
-        let newest = proofs.into_iter().flatten().max();
+        let renewals = [self.alive_at, self.outage_at, self.alone_at.get(&job).copied()];
+        let newest = renewals.into_iter().flatten().max();
         // An agent that has had no contact since it started leaves the deadlines unchanged.
-        newest.map_or(Deadline::Unchanged, |at| Deadline::At(Millis(at.0 + promised.0)))
+        newest.map_or(Deadline::Unchanged, |at| Deadline::At(Millis(at.0 + fencing_timeout.0)))
     }
 }
 

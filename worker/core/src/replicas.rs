@@ -1,8 +1,8 @@
 //! The state machine of an agent's replicas: orders and observations in, actions and reports out.
 //!
-//! Orders are level-triggered and fenced. The same order twice is one action; an order with a newer fence
-//! means that whatever the agent still has under older fences is removed first; replicas that a full list of orders does not
-//! name are removed, too. The agent never decides about a job: it follows orders and reports what it sees. Without a
+//! Orders are level-triggered and fenced. Repeating an order is harmless. An order with a newer fence
+//! first removes the replica's instances with older fences. Replicas that a full list of orders does not
+//! mention are removed too. The agent makes no decisions about jobs: it follows orders and reports observations. Without a
 //! coordinator it keeps its replicas running.
 //!
 //! ```text
@@ -39,16 +39,16 @@ pub enum Order {
 /// A lifecycle change that the runtime has observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Observation {
-    /// It is prepared.
+    /// The replica is prepared.
     Ready {
         /// The rendezvous store's port, if it holds the store.
         store_port: Option<u16>,
         /// A port reserved for its program, if it needs one.
         free_port: Option<u16>,
     },
-    /// Its processes run.
+    /// The replica's processes are running.
     Running,
-    /// It has ended, and nothing of it is left.
+    /// The replica has exited, and none of its processes is left.
     Exited(Exit),
 }
 
@@ -70,13 +70,13 @@ pub enum Update {
 /// An action for the agent to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Let the runtime prepare a replica.
+    /// Prepare a replica.
     Prepare(Box<LaunchSpec>),
-    /// Let the runtime start a prepared replica.
+    /// Start a prepared replica.
     Start(ReplicaId, Fence, GenerationContext),
-    /// Let the runtime stop a replica.
+    /// Stop a replica within the grace period.
     Stop(ReplicaId, Fence, Millis),
-    /// Let the runtime remove what is left of an ended replica.
+    /// Remove the remaining resources of a replica that has exited.
     Remove(ReplicaId, Fence),
     /// Report an observation to the coordinator.
     Report(ReplicaId, Fence, Observation),
@@ -87,7 +87,7 @@ pub enum Action {
 /// The lifecycle stage of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
-    /// To be prepared once everything with an older fence is gone.
+    /// Waiting to be prepared until all replicas with the same id and an older fence are removed.
     Held,
     Preparing,
     Ready {
@@ -151,15 +151,16 @@ impl Replicas {
         self.known.insert(key, replica);
     }
 
-    /// Every replica that has not ended.
+    /// Returns the replicas that have not exited.
     pub fn live(&self) -> impl Iterator<Item = (ReplicaId, Fence, &LaunchSpec)> {
         let live =
             self.known.iter().filter(|(_, replica)| !matches!(replica.stage, Stage::Exited(_)));
         live.map(|((id, fence), replica)| (*id, *fence, &*replica.spec))
     }
 
-    /// Returns the witnesses of a replica. A survivor has none once its gang may have moved,
-    /// because the leader then relies on other witnesses.
+    /// Returns the witnesses of a replica: the agents to ask whether there is a leader. A replica
+    /// that survives a restart of its gang has none once the gang may have moved, because the
+    /// leader then relies on other witnesses.
     #[must_use]
     pub fn witnesses(&self, id: ReplicaId, fence: Fence) -> &[String] {
         let has_moved = |report: &TrainingReport| {
@@ -201,20 +202,20 @@ impl Replicas {
         orders: impl IntoIterator<Item = (ReplicaId, Fence, Order)>,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
-        let mut named = Vec::new();
+        let mut ordered = Vec::new();
         for (id, fence, order) in orders {
-            named.push((id, fence));
+            ordered.push((id, fence));
             self.order((id, fence), order, &mut actions);
         }
         if full {
-            named.sort_unstable();
-            let unnamed: Vec<_> = self
+            ordered.sort_unstable();
+            let without_order: Vec<_> = self
                 .known
                 .keys()
-                .filter(|key| named.binary_search(key).is_err())
+                .filter(|key| ordered.binary_search(key).is_err())
                 .copied()
                 .collect();
-            for key in unnamed {
+            for key in without_order {
                 self.clear(key, &mut actions);
             }
         }
@@ -268,9 +269,9 @@ impl Replicas {
         if self.known.contains_key(&key) {
             return;
         }
-        let alone = self.fences(key.0).next().is_none();
-        let stage = if alone { Stage::Preparing } else { Stage::Held };
-        if alone {
+        let has_no_predecessor = self.fences(key.0).next().is_none();
+        let stage = if has_no_predecessor { Stage::Preparing } else { Stage::Held };
+        if has_no_predecessor {
             actions.push(Action::Prepare(spec.clone()));
         }
         self.known.insert(key, Replica::new(spec, stage));
@@ -298,10 +299,10 @@ impl Replicas {
                 }
                 Stage::Held => {
                     self.known.remove(&key);
-                    actions.push(lost(id, fence, false));
+                    actions.push(report_lost(id, fence, false));
                 }
             },
-            None => actions.push(lost(id, fence, false)),
+            None => actions.push(report_lost(id, fence, false)),
         }
     }
 
@@ -318,10 +319,10 @@ impl Replicas {
             Some(_) => {
                 actions.push(Action::Stop(id, fence, grace));
                 if muster_model::seeded_bug("report_stopped_early") {
-                    actions.push(lost(id, fence, true));
+                    actions.push(report_lost(id, fence, true));
                 }
             }
-            None => actions.push(lost(id, fence, true)),
+            None => actions.push(report_lost(id, fence, true)),
         }
     }
 
@@ -448,7 +449,7 @@ impl Replica {
     }
 }
 
-fn lost(id: ReplicaId, fence: Fence, after_stop: bool) -> Action {
+fn report_lost(id: ReplicaId, fence: Fence, after_stop: bool) -> Action {
     let exit = Exit { status: ExitStatus::Lost, after_stop, message: None };
     Action::Report(id, fence, Observation::Exited(exit))
 }

@@ -63,7 +63,7 @@ struct Process {
     state: State,
     /// When it entered that state.
     since: Millis,
-    /// The last step that got a reply.
+    /// The last step for which the process received a reply.
     step: Option<TrainingStep>,
     /// The last step that it began to save.
     begun: Option<TrainingStep>,
@@ -73,6 +73,7 @@ struct Process {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 enum State {
+    /// The process has disconnected.
     #[default]
     Gone,
     /// Waits for the checkpoint to resume from. Holds the result of its last verification.
@@ -302,11 +303,11 @@ impl Trainers {
     /// Fails the checkpoint that the gang is saving if a process has exited without its shard, so that
     /// the other ranks do not wait for the timeout.
     fn abort_if_process_exited(&mut self, now: Millis) {
-        let opened_elsewhere = self.order.as_ref().and_then(|order| order.open);
-        let round = self.saving.as_ref().filter(|round| Some(round.checkpoint) >= opened_elsewhere);
+        let gang_checkpoint = self.order.as_ref().and_then(|order| order.open);
+        let round = self.saving.as_ref().filter(|round| Some(round.checkpoint) >= gang_checkpoint);
         let checkpoint = match round {
             Some(round) => round.acked.is_none().then_some(round.checkpoint),
-            None => opened_elsewhere.filter(|open| open.generation == self.generation),
+            None => gang_checkpoint.filter(|open| open.generation == self.generation),
         };
         let Some(checkpoint) = checkpoint else { return };
         let has_written = |rank| round.is_some_and(|round| round.shards.contains_key(rank));
@@ -381,6 +382,7 @@ impl Trainers {
         self.processes.values().filter_map(at).min()
     }
 
+    /// Whether a process counts as hung, or the coordinator has requested stacks.
     fn hangs(&self, now: Millis) -> bool {
         self.hangs_at().is_some_and(|at| at <= now)
             || self.order.as_ref().is_some_and(|order| order.wants_stacks)

@@ -80,7 +80,7 @@ impl Engine {
     }
 
     fn body(&self, container: &NewContainer) -> ContainerCreateBody {
-        let non_empty = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
+        let non_empty = |arguments: &[String]| (!arguments.is_empty()).then(|| arguments.to_vec());
         let labels = container.labels.iter().cloned();
         let labels = labels.chain([(REPLICA_LABEL.to_owned(), container.replica.clone())]);
         let bind = |bind: &Bind| {

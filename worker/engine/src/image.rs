@@ -52,7 +52,8 @@ impl Engine {
                 })?;
                 Ok(Image { id, warning: None })
             }
-            // The pull was only the default policy, so a locally built image will do.
+            // The pull policy was not set explicitly, so fall back to the image on the node, which
+            // may have been built there.
             (Err(failure), Some(id)) if policy.is_none() => {
                 let reason = failure.reason;
                 Ok(Image { id, warning: Some(format!("{reason}; the one on the node is used")) })

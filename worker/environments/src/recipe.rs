@@ -68,7 +68,7 @@ pub struct Recipe {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TorchBackend {
-    /// From the package index like any other: on Linux x86-64 always with the CUDA libraries.
+    /// The ordinary package index. On Linux x86-64, its builds always include the CUDA libraries.
     Index,
     /// PyTorch's builds without GPU libraries.
     Cpu,
@@ -92,14 +92,16 @@ impl TorchBackend {
     /// result, so a driver update causes no rebuild and machines with different drivers agree on
     /// the key.
     pub(crate) fn for_machine(gpu: &Gpu, requirements: &[Requirement]) -> Self {
-        let older = |version: &str, than| Version::parse(version) < Version::parse(than);
+        let is_older = |version: &str, than| Version::parse(version) < Version::parse(than);
         let torch = requirements.iter().find(|requirement| requirement.name() == "torch");
         match gpu {
             Gpu::None => Self::Cpu,
             // All builds of torch before 2.6 support old GPUs.
             Gpu::Cuda { driver, is_before_turing: true }
-                if !older(&driver.to_string(), CUDA_FAMILIES[1])
-                    && !torch.and_then(|torch| torch.pinned()).is_some_and(|v| older(v, "2.6")) =>
+                if !is_older(&driver.to_string(), CUDA_FAMILIES[1])
+                    && !torch
+                        .and_then(|torch| torch.pinned())
+                        .is_some_and(|v| is_older(v, "2.6")) =>
             {
                 Self::Build("cu126".to_owned())
             }
@@ -140,13 +142,13 @@ impl Recipe {
         }
     }
 
-    /// The packages that were asked for, pip among them, in canonical spelling.
+    /// Returns the requested packages, including pip, in canonical spelling.
     #[must_use]
     pub fn requirements(&self) -> &[String] {
         &self.requirements
     }
 
-    /// The key: equal for equal recipes.
+    /// Returns the key, which is equal for equal recipes.
     #[must_use]
     pub fn key(&self) -> EnvironmentKey {
         // Field order is fixed by the struct, so the JSON is canonical.
@@ -191,7 +193,7 @@ impl Recipe {
     }
 }
 
-/// Whether PyTorch's own builds could matter for these packages.
+/// Whether these packages install PyTorch, so that the choice of its build matters.
 pub(crate) fn needs_torch(requirements: &[Requirement]) -> bool {
     requirements.iter().any(|requirement| TORCH_FAMILY.contains(&requirement.name()))
 }

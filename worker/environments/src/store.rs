@@ -45,7 +45,7 @@ pub struct EnvironmentStore {
     interpreters: InterpreterFinder,
 }
 
-/// What a build depends on besides its spec.
+/// The inputs of a build other than its spec.
 #[derive(Debug, Clone, Default)]
 pub struct BuildContext {
     pub gpu: Gpu,
@@ -77,7 +77,8 @@ impl EnvironmentStore {
         Self::open_on(root, Machine::from_process())
     }
 
-    /// Opens a store with other variables, which decide where Python, uv and the index are found.
+    /// Opens a store with the given environment variables, which determine where Python, uv and the
+    /// package index are found.
     pub fn open_on(root: &Path, machine: Machine) -> Result<Self, Error> {
         let state = root.join(".state");
         fs::create_dir_all(&state).map_err(Error::io("create", &state))?;

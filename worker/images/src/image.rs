@@ -71,7 +71,7 @@ fn volume_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String
     })
 }
 
-/// Go writes empty lists as null.
+/// Deserializes null as an empty list, because Go writes empty lists as null.
 fn or_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }

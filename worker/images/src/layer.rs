@@ -57,7 +57,8 @@ pub(crate) struct LayerSlot {
 }
 
 impl LayerSlot {
-    /// Unpacks the stream and returns whether it matched the descriptor. Blocks.
+    /// Unpacks the stream into the slot, and returns whether it matched the descriptor's digest.
+    /// This call blocks.
     pub(crate) fn fill(
         self,
         stream: impl Read,

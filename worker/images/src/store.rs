@@ -43,7 +43,7 @@ use crate::source::Source;
 /// The number of layers that are fetched and unpacked concurrently.
 const MAX_CONCURRENT_LAYERS: usize = 4;
 
-/// How often a pull that waits for another pull checks that one's progress.
+/// How often a pull that waits for a layer checks the progress of the pull that is downloading it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A directory of images.
@@ -148,18 +148,18 @@ impl Store {
         // Overlayfs accepts each layer only once. For a repeated layer, the highest position
         // counts.
         let mut seen = HashSet::new();
-        let mut wanted: Vec<&Descriptor> =
+        let mut unique_layers: Vec<&Descriptor> =
             content.layers.iter().rev().filter(|layer| seen.insert(&layer.digest)).collect();
-        wanted.reverse();
-        let layers = stream::iter(wanted).map(async |descriptor| {
-            let counted = Cell::new(false);
+        unique_layers.reverse();
+        let layers = stream::iter(unique_layers).map(async |descriptor| {
+            let is_progress_counted = Cell::new(false);
             let create_layer = async |slot| {
-                counted.set(true);
+                is_progress_counted.set(true);
                 origin.fetch_layer(descriptor, slot, progress).await
             };
             let layer =
                 self.ensure_layer(&descriptor.digest.short(), progress, create_layer).await?;
-            if !counted.get() {
+            if !is_progress_counted.get() {
                 progress.send_modify(|progress| progress.done += descriptor.size);
             }
             Ok::<_, Error>(layer)
@@ -231,19 +231,19 @@ impl Store {
         let (file, part) = (self.lock_file(id), self.root.join("parts").join(id));
         let mut locked = pin!(lock(&file, mode));
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
-        let mut seen = 0;
+        let mut reported_bytes = 0;
         let result = loop {
             tokio::select! {
                 biased;
                 result = &mut locked => break result,
                 _ = ticks.tick() => {
-                    let now = fs::metadata(&part).map_or(seen, |part| part.len().max(seen));
-                    progress.send_modify(|progress| progress.done += now - seen);
-                    seen = now;
+                    let downloaded = fs::metadata(&part).map_or(reported_bytes, |part| part.len().max(reported_bytes));
+                    progress.send_modify(|progress| progress.done += downloaded - reported_bytes);
+                    reported_bytes = downloaded;
                 }
             }
         };
-        progress.send_modify(|progress| progress.done -= seen);
+        progress.send_modify(|progress| progress.done -= reported_bytes);
         result
     }
 

@@ -1,4 +1,5 @@
-//! Packages and wheels ship NCCL as `libnccl.so.2`, a name that cudarc does not try.
+//! Makes NCCL loadable. Packages and wheels ship it as `libnccl.so.2`, a name that cudarc does not
+//! try.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -48,8 +48,8 @@ impl Ring {
         let to = connect().map_err(|source| Error::Connect { address: plan.next.ip(), source })?;
         let (sender, accepted) = mpsc::sync_channel(1);
         let token = plan.token.0.clone().into_bytes();
-        // One thread per connection, so that a silent stranger blocks nothing. Threads that are
-        // still waiting end with the process.
+        // Use one thread per connection, so that an unrelated client that sends nothing cannot
+        // block the check. Threads that are still waiting end with the process.
         thread::spawn(move || {
             for mut stream in listener.incoming().take(64).flatten() {
                 let (sender, token) = (sender.clone(), token.clone());

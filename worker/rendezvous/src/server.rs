@@ -20,7 +20,7 @@ use crate::stats::SharedStats;
 use crate::store::Rules;
 use crate::{Error, Options, Reservation, Stats, Wait};
 
-/// Starts servers.
+/// The entry point for starting a server; see [`Server::start`].
 #[derive(Debug)]
 pub struct Server;
 
@@ -31,7 +31,7 @@ pub struct ServerHandle {
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the thread and the handle share.
+/// The state shared by the server's thread and its handle.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) stats: SharedStats,
@@ -127,7 +127,7 @@ impl ServerHandle {
         }
     }
 
-    /// Whether the server still serves.
+    /// Whether the server's thread is still running.
     pub fn is_running(&self) -> bool {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }

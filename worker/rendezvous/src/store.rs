@@ -27,7 +27,8 @@ use crate::replies::Replies;
 /// The reply that ends a `WAIT` or a `BARRIER`.
 pub(crate) const STOP_WAITING: u8 = 0;
 
-/// Values, queues, waits and rounds.
+/// The key-value store with its queues and waiters. Each round of `init_process_group` has its own
+/// keyspace.
 #[derive(Debug)]
 pub(crate) struct Store {
     ledger: Ledger,
@@ -110,7 +111,7 @@ impl Store {
         replies: &mut Replies,
     ) -> Result<(), Violation> {
         self.settle_wakeup(session.id, request.opcode);
-        self.ledger.admit(growth(request))?;
+        self.ledger.admit(max_memory_growth(request))?;
         let fields = Fields::new(request.bytes);
         let caller = Caller { session, replies };
         match request.opcode {
@@ -223,6 +224,7 @@ impl Store {
         &mut self.rounds[index].1
     }
 
+    /// Returns the id of the keyspace that this session uses for a key.
     fn place(&mut self, session: &mut Session, access: Access, key: &[u8]) -> SpaceId {
         self.inits.place(&mut session.membership, access, key)
     }
@@ -256,7 +258,7 @@ impl Store {
 }
 
 /// Returns an upper bound on the memory that a request can add to the store.
-fn growth(request: Request<'_>) -> usize {
+fn max_memory_growth(request: Request<'_>) -> usize {
     let strings = match request.opcode {
         Opcode::Set
         | Opcode::CompareSet

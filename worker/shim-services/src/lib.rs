@@ -16,11 +16,11 @@ use std::process::ExitCode;
 
 pub use lighthouse::LIGHTHOUSE_SOCKET;
 
-/// Runs the shim of the replica whose directory is `path`; its listening socket is standard input. If `path` is a file,
-/// runs the monitor whose task it holds instead.
+/// Runs the shim of the replica in the directory `path`. Standard input must be its listening
+/// socket. If `path` is a file, runs a container monitor with the task in that file instead.
 ///
-/// To be called first thing in main, before any thread is started: the shim forks on its main thread, and
-/// its start is part of every rank's.
+/// Call this at the start of `main`, before any thread is started: the shim forks on its main
+/// thread, and its startup time delays every rank.
 #[must_use]
 pub fn run(path: &Path) -> ExitCode {
     if path.is_file() { monitor::run(path) } else { muster_shim::run(path, &network::Clients) }

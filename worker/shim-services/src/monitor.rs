@@ -38,7 +38,7 @@ const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A container counts as gone after this many consecutive searches find none of its processes.
-const EMPTY_SEARCHES: u32 = 20;
+const REQUIRED_EMPTY_SEARCHES: u32 = 20;
 
 /// How long to wait before attaching again to a container whose engine has closed the connection.
 const REATTACH_DELAY: Duration = Duration::from_secs(1);
@@ -64,8 +64,8 @@ fn run_task(file: &Path) -> io::Result<ExitCode> {
     let task: ContainerTask = record::read(directory, name)?.ok_or_else(unusable)?;
     let exit_status = muster_service::block_on(async {
         let requests = Requests::listen()?;
-        // Until now this process was killed with the shim, which is safe only while there is no
-        // container.
+        // Until now, the shim's death would kill this process outright, which is safe only while
+        // there is no container to clean up.
         set_parent_process_death_signal(Some(Signal::INT))?;
         Ok::<_, io::Error>(monitor(&task, requests).await)
     })??;
@@ -125,7 +125,7 @@ async fn monitor(task: &ContainerTask, requests: Requests) -> ExitStatus {
 async fn kill_processes(container: &NewContainer) {
     let Some(marker) = value_of(&container.environment, MARKER_VARIABLE) else { return };
     let mut empty = 0;
-    while empty < EMPTY_SEARCHES {
+    while empty < REQUIRED_EMPTY_SEARCHES {
         empty = if processes::kill_marked(marker) == 0 { empty + 1 } else { 0 };
         sleep(POLL_INTERVAL).await;
     }
@@ -140,7 +140,7 @@ async fn run_container(
     let mut output = Attached::new(engine, &container.name).await?;
     engine.start(&container.name).await?;
     let mut killed = None;
-    let mut memory = None;
+    let mut oom_kills = None;
     if let Some(mut process) = Process::find(engine, &container.name).await? {
         loop {
             tokio::select! {
@@ -153,11 +153,11 @@ async fn run_container(
                 chunk = output.next() => forward_output(&chunk),
             }
         }
-        memory = process.memory_kills();
+        oom_kills = process.memory_kills();
     }
     output.drain().await;
     let (code, out_of_memory) = exit_code(engine, &container.name).await;
-    let was_oom_killed = out_of_memory || memory.is_some_and(|kills| kills > 0);
+    let was_oom_killed = out_of_memory || oom_kills.is_some_and(|kills| kills > 0);
     Ok(match (to_exit_status(code), killed) {
         // SIGKILL was sent in place of another signal, so report that one.
         (ExitStatus::Signal(9), Some(signal)) => ExitStatus::Signal(signal),

@@ -1,8 +1,10 @@
-//! The protocol between an agent and a shim: one JSON object per line, over the replica's control socket.
+//! The protocol between an agent and a shim: one JSON object per line, over the replica's control
+//! socket.
 //!
-//! The shim reports its state when a connection is made, and after every change. Orders are idempotent: a connection may
-//! break at any time, and the agent repeats on the next one what still applies. An agent must be able to talk to shims of
-//! older versions, so fields and variants are only ever added, and each side ignores what it does not know.
+//! The shim reports its state when a connection is made, and after every change. Orders are
+//! idempotent: a connection may break at any time, and after reconnecting the agent resends the
+//! orders that still apply. An agent must be able to talk to shims of older versions, so fields and
+//! variants are only ever added, and each side ignores unknown ones.
 
 use muster_model::{
     Exit, GenerationContext, Metric, Millis, Progress, StepOutputs, TrainingOrder, TrainingReport,
@@ -28,7 +30,8 @@ struct Line<T> {
 pub enum Order {
     /// The generation is open: start the processes.
     Start(GenerationContext),
-    /// Stop within the grace period, counted from now. It can be shortened by another order, and not extended.
+    /// Stop within the grace period, counted from now. A later order can shorten the period, but
+    /// not extend it.
     Stop { grace: Millis },
     /// Replaces the lease, which limits how long the replica may run. `None` removes the limit.
     Lease(Option<LeaseDeadline>),
@@ -75,7 +78,7 @@ pub enum Stage {
         /// The current step.
         step: String,
     },
-    /// It waits for the generation to open.
+    /// The replica is prepared and waits for the generation to open.
     Ready {
         /// The port of the rendezvous store, if this replica runs it.
         store_port: Option<u16>,

@@ -24,10 +24,10 @@ use crate::signals::Signals;
 use crate::spawn;
 use crate::supervisor::{Supervisor, SupervisorParts};
 
-/// Runs the shim of the replica whose directory is `directory`; its listening socket is standard input.
+/// Runs the shim of the replica in `directory`. Standard input must be its listening socket.
 ///
-/// To be called first thing in main, before any thread is started: the shim forks on its main thread, and
-/// its start is part of every rank's.
+/// Call this at the start of `main`, before any thread is started: the shim forks on its main
+/// thread, and its startup time delays every rank.
 #[must_use]
 pub fn run(directory: &Path, network: &'static dyn Network) -> ExitCode {
     match serve(directory, network) {
@@ -39,8 +39,8 @@ pub fn run(directory: &Path, network: &'static dyn Network) -> ExitCode {
     }
 }
 
-/// Writes an error to standard error, which is a file in the replica's directory. On a full disk the error is lost, where
-/// `eprintln!` would panic and end the replica.
+/// Writes an error to standard error, which is a file in the replica's directory. If the disk is
+/// full, the error is dropped; `eprintln!` would panic and end the replica.
 pub fn log_error(message: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{message}");
 }
@@ -80,10 +80,12 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     .run()
 }
 
-/// The limit of open files. It is not higher because some programs try to close every number up to the limit.
+/// The cap on the open file limit. It is not higher because some programs try to close every
+/// descriptor up to the limit.
 const MAX_OPEN_FILES: u64 = 1 << 20;
 
-/// Lets the shim and what it starts open as many files as the system allows.
+/// Raises the open file limit of the shim and its children to the hard limit, capped at
+/// [`MAX_OPEN_FILES`].
 fn raise_open_files() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let current = Some(maximum.unwrap_or(MAX_OPEN_FILES).min(MAX_OPEN_FILES));

@@ -1,4 +1,4 @@
-//! The life of one replica, as one loop on one thread.
+//! Supervises one replica from preparation to exit, in a single-threaded event loop.
 //!
 //! ```text
 //!            init containers          order Start
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The replica's exit status is that of the main container: of its first process that fails, or success when all of them
-//! have succeeded. What happens later, to sidecars or by SIGKILL, does not change it.
+//! have succeeded. Later exits of sidecars, or a later SIGKILL, do not change it.
 
 mod checkpoint;
 mod containers;
@@ -122,7 +122,7 @@ pub(super) struct Supervisor {
     stop_requested: bool,
     /// The signal to send ahead of the job's time limit.
     early_signal: Option<EarlySignal>,
-    /// When everything gets SIGKILL.
+    /// When all remaining processes get SIGKILL.
     deadline: Option<Instant>,
     /// A start order that arrived before the replica was ready.
     early_start: Option<GenerationContext>,
@@ -206,6 +206,8 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Blocks until a descriptor is ready or the next deadline is due, and then handles store
+    /// notices and signals.
     fn wait(&mut self) -> io::Result<()> {
         let mut watched: Vec<PollFd<'_>> = self
             .control
@@ -342,7 +344,8 @@ impl Supervisor {
                 _ => {}
             },
             Order::Stop { grace } => {
-                // Processes that ended before the order came were not stopped by it.
+                // Reap first, so that processes that exited before the order are not counted as
+                // stopped by it.
                 self.reap();
                 self.save_and_stop(grace);
             }

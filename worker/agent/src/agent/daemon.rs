@@ -404,6 +404,7 @@ impl Agent {
         }
     }
 
+    /// Answers a diagnostic request of the coordinator: an all-reduce round or a node inspection.
     fn answer(&self, question: wire::Question) {
         let Some((session, _)) = self.session.clone() else { return };
         match &question.about {
@@ -414,6 +415,7 @@ impl Agent {
         }
     }
 
+    /// Locks the lease tracker.
     fn standing(&self) -> MutexGuard<'_, LeaseTracker> {
         self.standing.lock()
     }
@@ -448,7 +450,7 @@ impl Agent {
         let live: Vec<_> = self.replicas.live().collect();
         let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
         let mut standing = self.standing.lock();
-        let questions = standing.poll(since_boot(), jobs);
+        let leader_query = standing.poll(since_boot(), jobs);
         let mut leases = BTreeMap::new();
         for (id, fence, spec) in live {
             let previous = self.leases.get(&(id, fence)).copied();
@@ -469,9 +471,9 @@ impl Agent {
         }
         drop(standing);
         self.leases = leases;
-        if let Some(questions) = questions {
+        if let Some(leader_query) = leader_query {
             leader_probe::probe_all(
-                questions,
+                leader_query,
                 self.link.credentials(),
                 &self.probe_replies.0,
                 &self.tasks,
@@ -579,6 +581,8 @@ impl Agent {
     }
 }
 
+/// Builds a session's first message from the configuration and the machine. Callers fill in the
+/// fields that are left empty.
 fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
     let mut labels = machine.labels.clone();
     labels.insert("kubernetes.io/hostname".into(), config.node_name.to_string());
@@ -606,13 +610,13 @@ const KILL_MARGIN: Millis = Millis(2000);
 /// Converts a self-fencing deadline to the times at which a shim stops and kills its replica. The
 /// stop precedes the kill by the grace period, capped at half of the self-fencing timeout.
 fn shim_deadlines(at: Millis, promise: FencingPromise, grace: Millis) -> LeaseDeadline {
-    let promised = match promise {
+    let fencing_timeout = match promise {
         FencingPromise::StopAfter(after) => after.0,
         FencingPromise::Nothing | FencingPromise::Unknown => 0,
     };
-    let kill = at.0.saturating_sub(KILL_MARGIN.0.min(promised / 4));
+    let kill = at.0.saturating_sub(KILL_MARGIN.0.min(fencing_timeout / 4));
     LeaseDeadline {
-        stop: Millis(kill.saturating_sub(grace.0.min(promised / 2))),
+        stop: Millis(kill.saturating_sub(grace.0.min(fencing_timeout / 2))),
         kill: Millis(kill),
     }
 }

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 /// Capacity of the queue of messages for the coordinator.
 const OUTBOUND_CAPACITY: usize = 256;
-/// Starts low, because a dead leader is replaced within milliseconds.
+/// The initial delay is short, because a dead leader is replaced within milliseconds.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(4));
 /// The metadata key in which a follower names the leader.
 const LEADER_METADATA_KEY: &str = "muster-leader";
@@ -238,16 +238,16 @@ impl Link {
         events: &mpsc::Sender<LinkEvent>,
     ) -> Result<(), SessionError> {
         let (outbound, stream) = mpsc::channel(OUTBOUND_CAPACITY);
-        let sent = since_boot();
+        let sent_at = since_boot();
         let first = wire::AgentMessage { body: Some(wire::agent_message::Body::Hello(hello())) };
         outbound.try_send(first).map_err(|_| SessionError::Agent)?;
         let refused = |status| SessionError::Coordinator { status, welcomed: false };
         let response = self.client().session(ReceiverStream::new(stream)).await.map_err(refused)?;
         let mut inbound = response.into_inner();
-        send_event(events, LinkEvent::Up(outbound, sent)).await?;
+        send_event(events, LinkEvent::Up(outbound, sent_at)).await?;
         // A refused agent also gets a stream, so only a first message confirms the session.
         let mut welcomed = false;
-        let ended = loop {
+        let result = loop {
             match inbound.message().await {
                 Ok(Some(message)) => {
                     if !welcomed {
@@ -261,7 +261,7 @@ impl Link {
             }
         };
         send_event(events, LinkEvent::Down).await?;
-        ended
+        result
     }
 }
 

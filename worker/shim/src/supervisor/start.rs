@@ -285,6 +285,8 @@ impl Supervisor {
         Ok(())
     }
 
+    /// Blocks the replica's access to the GPUs of other jobs, or reports a notice if that is not
+    /// possible.
     fn close_other_gpus(&mut self) -> Result<(), Failure> {
         if self.launch.cards.is_empty() {
             return Ok(());
@@ -325,15 +327,15 @@ impl Supervisor {
         };
         let name = self.container(index).spec.name.clone();
         self.children.add(started.pid, role, index);
-        let several = role == Role::Main && self.launch.spec.role.processes > 1;
+        let has_several_processes = role == Role::Main && self.launch.spec.role.processes > 1;
         let tags = Tags::new(
             (role != Role::Main).then_some(name.as_str()),
-            several.then_some(process.local_rank),
+            has_several_processes.then_some(process.local_rank),
         );
-        let measured =
+        let collects_metrics =
             role == Role::Main && self.metrics.as_ref().is_some_and(Collector::reads_output);
         self.output
-            .add(started.stdout, started.stderr, &tags, measured)
+            .add(started.stdout, started.stderr, &tags, collects_metrics)
             .map_err(|error| Failure::transient(format!("cannot read its output: {error}")))
     }
 
@@ -381,6 +383,7 @@ fn lock_image(lock: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
+/// Describes why a container's program could not be started at `step`.
 pub(super) fn not_started(
     origin: JobOrigin,
     name: &str,

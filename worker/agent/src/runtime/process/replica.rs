@@ -230,8 +230,8 @@ impl Replica {
                 Err(_) => break,
             }
         }
-        let was_ordered = self.orders.borrow().stop.is_some();
-        let swept = sweep::sweep(&self.path, &shim.launch, was_ordered).await;
+        let was_stop_ordered = self.orders.borrow().stop.is_some();
+        let swept = sweep::sweep(&self.path, &shim.launch, was_stop_ordered).await;
         reap(shim.child).await;
         if let Some(text) = prepare::last_error(&self.path) {
             warn!(replica = %self.key.0, fence = %self.key.1, last_error = %text, "a shim was lost");
@@ -265,16 +265,16 @@ impl Replica {
         link: &mut ShimLink,
     ) -> Option<Exit> {
         let mut started = false;
-        let mut stopped: Option<Instant> = None;
-        let mut leased = None;
+        let mut sent_stop_deadline: Option<Instant> = None;
+        let mut sent_lease = None;
         let mut training = None;
         loop {
             let orders = self.orders.borrow_and_update().clone();
             // The lease must be sent before the start order.
             if let Some(until) = orders.lease
-                && leased != Some(until)
+                && sent_lease != Some(until)
             {
-                leased = Some(until);
+                sent_lease = Some(until);
                 link.send(&Order::Lease(until)).await;
             }
             if let Some(order) = orders.training
@@ -290,9 +290,9 @@ impl Replica {
                 link.send(&Order::Start(context)).await;
             }
             if let Some(until) = orders.stop
-                && stopped.is_none_or(|earlier| until < earlier)
+                && sent_stop_deadline.is_none_or(|earlier| until < earlier)
             {
-                stopped = Some(until);
+                sent_stop_deadline = Some(until);
                 let remaining = until.saturating_duration_since(Instant::now());
                 let grace = Millis::from(remaining);
                 link.send(&Order::Stop { grace }).await;
@@ -303,7 +303,7 @@ impl Replica {
                     None => continue,
                 },
                 changed = self.orders.changed() => changed.ok()?,
-                () = sleep_until_deadline(stopped.map(|until| until + self.shared.config.stop_timeout)) => {
+                () = sleep_until_deadline(sent_stop_deadline.map(|until| until + self.shared.config.stop_timeout)) => {
                     return None;
                 }
             }
