@@ -95,7 +95,7 @@ fn tolerations_and_required_node_affinity_are_read() {
             ]),
         ),
     ]);
-    insta::assert_compact_debug_snapshot!(pod.tolerations, @r#"[Toleration { key: Some("gpu"), value: Value("a100"), effect: Some(NoSchedule), lasts: None }, Toleration { key: Some("gpu"), value: Any, effect: Some(NoExecute), lasts: Some(Millis(60000)) }, Toleration { key: None, value: Any, effect: None, lasts: None }, Toleration { key: None, value: Any, effect: Some(NoExecute), lasts: Some(Millis(0)) }]"#);
+    insta::assert_compact_debug_snapshot!(pod.tolerations, @r#"[Toleration { key: Some("gpu"), value: Value("a100"), effect: Some(NoSchedule), duration: None }, Toleration { key: Some("gpu"), value: Any, effect: Some(NoExecute), duration: Some(Millis(60000)) }, Toleration { key: None, value: Any, effect: None, duration: None }, Toleration { key: None, value: Any, effect: Some(NoExecute), duration: Some(Millis(0)) }]"#);
     insta::assert_compact_debug_snapshot!(pod.node_affinity, @r#"Some([NodeTerm { labels: [LabelRule { key: "zone", rule: In(["a", "b"]) }, LabelRule { key: "zone", rule: NotIn(["c"]) }, LabelRule { key: "disk", rule: Exists }, LabelRule { key: "slow", rule: DoesNotExist }, LabelRule { key: "cores", rule: Gt(8) }, LabelRule { key: "cores", rule: Lt(64) }], names: [IsNot("n1")] }, NodeTerm { labels: [], names: [Is("n2")] }])"#);
 }
 
