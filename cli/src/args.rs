@@ -257,6 +257,14 @@ pub(crate) struct Listeners {
 
 /// Parses a size in bytes: a Kubernetes quantity such as `200G` or `200Gi`, optionally followed by
 /// `B`.
+fn disk_budget(text: &str) -> Result<u64, String> {
+    // A forgotten or lower-case unit (`m` is a thousandth) would empty every cache.
+    match size(text)? {
+        bytes @ 1_000_000.. => Ok(bytes),
+        _ => Err("it is less than 1MB; write a size with its unit, such as 500MB or 200GB".into()),
+    }
+}
+
 fn size(text: &str) -> Result<u64, String> {
     let text = text.strip_suffix('B').unwrap_or(text);
     let quantity: muster_model::Quantity =
@@ -323,7 +331,7 @@ pub(crate) struct Node {
     pub(crate) claims_dir: Option<PathBuf>,
     /// The limit for cached environments, images and folders together, such as 200GB. The least recently used are deleted
     /// first, and never those in use. [default: 55 % of the file system]
-    #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = size)]
+    #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = disk_budget)]
     pub(crate) disk_budget: Option<u64>,
     /// Do not use control groups. Resource limits are then not enforced.
     #[arg(long)]
@@ -758,6 +766,12 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn a_disk_budget_needs_a_plausible_unit() {
+        assert_eq!(disk_budget("500MB"), Ok(500_000_000));
+        assert!(disk_budget("500m").is_err() && disk_budget("200").is_err());
     }
 
     #[test]
