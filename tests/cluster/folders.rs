@@ -88,6 +88,34 @@ fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
 }
 
 #[test]
+fn files_next_to_the_folder_are_saved_and_a_job_that_may_have_moved_is_kept() {
+    let instance = Instance::up();
+    let folder = instance.data().join("project");
+    let job = project(instance.data(), "train").write(&folder).to_string_lossy().into_owned();
+    let set_script = |script: &str| {
+        fs::write(folder.join("work.sh"), script).expect("the file system is writable")
+    };
+    set_script("mkdir ../out; echo x > ../out/model.pt");
+    instance.muster(&["run", &job]).ok();
+
+    set_script("test -e first || { touch first; echo started; sleep 1000; }");
+    let second = instance.muster(&["run", "-d", &job]).ok();
+    let saved = second.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
+    let (_, saved) = saved.unwrap_or_else(|| panic!("{second:#?}"));
+    let model = fs::read_to_string(Path::new(saved).join("parent-folder/out/model.pt"));
+    assert_eq!(model.expect("it was saved"), "x\n");
+
+    instance.wait_for_logs("train", "started", 1);
+    instance.muster(&["suspend", "train"]).ok();
+    instance.wait_for_phase("train", "Suspended");
+    instance.muster(&["resume", "train"]).ok();
+    instance.wait_for_phase("train", "Succeeded");
+    let refused = instance.muster(&["run", &job]);
+    assert_eq!(refused.code, 3, "{refused:#?}");
+    assert!(refused.stderr.contains("placed more than once"), "{refused:#?}");
+}
+
+#[test]
 fn running_a_program_again_saves_the_files_of_its_interrupted_run() {
     let instance = Instance::up();
     let folder = instance.data().join("project");

@@ -119,6 +119,8 @@ pub(super) struct WrittenFiles<'a> {
     has_started: bool,
     /// Whether ranks may still be writing, for example a checkpoint while they stop.
     pub(super) is_active: bool,
+    /// Whether the job was placed more than once. Only the nodes of its last placement can be read.
+    pub(super) may_have_moved: bool,
 }
 
 /// The result of [`WrittenFiles::fetch`].
@@ -177,7 +179,8 @@ impl<'a> WrittenFiles<'a> {
             .filter(|replica| replica.node.is_empty() || nodes.insert(replica.node.clone()));
         let replicas = first_on_node.map(|replica| replica.name).chain(forgotten).collect();
         let is_active = matches!(&*summary.gang_phase, "Running" | "Draining" | "Stopping");
-        Ok(Some(Self { client, job, replicas, has_started, is_active }))
+        let may_have_moved = summary.attempt > 1;
+        Ok(Some(Self { client, job, replicas, has_started, is_active, may_have_moved }))
     }
 
     /// Copies the files into a directory, and fails if they exceed `max_bytes`. If several nodes have a file of
@@ -185,7 +188,8 @@ impl<'a> WrittenFiles<'a> {
     pub(super) async fn fetch(&self, to: &Path, mut max_bytes: u64) -> Result<Fetched, Failure> {
         let message = format!("copying to {}", to.display());
         let to = std::path::absolute(to)?;
-        fs::create_dir_all(&to)?;
+        fs::create_dir_all(&to)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", to.display())))?;
         let staging = StagingDir(to.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
         fs::create_dir(&staging.0)?;
         let (mut taken, mut has_rank_folders) = (BTreeSet::new(), false);

@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use muster_agent::agent::PARENT_FOLDER;
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
 
@@ -14,7 +15,7 @@ use super::history::RunHistory;
 use crate::args::Global;
 use crate::commands::cp::WrittenFiles;
 use crate::exit::Failure;
-use crate::output::print_message;
+use crate::output::{print_message, shell_line};
 
 /// How much the replaced runs of one name may take in the data directory. Muster never deletes their files, so it
 /// stops replacing jobs at this limit.
@@ -41,6 +42,15 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
+    if written.may_have_moved {
+        let (name, option) = (&job.name, namespace_option(job));
+        let message = format!(
+            "{name} is not replaced, because it was placed more than once and its earlier nodes may have the only \
+             copy of files that it wrote. They are below `folders` in those agents' data directories. \
+             `muster delete {option}{name}` deletes them"
+        );
+        return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
+    }
     let history = RunHistory::of(global, &job.namespace, &job.name)?;
     let (saved_root, folder) = (history.files_folder(), history.new_files_folder());
     // Programs may write secrets.
@@ -71,24 +81,31 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let (name, option) = (&job.name, namespace_option(job));
     let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list()).await {
         Ok(Ok(listing)) => {
-            let Some((entry, replica)) = listing.entries.first_key_value() else { return };
+            if listing.entries.is_empty() {
+                return;
+            }
             let shown: Vec<&str> =
                 listing.entries.keys().take(MAX_NAMES_SHOWN).map(String::as_str).collect();
             let is_truncated = listing.is_partial || listing.entries.len() > shown.len();
             let more = if is_truncated { ", ..." } else { "" };
             let files = format!("the files that {name} wrote ({}{more})", shown.join(", "));
-            (files, format!("{name}/{replica}:{entry}"))
+            // `muster cp` reaches only paths inside the folder.
+            let inside = listing.entries.iter().find(|(entry, _)| *entry != PARENT_FOLDER);
+            (files, inside.map(|(entry, replica)| format!("{name}/{replica}:{entry}")))
         }
-        _ => (format!("any files that {name} wrote"), format!("{name}:PATH")),
+        _ => (format!("any files that {name} wrote"), Some(format!("{name}:PATH"))),
     };
     if is_deleted {
         print_message(format!(
             "warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"
         ));
-    } else {
+    } else if let Some(example) = example {
+        let example = shell_line(&[example]);
         print_message(format!(
             "{files} are only on its nodes; copy them with `muster cp {option}{example} .`"
         ));
+    } else {
+        print_message(format!("{files} are only on its nodes; the next run of {name} saves them"));
     }
 }
 

@@ -17,6 +17,8 @@ use super::sent_folders::SentFolders;
 use crate::runtime::{Runtime, WorkingFolder};
 
 const MESSAGE_BYTES: usize = 256 << 10;
+/// The name in the archive for what a job wrote next to its copy of the folder, as with `../out`.
+pub const PARENT_FOLDER: &str = "parent-folder";
 
 /// Sends files of the folder in which a replica runs, or ran.
 pub(super) async fn send(
@@ -65,7 +67,31 @@ fn write_archive(
         let inside = file.strip_prefix(&source).unwrap_or(file);
         sent.is_none_or(|sent| !sent.has(inside, file))
     })?;
+    if sent.is_some() {
+        append_siblings(&mut archive, &folder.path, &Path::new(&wanted.name).join(PARENT_FOLDER))?;
+    }
     archive.into_inner()?.flush()
+}
+
+/// Adds everything next to a job's copy of its folder. The copy's parent belongs to the job alone,
+/// and is deleted with it.
+fn append_siblings(
+    archive: &mut Builder<MessageWriter<'_>>,
+    copy: &Path,
+    name: &Path,
+) -> io::Result<()> {
+    let Some(parent) = copy.parent() else { return Ok(()) };
+    if fs::read_dir(parent)?.nth(1).is_none() {
+        return Ok(());
+    }
+    archive.append_dir(name, parent)?;
+    for entry in fs::read_dir(parent)? {
+        let entry = entry?;
+        if entry.path() != copy {
+            append(archive, &entry.path(), &name.join(entry.file_name()), &|_| true)?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds a file or directory to the archive as `name`, skipping files that are not wanted.
