@@ -141,6 +141,8 @@ fn a_node_is_lost_with_its_disk_before_the_upload_and_all_disks_after_it() {
     training.wait_for_resume(2, third);
     nodes.instance.wait_for_logs(JOB, "reads 3 files", 3);
 
+    // Storage that vanishes while `latest.txt` is written keeps a temporary file like this one.
+    fs::write(nodes.folder("away").join(".tmpAb3xYz"), "").expect("the file system is writable");
     nodes.rename("away", "storage");
     assert_eq!(training.wait_for_durability("uploaded"), third);
     wait_for_entries(&nodes.folder("storage"), &["latest.txt", &format!("step-{third:08}-g1")]);

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use crate::error::{Damage, Error, Result};
 
 const CHUNK_BYTES: usize = 1 << 20;
+const TEMP_PREFIX: &str = ".tmp";
 
 /// The contents of a file.
 pub(crate) type Chunks<'a> = LocalBoxStream<'a, Result<Bytes>>;
@@ -89,10 +90,11 @@ impl Store {
         let temp_folder = name.split_once('/').map(|(top, _)| root.join(top).join(".muster"));
         let temp_folder = temp_folder.unwrap_or_else(|| root.to_owned());
         for folder in [&temp_folder, path.parent().unwrap_or(root)] {
-            fs::create_dir_all(folder).await.map_err(Error::at(folder))?;
+            create_folders(root, folder).await?;
         }
         let partial = tokio::task::spawn_blocking(|| {
             tempfile::Builder::new()
+                .prefix(TEMP_PREFIX)
                 .permissions(Permissions::from_mode(0o666))
                 .tempfile_in(temp_folder)
         });
@@ -116,6 +118,16 @@ impl Store {
         self.write(name, bytes.len() as u64, stream::iter([Ok(bytes)]).boxed_local()).await
     }
 
+    /// Deletes the files among `names` that interrupted writes have left outside any checkpoint.
+    pub(crate) async fn delete_temp_files(&self, names: &[String]) {
+        if let Self::Folder(root) = self {
+            for name in names.iter().filter(|name| name.starts_with(TEMP_PREFIX)) {
+                // The write's own clean-up may be faster.
+                let _ = fs::remove_file(root.join(name)).await;
+            }
+        }
+    }
+
     pub(crate) async fn delete(&self, folder: &str) -> Result<()> {
         match self {
             Self::Bucket(bucket) => Ok(bucket.delete(folder).await?),
@@ -134,6 +146,18 @@ async fn require_mounted(root: &Path) -> Result<&Path> {
         Ok(_) => Ok(root),
         Err(source) => Err(Error::NotMounted { path: parent.to_owned(), source }),
     }
+}
+
+/// Creates the folders from `root` down to `folder`, but none above `root`, whose mount may vanish at any time.
+async fn create_folders(root: &Path, folder: &Path) -> Result<()> {
+    let folders: Vec<_> = folder.ancestors().take_while(|path| path.starts_with(root)).collect();
+    for folder in folders.into_iter().rev() {
+        match fs::create_dir(folder).await {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => created.map_err(Error::at(folder))?,
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn read_chunks(reader: impl AsyncRead + Unpin + 'static) -> Chunks<'static> {

@@ -8,7 +8,7 @@ use muster_model::copies::Committed;
 use muster_model::{CheckpointId, Shards};
 use tokio::time::Instant;
 
-use crate::copier::{Copier, MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL, warn};
+use crate::copier::{Copier, MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL, retry, warn};
 use crate::error::Result;
 use crate::shard::{IfExists, copy_missing, list_shards, read_manifests};
 use crate::store::Source as _;
@@ -62,19 +62,24 @@ impl Copier {
         Ok(())
     }
 
-    /// Prunes the storage. A failure is retried after the next checkpoint. This also runs when the copier starts, so
-    /// wrong credentials are reported before the first checkpoint.
+    /// Prunes the storage, and retries until that succeeds. This also runs when the copier starts, so wrong credentials
+    /// are reported before the first checkpoint.
     pub(crate) async fn apply_retention(&self, retention: Retention) {
-        if self.is_first()
-            && let Err(error) = self.prune(&retention).await
-        {
-            warn(format_args!("cannot use {}: {error}", self.setup.upload));
+        let report_tidied = || self.report.send_modify(|report| report.tidied = retention.uploaded);
+        if self.is_first() {
+            let on_failure = |error| {
+                warn(format_args!("cannot use {}: {error}", self.setup.upload));
+                // The end of the job waits for the first attempt only.
+                report_tidied();
+            };
+            retry(async || self.prune(&retention).await, on_failure).await;
         }
-        self.report.send_modify(|report| report.tidied = retention.uploaded);
+        report_tidied();
     }
 
     async fn prune(&self, Retention { kept, uploaded }: &Retention) -> Result<()> {
         let names = self.storage.list("").await?;
+        self.storage.delete_temp_files(&names).await;
         // Write only where the checkpoint is: a file in an empty mount point would make that look like the storage.
         if let Some(latest) = uploaded.filter(|id| names.contains(&id.to_string())) {
             self.storage.write_bytes("latest.txt", format!("{latest}\n").into()).await?;
