@@ -67,7 +67,8 @@ fn write_archive(
         let inside = file.strip_prefix(&source).unwrap_or(file);
         sent.is_none_or(|sent| !sent.has(inside, file))
     })?;
-    if sent.is_some() {
+    // The list of sent files may have been evicted, so it does not tell whether this is a copy.
+    if wanted.written && folder.sent.is_some() {
         append_siblings(&mut archive, &folder.path, &Path::new(&wanted.name).join(PARENT_FOLDER))?;
     }
     archive.into_inner()?.flush()
@@ -149,5 +150,28 @@ impl Write for MessageWriter<'_> {
         let data = std::mem::replace(&mut self.bytes, Vec::with_capacity(MESSAGE_BYTES));
         let sent = self.outputs.blocking_send(Output::Data(data.into()));
         sent.map_err(|_| io::Error::other("the caller has cancelled the download"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_next_to_a_copy_are_archived_after_its_list_was_evicted() {
+        let job = tempfile::tempdir().unwrap();
+        let folder = WorkingFolder { path: job.path().join("copy"), sent: Some("evicted".into()) };
+        fs::create_dir(&folder.path).unwrap();
+        fs::write(job.path().join("model.pt"), "weights").unwrap();
+        let wanted = wire::FilesWanted { name: "out".into(), written: true, ..Default::default() };
+        let (outputs, mut received) = mpsc::channel(4);
+
+        write_archive(&folder, None, &wanted, &outputs).unwrap();
+
+        let Ok(Output::Data(bytes)) = received.try_recv() else { panic!("no data was sent") };
+        let mut archive = tar::Archive::new(&bytes[..]);
+        let mut entries = archive.entries().unwrap().map(Result::unwrap);
+        let expected = Path::new("out/parent-folder/model.pt");
+        assert!(entries.any(|entry| entry.path().unwrap() == expected));
     }
 }
