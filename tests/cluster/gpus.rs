@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Instance, Job, Role, skip, until};
+use muster_tests::{Gpus, Instance, Job, Role, skip, until};
 use serde_json::{Value, json};
 
 /// Submits a job that prints its visible GPUs.
@@ -23,19 +23,11 @@ fn logs_after_success(instance: &Instance, name: &str) -> String {
     instance.muster(&["logs", &format!("pytorchjob/{name}")]).ok().stdout
 }
 
-/// Builds the fake library in `folder`, and returns an instance whose agent will load it.
-fn with_gpus(folder: &tempfile::TempDir) -> Instance {
-    let (library, lost) = (folder.path().join("libnvidia-ml.so.1"), folder.path().join("lost"));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/gpus.c");
-    let mut build = Command::new("cc");
-    build.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
-    assert!(build.status().expect("a compiler is there").success());
-    let mut instance = Instance::new();
-    instance.environment = vec![
-        ("LD_LIBRARY_PATH".into(), folder.path().display().to_string()),
-        ("LOST_GPU_WHILE".into(), lost.display().to_string()),
-    ];
-    instance
+/// Returns a node whose third card is split into two MIG slices.
+fn with_slices(cards: u32) -> Gpus {
+    let gpus = Gpus::new(cards);
+    gpus.set("mig.2", 2);
+    gpus
 }
 
 #[test]
@@ -43,8 +35,8 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "it takes root to make device files");
     }
-    let folder = tempfile::tempdir().expect("a directory");
-    let mut instance = with_gpus(&folder);
+    let gpus = with_slices(3);
+    let mut instance = gpus.instance();
     instance.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
     // The agent gets a private /dev, in which each GPU is a copy of /dev/null.
     let script = format!(
@@ -52,7 +44,7 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
          for minor in 0 1 2; do cp -a /dev/null dev/nvidia$minor; done; mount --bind dev /dev; exec {} up \"$@\"",
         muster_tests::muster_binary().display()
     );
-    let wrapper = folder.path().join("muster");
+    let wrapper = gpus.path().join("muster");
     let text =
         format!("#!/bin/sh\ncd \"${{0%/*}}\"; exec unshare --mount sh -ec '{script}' \"$@\"");
     // Write the file from another process: it could not be executed if this one forked while
@@ -85,8 +77,8 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
 
 #[test]
 fn slices_are_offered_and_lost_gpus_are_not() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let (mut instance, lost) = (with_gpus(&folder), folder.path().join("lost"));
+    let gpus = with_slices(3);
+    let mut instance = gpus.instance();
     instance.start(Role::Up);
     instance.wait_until_ready();
     let offered = || -> Option<Value> {
@@ -117,7 +109,7 @@ fn slices_are_offered_and_lost_gpus_are_not() {
         });
     instance.muster(&["apply", "-f", &holder.write(instance.data()).to_string_lossy()]).ok();
     instance.wait_for_logs("holder", "gpus=", 1);
-    fs::write(&lost, "").expect("the file system is writable");
+    gpus.set("nvml.1", 15);
     until("the lost card is withdrawn", || offered().filter(|count| count == "3"));
     // The job has lost a card, and no longer fits on the node.
     instance.wait_for_phase("holder", "Queued");
@@ -165,12 +157,12 @@ fn write_sysfs(root: &Path) {
 
 #[test]
 fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let (mut instance, root) = (with_gpus(&folder), folder.path());
+    let gpus = with_slices(8);
+    gpus.set("nvlink.5", 1);
+    gpus.set("nvlink.7", 1);
+    let (mut instance, root) = (gpus.instance(), gpus.path());
     write_sysfs(root);
-    let folders = ["MUSTER_SYSFS", "XIDS_IN"].map(|name| (name.into(), root.display().to_string()));
-    instance.environment.extend(folders);
-    instance.environment.push(("EIGHT_CARDS".into(), "1".into()));
+    instance.environment.push(("MUSTER_SYSFS".into(), root.display().to_string()));
     instance.start(Role::Up);
     instance.wait_until_ready();
     let status = || {
@@ -197,10 +189,10 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     assert!(logs_after_success(&instance, "bridged").contains("gpus=5,7\n"));
 
     // Xid 13 is an application error and not fatal. Card 2 has two slices.
-    for (card, xid) in [("GPU-0", "13"), ("GPU-2", "95"), ("GPU-7", "48")] {
-        symlink(xid, root.join(card)).expect("the file system is writable");
-    }
-    fs::write(root.join("lost"), "").expect("the file system is writable");
+    gpus.set("xid.0", 13);
+    gpus.set("xid.2", 95);
+    gpus.set("xid.7", 48);
+    gpus.set("nvml.1", 15);
     until("five are left", || (status()["capacity"]["nvidia.com/gpu"] == "5").then_some(()));
     submit(&instance, "switched", 2);
     assert!(logs_after_success(&instance, "switched").contains("gpus=4,5\n"));
