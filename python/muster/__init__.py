@@ -26,10 +26,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, SupportsFloat, TypeVar, cast
 
+from . import _process_groups
 from ._connection import Error, Interrupted
 from ._copier import resolve_upload
+from ._new_checkpoint import DEFAULT_PIN, NewCheckpoint, validate_pin_name
 from ._session import Session
-from ._shards import Checkpoint, NewCheckpoint
+from ._shards import Checkpoint
 
 __all__ = [
     "Checkpoint",
@@ -37,10 +39,12 @@ __all__ = [
     "NewCheckpoint",
     "checkpoint",
     "init",
+    "pin",
     "restartable",
     "should_save",
     "should_stop",
     "step",
+    "unpin",
 ]
 
 _MAX_KEEP = 100
@@ -70,7 +74,7 @@ def init(
         every: Seconds after a checkpoint at which `should_save` asks for the next one.
         keep: How many checkpoints are kept.
         max_bytes: The maximum total size of the kept checkpoints. The latest is always kept.
-        timeout: Seconds that a checkpoint waits for its slowest rank.
+        timeout: Seconds that a checkpoint waits for its futures, and for its slowest rank.
         hang_after: Seconds without a step after which the job is restarted.
         pause_within: Seconds in which a `restartable` function has to notice a failure elsewhere.
 
@@ -93,9 +97,9 @@ def init(
         "hang_after": _milliseconds("hang_after", hang_after),
         "pause_within": _milliseconds("pause_within", pause_within if _is_restartable else None),
     }
-    _session = Session(Path(folder).absolute())
+    _session = Session(Path(folder).absolute(), settings)
     try:
-        return _session.join(settings)
+        return _session.join()
     except Exception:
         _session = None
         raise
@@ -114,9 +118,13 @@ def restartable(train: _Function) -> _Function:
         if _session is not None:
             raise Error("muster.init() was called before; call it in one restartable function only")
         _is_restartable, original_hook = True, sys.excepthook
+        _process_groups.leave_aborts_to_muster()
         while True:
             try:
-                return train(*args, **kwargs)
+                result = train(*args, **kwargs)
+                if _session is not None:
+                    _session.saver.wait()
+                return result
             except Interrupted:
                 pass
             except Exception as error:
@@ -144,17 +152,41 @@ def should_save() -> bool:
 
 def should_stop() -> bool:
     """Whether the job is being suspended or evicted, and has finished saving."""
-    return _require_session().should_stop
+    return _require_session().should_stop()
 
 
 @contextmanager
 def checkpoint(step: int) -> Iterator[NewCheckpoint]:
-    """Writes this process's shard, which may be empty, and waits for those of all others.
+    """Writes this process's shard, which may be empty. The checkpoint needs those of all ranks.
+
+    The block waits for the commit, unless a rank has passed a future to `ckpt.wait_for` or has
+    written a large shard. Then the training continues, and `ckpt.committed`, the next block and
+    the exit of the process wait.
 
     An exception in the block aborts the checkpoint for all ranks, and is raised as usual.
-    A second block at the step that was just committed adds its files to that checkpoint.
+    A second block at the same step creates a newer checkpoint, which also has the files of the
+    first that it did not write again.
     """
-    yield from _require_session().save(_validate_step(step))
+    session = _require_session()
+    session.should_save = False
+    yield from session.saver.save(_validate_step(step))
+
+
+def pin(step: int, name: str = DEFAULT_PIN) -> None:
+    """Exempts the newest kept checkpoint of a step from `keep` and `max_bytes`.
+
+    A name holds one checkpoint, so it moves here from the one that had it. Only the call of rank 0
+    takes effect.
+
+    Raises:
+        Error: The step has no kept checkpoint, or the job has too many pins.
+    """
+    _require_session().saver.pin_step(_validate_step(step), validate_pin_name(name))
+
+
+def unpin(name: str = DEFAULT_PIN) -> None:
+    """Removes a pin, if it exists. `keep` and `max_bytes` then apply to its checkpoint again."""
+    _require_session().saver.pin(None, validate_pin_name(name))
 
 
 def _require_session() -> Session:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 import threading
 import traceback
 from collections.abc import Callable
-from contextlib import closing, suppress
 from types import TracebackType
 
 from ._connection import Connection, Error
 
 _MAX_FRAMES = 64
-_INTERNAL_PREFIX = os.path.join(os.path.dirname(__file__), "_")
+_MAX_MESSAGE_CHARS = 300
+# contextlib runs the end of a checkpoint's block.
+_INTERNAL_PREFIXES = (os.path.join(os.path.dirname(__file__), "_"), contextlib.__file__)
 
 
 def serve_stacks(connection: Connection, rank: int, on_pause: Callable[[], None]) -> None:
@@ -21,7 +23,7 @@ def serve_stacks(connection: Connection, rank: int, on_pause: Callable[[], None]
     training_thread = threading.get_ident()
 
     def serve() -> None:
-        with closing(connection), suppress(Error, OSError):
+        with contextlib.closing(connection), contextlib.suppress(Error, OSError):
             while True:
                 if connection.receive()["reply"] == "pause":
                     on_pause()
@@ -46,20 +48,24 @@ def report_exceptions(connection: Connection) -> None:
 
 def report(connection: Connection, error: BaseException) -> None:
     frames = _format_frames(traceback.extract_tb(error.__traceback__))
-    with suppress(Error, OSError):
+    with contextlib.suppress(Error, OSError):
         connection.send(
             {"fault": describe(error) + "".join(f" at {frame}" for frame in frames[:1])}
         )
 
 
 def describe(error: BaseException) -> str:
-    return f"{type(error).__name__}: {str(error)[:300]}".removesuffix(": ")
+    """Shortens a long message in the middle, because its end often has the cause or the advice."""
+    text, half = str(error).strip(), _MAX_MESSAGE_CHARS // 2
+    if len(text) > _MAX_MESSAGE_CHARS:
+        text = f"{text[:half].rsplit(' ', 1)[0]} ... {text[-half:].split(' ', 1)[-1]}"
+    return f"{type(error).__name__}: {text}".removesuffix(": ")
 
 
 def _format_frames(stack: traceback.StackSummary) -> list[str]:
     """Lists the innermost frame first, and omits folders because they differ between nodes."""
     visible = [
-        frame for frame in reversed(stack) if not frame.filename.startswith(_INTERNAL_PREFIX)
+        frame for frame in reversed(stack) if not frame.filename.startswith(_INTERNAL_PREFIXES)
     ]
     return [
         f"{frame.name} ({os.path.basename(frame.filename)}:{frame.lineno})"

@@ -13,7 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-_FOLDER_NAME = re.compile(r"(?:\.staging-|\.unused-)?step-(\d+)-g(\d+)")
+MANIFESTS = ".muster"
+_FOLDER_NAME = re.compile(r"(?:\.staging-|\.unused-)?step-(\d+)-g(\d+)(?:-r(\d+))?")
 # mkdir fails with EEXIST if the path contains a dangling symbolic link.
 _UNMOUNTED_ERRORS = (
     errno.ENOENT,
@@ -29,9 +30,12 @@ _UNMOUNTED_ERRORS = (
 class CheckpointId:
     generation: int
     step: int
+    revision: int = 0
+    """How many checkpoints this generation had begun at the same step before."""
 
     def __str__(self) -> str:
-        return f"step-{self.step:08}-g{self.generation}"
+        suffix = f"-r{self.revision}" if self.revision else ""
+        return f"step-{self.step:08}-g{self.generation}{suffix}"
 
 
 @dataclass(frozen=True)
@@ -42,15 +46,27 @@ class Folders:
         return self.root / f".staging-{checkpoint}"
 
     def unused(self, checkpoint: CheckpointId) -> Path:
-        """Returns the folder for a save at a step that is not above the previous save's."""
+        """Returns the folder for a save that cannot be committed, because its step is too low."""
         return self.root / f".unused-{checkpoint}"
 
     def publish(self, checkpoint: CheckpointId) -> Path:
-        """Gives a committed checkpoint its final name, unless another process has done so."""
-        folder = self.root / str(checkpoint)
+        """Gives a committed checkpoint its final name, unless another process has done so.
+
+        The staging name becomes a link, because the script may have kept paths that contain it.
+        """
+        folder, staging = self.root / str(checkpoint), self.staging(checkpoint)
         with suppress(OSError):
-            self.staging(checkpoint).rename(folder)
+            if not staging.is_symlink():
+                staging.rename(folder)
+        with suppress(OSError):
+            if folder.is_dir():
+                staging.symlink_to(folder.name)
         return folder
+
+    def locate(self, checkpoint: CheckpointId) -> Path:
+        """Returns the folder of a checkpoint that may or may not be committed."""
+        folder = self.root / str(checkpoint)
+        return folder if folder.exists() else self.staging(checkpoint)
 
     def has_checkpoints(self) -> bool:
         with suppress(OSError):
@@ -78,6 +94,7 @@ class Folders:
             entry
             for found, entry in self._entries()
             if found < before
+            and not entry.is_symlink()
             and all(found >= checkpoint for checkpoint in kept)
             and (
                 entry == self.unused(found) or (entry == self.staging(found) and found not in kept)
@@ -92,10 +109,13 @@ class Folders:
             is_obsolete = found not in kept or entry == self.unused(found)
             if found < before and is_obsolete and entry not in spare:
                 shutil.rmtree(entry, ignore_errors=True)
+                # That call leaves the link of a staging name.
+                with suppress(OSError):
+                    entry.unlink()
 
     def _entries(self) -> list[tuple[CheckpointId, Path]]:
         return sorted(
-            (CheckpointId(generation=int(match[2]), step=int(match[1])), entry)
+            (CheckpointId(int(match[2]), step=int(match[1]), revision=int(match[3] or 0)), entry)
             for entry in self.root.iterdir()
             if (match := _FOLDER_NAME.fullmatch(entry.name))
         )

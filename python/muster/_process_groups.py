@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 import threading
 from contextlib import suppress
@@ -12,6 +13,15 @@ from typing import Any
 _UNUSED_TAG = 0x6D757374
 # Keeps a late abort from hitting the groups of the next generation.
 _lock = threading.Lock()
+
+
+def leave_aborts_to_muster() -> None:
+    """Keeps NCCL's watchdog from ending a process that could survive the failure of a peer.
+
+    torch requires this setting for `_abort_process_group`, and reads it when a group is created.
+    """
+    if "MUSTER_SOCKET" in os.environ:
+        os.environ.setdefault("TORCH_NCCL_ASYNC_ERROR_HANDLING", "0")
 
 
 def abort(destroyed: threading.Event) -> None:

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import errno
-import filecmp
 import hashlib
 import json
 import os
+import shutil
 import tempfile
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 
-from ._connection import Error
+from ._connection import Error, Message
+from ._folders import MANIFESTS
+from ._new_checkpoint import NewCheckpoint
+from ._ranks import Ranks
 
-MANIFESTS = ".muster"
 _CLAIMS = f"{MANIFESTS}/claims"
 _PROBE_BYTES = 1 << 20
+# After each chunk, a background thread has to wait for the interpreter lock again.
+_CHUNK_BYTES = 16 << 20
 
 
 @dataclass(frozen=True)
@@ -32,38 +36,6 @@ class Checkpoint:
     def path(self, name: str) -> Path:
         """Returns the path of a file or folder that any rank has written."""
         return self.folder / name
-
-
-@dataclass
-class NewCheckpoint:
-    """A checkpoint that is being written."""
-
-    step: int
-    _folder: Path
-    committed: bool = False
-    """After the block: whether the files are known to be in a committed checkpoint."""
-    _own: list[Path] = field(default_factory=list)
-    _shared: list[Path] = field(default_factory=list)
-
-    def path(self, name: str) -> Path:
-        """Where to write a file or folder that no other rank writes."""
-        self._own.append(self._prepare_path(name))
-        return self._own[-1]
-
-    def shared(self, name: str) -> Path:
-        """Where to write what all ranks save together, as with torch.distributed.checkpoint.
-
-        Every rank has to call it, and all files have to be complete when any leaves the block.
-        """
-        self._shared.append(self._prepare_path(name))
-        return self._shared[-1]
-
-    def _prepare_path(self, name: str) -> Path:
-        parts = Path(name).parts
-        if not parts or parts[0] in ("/", MANIFESTS) or ".." in parts:
-            raise ValueError(f"{name!r} is no name within a checkpoint, such as 'model.pt'")
-        (self._folder / name).parent.mkdir(parents=True, exist_ok=True)
-        return self._folder / name
 
 
 @dataclass
@@ -81,22 +53,90 @@ class Shards:
         self.digest = (self.digest + int(hashlib.sha256(text).hexdigest()[:16], 16)) % 2**64
 
 
-def check_written(new: NewCheckpoint, rank: int, committed: Path | None = None) -> None:
-    """Raises `Error` if a path that the block has asked for is missing or still being written.
+@dataclass
+class ShardWriter:
+    """Turns the files that a block has written into this process's shard."""
 
-    `committed` is the folder to which another rank may have moved a shared path already.
-    """
-    advice = "all writing has to end within the block; wait there for an asynchronous save"
-    for path in new._own:
-        if not path.exists():
-            raise Error(f"{path} was not written; call path() only in the rank that writes it")
-        if _is_unfinished_dcp(path):
-            raise Error(f"{path} is incomplete; {advice}")
-    # Where nodes have disks of their own, only rank 0 is sure to see the output of a collective.
-    for path in new._shared if rank == 0 else []:
-        moved = committed and committed / path.relative_to(new._folder)
-        if not _is_complete(path) and not (moved and _is_complete(moved)):
-            raise Error(f"{path} was not written, or only in part; {advice}")
+    new: NewCheckpoint
+    ranks: Ranks
+    base: Path | None
+    """An earlier checkpoint of the same step. Its files are copied unless they were rewritten."""
+    is_shared_folder: bool
+
+    def check(self) -> None:
+        """Raises `Error` for a path that is missing, incomplete or also written by another rank."""
+        advice = "pass the future of an asynchronous save to ckpt.wait_for()"
+        for path in self.new._own:
+            if not path.exists():
+                raise Error(f"{path} was not written; call path() only in the rank that writes it")
+            if _is_unfinished_dcp(path):
+                raise Error(f"{path} is incomplete; {advice}")
+        # Where nodes have their own disks, only rank 0 is sure to see the output of a collective.
+        for path in self.new._shared if self.ranks.rank == 0 else []:
+            if not _is_complete(path):
+                raise Error(f"{path} was not written, or only in part; {advice}")
+        _claim(self.new._folder, _list_files(self.new._folder, self.new._own))
+
+    def size(self) -> int:
+        """Returns an upper bound for the bytes that `seal` has to read."""
+        folder = self.new._folder
+        names = _list_files(folder, self.new._own + self.new._shared)
+        inherited: int = sum(file["size"] for file in self._inherited_files())
+        return inherited + sum((folder / name).stat().st_size for name in names)
+
+    def seal(self) -> Shards:
+        """Makes the files of this process durable, and writes their manifest."""
+        folder, rank = self.new._folder, self.ranks.rank
+        own = _list_files(folder, self.new._own)
+        shared = sorted(_list_files(folder, self.new._shared) - own)
+        if self.is_shared_folder:
+            size = self.ranks.size
+            assigned = (name for name in shared if zlib.crc32(name.encode()) % size == rank)
+        else:
+            # Only this node's processes see these files. Each claims the next after hashing one.
+            assigned = (name for name in shared if _try_claim(folder, f"/shared/{name}"))
+        files: list[Message] = [
+            {"name": name, "size": (folder / name).stat().st_size, "sha256": _sha256(folder / name)}
+            for name in chain(sorted(own), assigned)
+        ]
+        files += filter(self._copy_from_base, self._inherited_files())
+        manifest = f"{MANIFESTS}/{rank}.json"
+        # Two processes that claim the same rank must not overwrite each other.
+        with open(folder / manifest, "x") as out:
+            json.dump(files, out)
+        written = {Path(manifest), *(Path(file["name"]) for file in files)}
+        for path in written.union(*(file.parents for file in written)):
+            sync(folder / path)
+        sync(folder.parent)
+        shards = Shards()
+        shards.add(folder / manifest)
+        return shards
+
+    def _inherited_files(self) -> Iterator[Message]:
+        """Lists the files of this rank's shard of `base` that the block has not replaced."""
+        # The shards of a larger gang do not belong beside those of this one.
+        if not self.base or (self.base / MANIFESTS / f"{self.ranks.size}.json").exists():
+            return
+        manifest = self.base / MANIFESTS / f"{self.ranks.rank}.json"
+        replaced = {*self.new._own, *self.new._shared}
+        for file in json.loads(manifest.read_bytes()) if manifest.exists() else []:
+            path = self.new._folder / file["name"]
+            if replaced.isdisjoint([path, *path.parents]):
+                yield file
+
+    def _copy_from_base(self, file: Message) -> bool:
+        """Returns false if another rank has written a new version of the file.
+
+        A hard link would be cheaper, but such a rank would write through it and damage `base`.
+        """
+        assert self.base
+        target = self.new._folder / file["name"]
+        if target.exists() or not _try_claim(self.new._folder, file["name"]):
+            return False
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with open(self.base / file["name"], "rb") as source, open(target, "xb") as copy:
+            shutil.copyfileobj(source, copy, _CHUNK_BYTES)
+        return True
 
 
 def _is_complete(path: Path) -> bool:
@@ -106,40 +146,6 @@ def _is_complete(path: Path) -> bool:
 def _is_unfinished_dcp(path: Path) -> bool:
     """torch.distributed.checkpoint writes its metadata file last."""
     return any(path.rglob("*.distcp")) and not any(path.rglob("*.metadata"))
-
-
-def add_files(new: NewCheckpoint, committed: Path) -> tuple[list[str], bool]:
-    """Moves the output of a second block at the same step into that step's committed folder.
-
-    Nothing there is overwritten, since that would damage the checkpoint. Returns the names that
-    the checkpoint has with other contents, and whether the block had anything new.
-    """
-    conflicts, has_added = [], False
-    for path in chain(new._own, new._shared):
-        name = path.relative_to(new._folder)
-        target = committed / name
-        try:
-            files = _list_files(new._folder, [path])
-            if not target.exists() and _is_complete(path):
-                for file in files:
-                    sync(new._folder / file)
-                target.parent.mkdir(parents=True, exist_ok=True)
-                path.rename(target)
-                for parent in name.parents:
-                    sync(committed / parent)
-                has_added = True
-            elif any(filecmp.cmpfiles(new._folder, committed, files, shallow=False)[1:]):
-                if path.exists():
-                    conflicts.append(str(name))
-            elif path in new._own:
-                for file in files:
-                    (new._folder / file).unlink()
-        except FileNotFoundError:
-            # Every rank tries to move a shared path, and another one was faster.
-            if not target.exists():
-                raise
-            has_added = True
-    return conflicts, has_added
 
 
 def is_disk_full(error: BaseException, folder: Path) -> bool:
@@ -154,33 +160,6 @@ def is_disk_full(error: BaseException, folder: Path) -> bool:
         if probe_error.errno in full:
             return True
     return isinstance(error, OSError) and error.errno in full
-
-
-def seal(new: NewCheckpoint, rank: int, size: int, *, is_shared_folder: bool) -> Shards:
-    """Makes the files of this process durable, and writes their manifest."""
-    folder = new._folder
-    own, shared = _list_files(folder, new._own), _list_files(folder, new._shared)
-    _claim(folder, own)
-    if is_shared_folder:
-        assigned = (name for name in shared - own if zlib.crc32(name.encode()) % size == rank)
-    else:
-        # Only this node's processes see these files. Each claims the next after hashing one.
-        assigned = (name for name in sorted(shared - own) if _try_claim(folder, f"/shared/{name}"))
-    files = [
-        {"name": name, "size": (folder / name).stat().st_size, "sha256": _sha256(folder / name)}
-        for name in chain(sorted(own), assigned)
-    ]
-    manifest = f"{MANIFESTS}/{rank}.json"
-    # Two processes that claim the same rank must not overwrite each other.
-    with open(folder / manifest, "x") as out:
-        json.dump(files, out)
-    written = {Path(manifest), *(Path(str(file["name"])) for file in files)}
-    for path in written.union(*(file.parents for file in written)):
-        sync(folder / path)
-    sync(folder.parent)
-    shards = Shards()
-    shards.add(folder / manifest)
-    return shards
 
 
 def _claim(folder: Path, names: set[str]) -> None:
@@ -247,6 +226,6 @@ def _list_files(folder: Path, paths: list[Path]) -> set[str]:
 def _sha256(path: Path) -> str:
     digest = hashlib.sha256()
     with open(path, "rb") as file:
-        while chunk := file.read(1 << 20):
+        while chunk := file.read(_CHUNK_BYTES):
             digest.update(chunk)
     return digest.hexdigest()

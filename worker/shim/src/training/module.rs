@@ -20,13 +20,17 @@ macro_rules! sources {
     };
 }
 
-const MODULE_SOURCES: [(&str, &str); 8] = sources![
+const MODULE_SOURCES: [(&str, &str); 12] = sources![
     "__init__.py",
+    "_background.py",
     "_connection.py",
     "_copier.py",
     "_diagnosis.py",
     "_folders.py",
+    "_new_checkpoint.py",
     "_process_groups.py",
+    "_ranks.py",
+    "_saver.py",
     "_session.py",
     "_shards.py"
 ];
