@@ -5,9 +5,11 @@
 
 mod cuda;
 mod error;
+mod libraries;
 mod library;
 mod node;
 mod ring;
 
+pub use libraries::{Libraries, Library, LoadError, Version};
 pub use library::search_path;
 pub use node::run;
