@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::quantity::Quantity;
 
+const MIG_PREFIX: &str = "nvidia.com/mig-";
+
 /// The name of a resource: `cpu`, `memory`, `nvidia.com/gpu`, `example.com/dongle`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -40,6 +42,19 @@ impl ResourceName {
     #[must_use]
     pub fn nvidia_gpu() -> Self {
         Self("nvidia.com/gpu".into())
+    }
+
+    /// The resource of MIG slices with a profile such as `1g.18gb`.
+    #[must_use]
+    pub fn nvidia_mig(profile: &str) -> Self {
+        Self(format!("{MIG_PREFIX}{profile}"))
+    }
+
+    /// Whether it is `nvidia.com/gpu` or the resource of MIG slices. Agents assign these devices to
+    /// containers; other extended resources are only counted.
+    #[must_use]
+    pub fn is_nvidia_device(&self) -> bool {
+        *self == Self::nvidia_gpu() || self.0.starts_with(MIG_PREFIX)
     }
 
     /// Whether it is an extended resource, which is counted in whole devices and whose request and limit must be equal

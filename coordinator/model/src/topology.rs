@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Topology {
     /// The physical GPUs, whether or not they are partitioned.
     pub gpus: Vec<GpuLinks>,
-    /// Ports of network cards that are up.
+    /// Ports of network cards that have a link.
     pub nics: Vec<Nic>,
 }
 
@@ -96,13 +96,14 @@ impl Topology {
     }
 
     /// `NCCL_IB_HCA` for a node with InfiniBand beside slower RoCE, which NCCL would mix. Elsewhere NCCL chooses.
+    /// It excludes the RoCE ports, so that InfiniBand ports that come up later are used.
     #[must_use]
     pub fn nccl_ib_hca(&self) -> Option<String> {
         let nics_with = |transport| self.nics.iter().filter(move |nic| nic.transport == transport);
         let fastest = |transport| nics_with(transport).filter_map(|nic| nic.mbps).max();
-        let names: Vec<&str> = nics_with(Transport::InfiniBand).map(|nic| &*nic.name).collect();
+        let names: Vec<&str> = nics_with(Transport::RoCE).map(|nic| &*nic.name).collect();
         (fastest(Transport::InfiniBand)? > fastest(Transport::RoCE)?)
-            .then(|| format!("={}", names.join(",")))
+            .then(|| format!("^={}", names.join(",")))
     }
 }
 
@@ -142,7 +143,7 @@ mod tests {
             let nics = vec![nic(Transport::InfiniBand, 200), other];
             Topology { gpus: Vec::new(), nics }.nccl_ib_hca()
         };
-        assert_eq!(beside(nic(Transport::RoCE, 100)).as_deref(), Some("=InfiniBand:1"));
+        assert_eq!(beside(nic(Transport::RoCE, 100)).as_deref(), Some("^=RoCE:1"));
         assert_eq!(beside(nic(Transport::RoCE, 200)), None);
         assert_eq!(beside(nic(Transport::Socket, 100)), None);
     }

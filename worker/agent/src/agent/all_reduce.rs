@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::{mpsc, watch};
 
-use crate::machine::Gpu;
+use crate::machine::Machine;
 use crate::runtime::Runtime;
 
 const ALL_REDUCE: TaskKind =
@@ -46,7 +46,7 @@ pub(super) struct AllReduces {
     pub(super) libraries: PathBuf,
     /// The agent's environment variables, including those that select the network interface.
     pub(super) variables: Vec<(String, String)>,
-    pub(super) gpus: Vec<Gpu>,
+    pub(super) machine: watch::Receiver<Machine>,
     pub(super) lost_gpus: watch::Receiver<BTreeSet<u32>>,
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) listening: Mutex<BTreeMap<Uid, Process>>,
@@ -99,7 +99,9 @@ impl AllReduces {
         let others = self.runtime.usage().into_iter().filter(|replica| Some(replica.id.job) != job);
         let mut taken = self.lost_gpus.borrow().clone();
         taken.extend(others.flat_map(|replica| replica.gpus));
-        let usable = self.gpus.iter().filter(|gpu| !gpu.is_slice() && !taken.contains(&gpu.index));
+        let machine = self.machine.borrow();
+        let usable =
+            machine.gpus.iter().filter(|gpu| !gpu.is_slice() && !taken.contains(&gpu.index));
         usable.map(|gpu| &*gpu.uuid).collect::<Vec<_>>().join(",")
     }
 

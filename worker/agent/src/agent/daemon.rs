@@ -1,6 +1,6 @@
 //! The agent's startup and main loop.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use muster_agent_core::{
     Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, Replicas, Update,
 };
 use muster_blobs::BlobService;
-use muster_model::{Fence, Millis, ReplicaId, ResourceName, Topology, Uid};
+use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
 use muster_proto::legacy;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
@@ -21,7 +21,7 @@ use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
 use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
@@ -35,7 +35,7 @@ use super::convert;
 use super::enrol;
 use super::environments::{Error as ImagesError, MappedImages, gpu_target};
 use super::exec;
-use super::gpus;
+use super::gpus::{GpuSettings, GpuWatch};
 use super::identity::Identity;
 use super::image_puller::{ImagePuller, images_folder};
 use super::leader_probe::{self, ProbeReply};
@@ -44,7 +44,7 @@ use super::link::{InvalidAddress, Link, LinkEvent};
 use super::sent_folders::SentFolders;
 use super::usage::NodeInspector;
 use super::witness::{PeerListener, SharedStanding};
-use crate::machine::{self, Machine};
+use crate::machine::{self, FatalXids, GpuOffer, Machine};
 use crate::runtime::{
     Config as RuntimeConfig, Error as RuntimeError, EventKind, Events, LeaseDeadline,
     OpenedRuntime, ProcessRuntime, Runtime, RuntimeEvent,
@@ -72,6 +72,9 @@ pub enum Error {
     /// The machine's resources cannot be detected.
     #[error(transparent)]
     Machine(#[from] machine::Error),
+    /// The list of fatal XIDs is malformed.
+    #[error(transparent)]
+    Xids(#[from] machine::InvalidXids),
     /// The runtime cannot be opened.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
@@ -127,7 +130,11 @@ pub struct Agent {
     /// The lease deadline that was last sent to each replica's shim.
     leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,
     probe_replies: (mpsc::Sender<ProbeReply>, mpsc::Receiver<ProbeReply>),
-    lost_gpus: watch::Receiver<BTreeSet<u32>>,
+    gpus: GpuWatch,
+    /// Whether replicas are isolated from the GPUs of other jobs.
+    isolates_gpus: bool,
+    sysfs: PathBuf,
+    images: Arc<MappedImages>,
     topology: Topology,
     inspector: NodeInspector,
     all_reduces: Arc<AllReduces>,
@@ -142,6 +149,8 @@ impl Agent {
     /// See [`enum@Error`].
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
+        let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();
+        let fatal_xids = FatalXids::with_changes(xid_changes)?;
         std::fs::create_dir_all(&config.data)
             .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
         // Authenticate before adopting replicas, so that a rejected agent changes nothing.
@@ -177,8 +186,8 @@ impl Agent {
         tasks.spawn(CACHE_CLEANUP, async move {
             tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
         });
-        let sysfs = value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys");
-        let topology = machine::topology(&machine.gpus, sysfs.as_ref());
+        let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
+        let topology = machine::topology(&machine.gpus, &sysfs);
         let mut variables = config.variables.clone();
         for (name, value) in machine::network_variables(&address, &topology) {
             // A value set by the operator takes precedence.
@@ -197,11 +206,17 @@ impl Agent {
             runtime_config.claims.clone_from(claims);
         }
         runtime_config.node.agent = exec::variables(&config.data);
-        runtime_config.topology = topology.clone();
+        let isolates_gpus =
+            matches!(value_of(&variables, "MUSTER_ISOLATE_GPUS"), Some("1" | "true"));
+        runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
         runtime_config.cgroups = config.cgroups.clone();
         runtime_config.shim = config.shim.clone();
-        let OpenedRuntime { runtime, adopted, events } =
-            ProcessRuntime::open(runtime_config, images, tasks.clone()).await?;
+        let OpenedRuntime { runtime, adopted, events } = ProcessRuntime::open(
+            runtime_config,
+            Arc::<MappedImages>::clone(&images),
+            tasks.clone(),
+        )
+        .await?;
         let mut replicas = Replicas::new();
         for replica in adopted {
             info!(replica = %replica.spec.name, fence = %replica.spec.fence, "took over a replica");
@@ -247,21 +262,25 @@ impl Agent {
             ..hello(&config, address, &machine)
         };
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
-        let lost_gpus = gpus::watch_lost(&machine.gpus, &tasks);
+        let (data, overrides) = (config.data.clone(), config.overrides.clone());
+        let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
         let all_reduces = Arc::new(AllReduces {
             address: hello.address.clone(),
             libraries: config.data.join("libraries"),
             variables,
-            gpus: machine.gpus.clone(),
-            lost_gpus: lost_gpus.clone(),
+            machine: gpus.machine.clone(),
+            lost_gpus: gpus.lost.clone(),
             runtime: Arc::clone(&runtime),
             listening: Mutex::default(),
         });
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
             calls: Calls::new(Arc::clone(&runtime), folders, link.clone(), tasks.clone()),
-            inspector: NodeInspector::new(&machine.gpus, Arc::clone(&runtime)),
-            lost_gpus,
+            inspector: NodeInspector::new(Arc::clone(&gpus.monitor), Arc::clone(&runtime)),
+            gpus,
+            isolates_gpus,
+            sysfs,
+            images,
             topology,
             all_reduces,
             identity,
@@ -314,7 +333,8 @@ impl Agent {
                     let ProbeReply { round, address, answer } = reply;
                     self.standing().record_answer(round, &address, answer);
                 }
-                Ok(()) = self.lost_gpus.changed() => self.withdraw_gpus(),
+                Ok(()) = self.gpus.machine.changed() => self.offer_gpus(),
+                Ok(()) = self.gpus.lost.changed() => self.withdraw_gpus(),
                 _ = heartbeat.tick() => self.send_heartbeat().await,
             }
             self.update_leases();
@@ -435,12 +455,27 @@ impl Agent {
         self.send(ToCoordinator::Heartbeat(beat)).await;
     }
 
+    /// Adds the GPUs that have become usable since the agent started to the node.
+    fn offer_gpus(&mut self) {
+        let machine = self.gpus.machine.borrow_and_update().clone();
+        self.topology = machine::topology(&machine.gpus, &self.sysfs);
+        self.images.set_gpu(gpu_target(&machine));
+        self.runtime.offer_gpus(GpuOffer::new(&machine, self.topology.clone(), self.isolates_gpus));
+        let mut hello = self.hello.lock();
+        hello.capacity = convert::capacity(&machine.capacity);
+        for (name, value) in machine.labels {
+            hello.labels.entry(name).or_insert(value);
+        }
+        // End the session, so that the next one announces the GPUs.
+        self.session = None;
+    }
+
     /// Removes lost GPUs from the node's capacity.
     fn withdraw_gpus(&mut self) {
-        let lost = self.lost_gpus.borrow_and_update().clone();
-        let remaining = self.runtime.withdraw_gpus(&lost) as u64;
-        let mut hello = self.hello.lock();
-        hello.capacity.insert(ResourceName::nvidia_gpu().to_string(), remaining);
+        let lost = self.gpus.lost.borrow_and_update().clone();
+        for (resource, remaining) in self.runtime.withdraw_gpus(&lost) {
+            self.hello.lock().capacity.insert(resource.to_string(), remaining as u64);
+        }
         // End the session, so that the next one announces the new capacity.
         self.session = None;
     }

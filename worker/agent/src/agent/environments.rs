@@ -8,6 +8,7 @@ use muster_environments::{
 };
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
+use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::warn;
 
@@ -71,7 +72,7 @@ fn driver_version(text: &str) -> Option<Version> {
 pub struct MappedImages {
     map: ImageMap,
     store: EnvironmentStore,
-    gpu: Gpu,
+    gpu: Mutex<Gpu>,
     containers: Containers,
     folders: Option<SentFolders>,
     caches: Option<NodeCaches>,
@@ -88,7 +89,13 @@ impl MappedImages {
             None => ImageMap::builtin(),
         };
         let store = EnvironmentStore::open(&options.root)?;
+        let gpu = Mutex::new(gpu);
         Ok(Self { map, store, gpu, containers: Containers::none(), folders: None, caches: None })
+    }
+
+    /// Changes the GPU for which environments are built from now on.
+    pub(super) fn set_gpu(&self, gpu: Gpu) {
+        *self.gpu.lock() = gpu;
     }
 
     /// Lets jobs run in folders that were sent, and keeps the caches within the node's budget.
@@ -195,7 +202,7 @@ impl MappedImages {
             }
             Target::Environment(spec) => {
                 let context = BuildContext {
-                    gpu: self.gpu.clone(),
+                    gpu: self.gpu.lock().clone(),
                     cancel: request.cancel.cloned().unwrap_or_default(),
                 };
                 let mut report_progress = |update: muster_environments::Progress| {
@@ -249,6 +256,7 @@ mod tests {
             boot_id: String::new(),
             gpus: indices.iter().map(gpu).collect(),
             driver: driver.map(str::to_owned),
+            needs_gpu_uuids: false,
         }
     }
 

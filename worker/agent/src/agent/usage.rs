@@ -2,7 +2,7 @@
 //! file exists.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_model::JobId;
@@ -14,7 +14,7 @@ use muster_shim::machine::clock::since_boot;
 use tokio::sync::mpsc;
 
 use super::convert;
-use crate::machine::{self, Gpu, GpuActivity, GpuMonitor};
+use crate::machine::{self, GpuActivity, GpuMonitor};
 use crate::runtime::{ProcessUsage, Runtime};
 
 const ANSWER: TaskKind = TaskKind { name: "answer", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -22,13 +22,13 @@ const ANSWER: TaskKind = TaskKind { name: "answer", on_stop: OnStop::Abort, on_e
 /// Inspects the node on demand.
 #[derive(Clone)]
 pub(super) struct NodeInspector {
-    gpus: Option<Arc<GpuMonitor>>,
+    gpus: Arc<OnceLock<GpuMonitor>>,
     runtime: Arc<dyn Runtime>,
 }
 
 impl NodeInspector {
-    pub(super) fn new(gpus: &[Gpu], runtime: Arc<dyn Runtime>) -> Self {
-        Self { gpus: GpuMonitor::new(gpus).map(Arc::new), runtime }
+    pub(super) fn new(gpus: Arc<OnceLock<GpuMonitor>>, runtime: Arc<dyn Runtime>) -> Self {
+        Self { gpus, runtime }
     }
 
     /// Computes the answer in the background and sends it to the coordinator.
@@ -67,7 +67,7 @@ impl NodeInspector {
     }
 
     fn measure(&self) -> wire::Measured {
-        let gpus = self.gpus.as_ref().map(|gpus| gpus.activity()).unwrap_or_default();
+        let gpus = self.gpus.get().map(GpuMonitor::activity).unwrap_or_default();
         let node = usage(machine::used(), gpus.iter());
         let replicas = self.runtime.usage().into_iter().map(|replica| wire::MeasuredReplica {
             replica: Some(convert::reference(replica.id, replica.fence)),

@@ -8,13 +8,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_model::Resources;
+use muster_model::{ResourceName, Resources};
 use muster_shim::machine::cgroup;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use thiserror::Error;
 
 use super::gpu::{self, Gpu};
+use super::gpu_offer::by_resource;
 use super::overrides::Overrides;
 
 /// Why the machine's capacity cannot be detected.
@@ -45,23 +46,35 @@ pub struct Machine {
     pub gpus: Vec<Gpu>,
     /// The version of the NVIDIA driver, such as `550.54.15`, if it is known.
     pub driver: Option<String>,
+    /// Whether a card is unusable or in MIG mode, so that CUDA may not count it.
+    pub needs_gpu_uuids: bool,
 }
 
 impl Machine {
     /// Returns the CPU capacity in thousandths of a core.
     #[must_use]
     pub fn millicores(&self) -> u64 {
-        self.capacity.get(&muster_model::ResourceName::cpu())
+        self.capacity.get(&ResourceName::cpu())
     }
 
-    /// Returns the indices of the GPUs that may be allocated, as many as the capacity specifies. If
-    /// the capacity exceeds the detected GPUs, the extra indices refer to no real device.
+    /// Returns the indices of the GPUs that may be allocated, of all resources.
     #[must_use]
     pub fn gpu_indices(&self) -> Vec<u32> {
-        let count = self.capacity.get(&muster_model::ResourceName::nvidia_gpu());
-        let found = self.gpus.iter().map(|gpu| gpu.index);
-        let next = self.gpus.iter().map(|gpu| gpu.index + 1).max().unwrap_or(0);
-        found.chain(next..).take(usize::try_from(count).unwrap_or(usize::MAX)).collect()
+        self.offered_gpus().into_values().flatten().collect()
+    }
+
+    /// Returns the indices of the GPUs of each resource, as many as the capacity specifies. If the
+    /// capacity exceeds the detected GPUs, the extra indices refer to no real device.
+    pub(super) fn offered_gpus(&self) -> BTreeMap<ResourceName, Vec<u32>> {
+        let detected = by_resource(&self.gpus, &self.capacity);
+        let mut unused = self.gpus.iter().map(|gpu| gpu.index + 1).max().unwrap_or(0)..;
+        let resources = self.capacity.iter().filter(|(name, _)| name.is_nvidia_device());
+        let offer = |(name, count): (&ResourceName, u64)| {
+            let found = detected.get(name).into_iter().flatten().map(|gpu| gpu.index);
+            let count = usize::try_from(count).unwrap_or(usize::MAX);
+            (name.clone(), found.chain(&mut unused).take(count).collect())
+        };
+        resources.map(offer).collect()
     }
 }
 
@@ -71,16 +84,19 @@ impl Machine {
 /// # Errors
 /// When `/proc` or the file system cannot be read.
 pub fn detect(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
-    let gpu::DetectedGpus { gpus, driver } = gpu::detect();
-    let count = u64::try_from(gpus.len()).unwrap_or(u64::MAX);
-    let detected = Resources::new()
+    let gpu::DetectedGpus { gpus, driver, needs_uuids } = gpu::detect();
+    let mut detected = Resources::new()
         .with("cpu", millicores())
         .with("memory", memory()?)
-        .with("ephemeral-storage", storage(data)?)
-        .with("nvidia.com/gpu", count);
+        .with("ephemeral-storage", storage(data)?);
+    let groups = by_resource(&gpus, &overrides.apply(Resources::new()));
+    for (name, group) in &groups {
+        detected.set(name.clone(), group.len() as u64);
+    }
     Ok(Machine {
         capacity: overrides.apply(detected),
-        labels: labels(&gpus),
+        labels: labels(groups.get(&ResourceName::nvidia_gpu()).map_or(&[], Vec::as_slice)),
+        needs_gpu_uuids: needs_uuids,
         boot_id: read("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
         gpus,
         driver,
@@ -140,7 +156,8 @@ fn is_full(total: u64, free: u64, was_full: bool) -> bool {
     free < if was_full { min_free * 2 } else { min_free }
 }
 
-fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
+/// Returns the node's labels. `gpus` are those that are offered as `nvidia.com/gpu`.
+fn labels(gpus: &[&Gpu]) -> BTreeMap<String, String> {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

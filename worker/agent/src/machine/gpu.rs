@@ -1,14 +1,16 @@
 //! NVIDIA GPUs, detected through NVML. The library is loaded at run time, so CUDA is not needed to
 //! build or start the agent. A machine without the driver has no GPUs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use muster_engine::slice_number;
 use muster_shim::record::Card;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::structs::device::CudaComputeCapability;
 use nvml_wrapper::{Device, Nvml};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
+
+use super::gpu_health::{Fault, check_card, check_fabric};
 
 /// One GPU, or one slice of a partitioned card (MIG).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,8 +45,8 @@ const NVML_LIBRARIES: [&str; 2] = ["libnvidia-ml.so.1", "libnvidia-ml.so"];
 const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
 /// Selects the GPUs named by a list of indices and UUIDs. As in CUDA, the first unknown entry ends
-/// the list.
-fn only_visible(gpus: Vec<Gpu>, visible: &str) -> Vec<Gpu> {
+/// the list. The indices of `unusable` cards are known, and are skipped.
+fn only_visible(gpus: Vec<Gpu>, unusable: &[u32], visible: &str) -> Vec<Gpu> {
     let find = |name: &str| {
         let is_match = |gpu: &&Gpu| match name.parse::<u32>() {
             Ok(index) => gpu.card == index,
@@ -55,7 +57,8 @@ fn only_visible(gpus: Vec<Gpu>, visible: &str) -> Vec<Gpu> {
         };
         gpus.iter().find(is_match).cloned()
     };
-    visible.split(',').map(str::trim).map_while(find).collect()
+    let is_usable = |name: &&str| !name.parse().is_ok_and(|card: u32| unusable.contains(&card));
+    visible.split(',').map(str::trim).filter(is_usable).map_while(find).collect()
 }
 
 /// The GPUs and the version that the NVIDIA driver reports.
@@ -65,28 +68,61 @@ pub(super) struct DetectedGpus {
     pub(super) gpus: Vec<Gpu>,
     /// The driver's version, such as `550.54.15`.
     pub(super) driver: Option<String>,
+    /// Whether a card is unusable or in MIG mode, so that CUDA may not count it.
+    pub(super) needs_uuids: bool,
 }
 
 /// Queries the driver, if one is installed.
 pub(super) fn detect() -> DetectedGpus {
-    let Some(library) = load_nvml() else {
-        return DetectedGpus::default();
+    let found = init_nvml().and_then(|library| Ok((read_cards(&library)?, library)));
+    let (cards, library) = match found {
+        Ok(found) => found,
+        Err(NvmlError::LibloadingError(_)) => return DetectedGpus::default(),
+        Err(error) => {
+            warn!(%error, "the NVIDIA driver is installed but does not work; no GPU is offered until it does");
+            return DetectedGpus::default();
+        }
     };
     let driver = library.sys_driver_version();
     if let Err(error) = &driver {
         warn!(%error, "the NVIDIA driver does not report its version");
     }
-    let mut gpus = read_all(&library);
+    let mut unusable = Vec::new();
+    for (card, found) in (0..).zip(&cards) {
+        match found {
+            Ok(gpus) if !gpus.is_empty() => continue,
+            Ok(_) => warn!(card, "a GPU is in MIG mode and has no slices; it is not offered"),
+            Err(fault) => warn!(card, %fault, "a GPU is not offered"),
+        }
+        unusable.push(card);
+    }
+    let mut gpus = usable(cards);
+    let needs_uuids = !unusable.is_empty() || gpus.iter().any(Gpu::is_slice);
     if let Ok(visible) = std::env::var(VISIBLE_DEVICES) {
-        gpus = only_visible(gpus, &visible);
+        gpus = only_visible(gpus, &unusable, &visible);
         info!(gpus = gpus.len(), "only the GPUs in {VISIBLE_DEVICES}={visible} are offered");
     }
-    DetectedGpus { gpus, driver: driver.ok() }
+    DetectedGpus { gpus, driver: driver.ok(), needs_uuids }
+}
+
+/// Whether the driver has a usable GPU. Unlike [`detect`], this logs nothing.
+pub(crate) fn has_usable_gpus() -> bool {
+    let cards = init_nvml().and_then(|library| read_cards(&library));
+    cards.is_ok_and(|cards| !usable(cards).is_empty())
+}
+
+/// Returns the GPUs of the healthy cards. While a card waits for the fabric there are none, so that
+/// the cards of a board are offered together.
+fn usable(cards: Vec<CardGpus>) -> Vec<Gpu> {
+    if cards.iter().any(|card| matches!(card, Err(Fault::FabricPending))) {
+        return Vec::new();
+    }
+    cards.into_iter().flatten().flatten().collect()
 }
 
 /// Returns the card of each GPU, or an empty map unless the driver reports a device file for all of
 /// them.
-pub(crate) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
+pub(super) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
     let Some(library) = load_nvml() else { return BTreeMap::new() };
     let card = |gpu: &Gpu| {
         let minor = library.device_by_index(gpu.card)?.minor_number()?;
@@ -98,49 +134,35 @@ pub(crate) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
     })
 }
 
-fn read_all(library: &Nvml) -> Vec<Gpu> {
-    let count = match library.device_count() {
-        Ok(count) => count,
-        Err(error) => {
-            warn!(%error, "the NVIDIA driver does not report the number of GPUs; none is offered");
-            return Vec::new();
-        }
-    };
-    let mut gpus = Vec::new();
-    for index in 0..count {
-        match read_card(library, index) {
-            Ok(found) => gpus.extend(found),
-            // For example, the GPU has fallen off the bus. The other GPUs remain usable.
-            Err(error) => warn!(index, %error, "a GPU cannot be read and is not offered"),
-        }
+/// The GPUs of one card, or why it cannot be used.
+type CardGpus = Result<Vec<Gpu>, Fault>;
+
+fn read_cards(library: &Nvml) -> Result<Vec<CardGpus>, NvmlError> {
+    Ok((0..library.device_count()?).map(|card| read_card(library, card)).collect())
+}
+
+fn init_nvml() -> Result<Nvml, NvmlError> {
+    let init = |name: &str| Nvml::builder().lib_path(name.as_ref()).init();
+    match init(NVML_LIBRARIES[0]) {
+        Err(NvmlError::LibloadingError(_)) => init(NVML_LIBRARIES[1]),
+        result => result,
     }
-    gpus
 }
 
 pub(super) fn load_nvml() -> Option<Nvml> {
-    for library in NVML_LIBRARIES {
-        match Nvml::builder().lib_path(library.as_ref()).init() {
-            Ok(nvml) => return Some(nvml),
-            Err(NvmlError::LibloadingError(error)) => {
-                debug!(library, %error, "no NVIDIA management library");
-            }
-            Err(error) => {
-                warn!(%error, "the NVIDIA driver is installed but does not work; no GPU is offered");
-                return None;
-            }
-        }
-    }
-    None
+    init_nvml().ok()
 }
 
 /// Describes a card, or its slices if it is in MIG mode.
-fn read_card(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
+fn read_card(library: &Nvml, card: u32) -> CardGpus {
     let device = library.device_by_index(card)?;
+    check_card(&device)?;
+    check_fabric(&device)?;
     let before_turing =
         |capability: CudaComputeCapability| (capability.major, capability.minor) < (7, 5);
     let is_before_turing = device.cuda_compute_capability().is_ok_and(before_turing);
     let describe = |device: &Device<'_>, index: u32| {
-        Ok::<_, NvmlError>(Gpu {
+        Ok::<_, Fault>(Gpu {
             index,
             card,
             model: device.name()?,
@@ -149,74 +171,29 @@ fn read_card(library: &Nvml, card: u32) -> Result<Vec<Gpu>, NvmlError> {
             is_before_turing,
         })
     };
-    // Cards without MIG support return an error here.
-    if !device.mig_mode().is_ok_and(|mode| mode.current == 1) {
+    if !is_in_mig_mode(&device) {
         return Ok(vec![describe(&device, card)?]);
     }
-    let mut slices = Vec::new();
-    for slice in 0..device.mig_device_count()? {
-        match device.mig_device_by_index(slice) {
-            Ok(found) => slices.push(describe(&found, slice_number(card, slice))?),
-            // Slice indices may have gaps.
-            Err(NvmlError::NotFound) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    if slices.is_empty() {
-        warn!(card, "a GPU is in MIG mode and has no slices; it is not offered");
-    }
-    Ok(slices)
+    slices(&device, card)?.iter().map(|(index, slice)| describe(slice, *index)).collect()
 }
 
-/// The current utilization of a GPU.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct GpuActivity {
-    /// See [`Gpu::index`].
-    pub(crate) index: u32,
-    /// The recent utilization. Slices do not report it.
-    pub(crate) percent: Option<u32>,
-    /// The memory in use, in bytes.
-    pub(crate) memory: u64,
-    /// The total memory, in bytes.
-    pub(crate) memory_total: u64,
+fn is_in_mig_mode(device: &Device<'_>) -> bool {
+    // Cards without MIG support return an error here.
+    device.mig_mode().is_ok_and(|mode| mode.current == 1)
 }
 
-/// Monitors the health and utilization of GPUs.
-pub(crate) struct GpuMonitor {
-    library: Nvml,
-    gpus: Vec<Gpu>,
-}
-
-impl GpuMonitor {
-    /// Returns `None` if there are no GPUs or NVML cannot be loaded.
-    pub(crate) fn new(gpus: &[Gpu]) -> Option<Self> {
-        let gpus = gpus.to_vec();
-        (!gpus.is_empty()).then(load_nvml).flatten().map(|library| Self { library, gpus })
-    }
-
-    /// Returns the current utilization of each GPU.
-    pub(crate) fn activity(&self) -> Vec<GpuActivity> {
-        let read = |gpu: &Gpu| {
-            let device = self.library.device_by_uuid(&*gpu.uuid).ok()?;
-            Some(GpuActivity {
-                index: gpu.index,
-                percent: device.utilization_rates().ok().map(|rates| rates.gpu),
-                memory: device.memory_info().map_or(0, |memory| memory.used),
-                memory_total: gpu.memory,
-            })
-        };
-        self.gpus.iter().filter_map(read).collect()
-    }
-
-    /// Returns the indices of the GPUs that have fallen off the bus or were removed.
-    pub(crate) fn lost(&self) -> BTreeSet<u32> {
-        let is_lost = |gpu: &&Gpu| {
-            let result =
-                self.library.device_by_uuid(&*gpu.uuid).and_then(|device| device.memory_info());
-            matches!(result, Err(NvmlError::GpuLost | NvmlError::NotFound))
-        };
-        self.gpus.iter().filter(is_lost).map(|gpu| gpu.index).collect()
-    }
+/// Returns the handles of a card's MIG slices by their [`Gpu::index`].
+pub(super) fn slices<'nvml>(
+    device: &Device<'nvml>,
+    card: u32,
+) -> Result<BTreeMap<u32, Device<'nvml>>, NvmlError> {
+    let count = if is_in_mig_mode(device) { device.mig_device_count()? } else { 0 };
+    let handle = |slice: u32| match device.mig_device_by_index(slice) {
+        // Slice indices may have gaps.
+        Err(NvmlError::NotFound) => None,
+        found => Some(found.map(|handle| (slice_number(card, slice), handle))),
+    };
+    (0..count).filter_map(handle).collect()
 }
 
 #[cfg(test)]
@@ -236,17 +213,18 @@ mod tests {
             })
             .collect();
         let offered = |visible: &str| -> Vec<u32> {
-            only_visible(gpus.clone(), visible).iter().map(|gpu| gpu.index).collect()
+            only_visible(gpus.clone(), &[8], visible).iter().map(|gpu| gpu.index).collect()
         };
         assert_eq!(offered("2,3"), [2, 3]);
         assert_eq!(offered("GPU-1, 0"), [1, 0]);
         assert_eq!(offered("1,9,2"), [1]);
+        assert_eq!(offered("1,8,2"), [1, 2]);
         assert!(offered("").is_empty() && offered("-1").is_empty());
         for slice in 0..2 {
             let (index, uuid) = (slice_number(4, slice), format!("MIG-{slice}abc"));
             gpus.push(Gpu { index, card: 4, uuid, ..gpus[0].clone() });
         }
-        let offered = only_visible(gpus, "MIG-1abc,4");
+        let offered = only_visible(gpus, &[], "MIG-1abc,4");
         let offered: Vec<u32> = offered.iter().map(|gpu| gpu.index).collect();
         assert_eq!(offered, [501, 500], "CUDA takes a divided card for its first slice");
     }

@@ -54,7 +54,8 @@ fn interface(folder: &Path) -> Option<Nic> {
 }
 
 fn rdma(device: &Path, port: &Path) -> Option<Nic> {
-    if read_text(port, "state")? != "4: ACTIVE" {
+    // After a boot, a port with a link waits in INIT and ARMED until the subnet manager sets it up.
+    if !matches!(&*read_text(port, "state")?, "2: INIT" | "3: ARMED" | "4: ACTIVE") {
         return None;
     }
     Some(Nic {

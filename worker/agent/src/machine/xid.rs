@@ -4,38 +4,64 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nvml_wrapper::bitmasks::event::EventTypes;
 use nvml_wrapper::enums::event::XidError;
-use nvml_wrapper::{EventSet, Nvml};
+use nvml_wrapper::{Device, EventSet};
+use thiserror::Error;
 use tracing::{info, warn};
 
-use super::gpu::{self, Gpu};
+use super::gpu::Gpu;
+use super::gpu_health::GpuMonitor;
 
-/// The XIDs after which a card needs a reset: uncorrectable memory errors (48, 95, 140), a failed
-/// memory remapping (64), NVLink errors (74), falling off the bus (79), and firmware errors (119,
-/// 120). Many other XIDs are caused by programs.
-const FATAL_XIDS: [u64; 8] = [48, 64, 74, 79, 95, 119, 120, 140];
+/// The XIDs after which NVIDIA's catalog prescribes a reset of the card or the node. 109 is left out
+/// because programs cause it too. Whether 144 to 150 and 154 need a reset depends on their details,
+/// and shows in the card's recovery action.
+const DEFAULT_FATAL_XIDS: [u64; 16] =
+    [46, 48, 62, 64, 74, 79, 95, 110, 119, 120, 136, 140, 143, 155, 156, 158];
 /// The maximum number of events read from a card in one poll.
 const MAX_EVENTS_PER_POLL: usize = 1000;
+
+/// The value of `MUSTER_FATAL_XIDS` is malformed.
+#[derive(Debug, Error)]
+#[error(
+    "MUSTER_FATAL_XIDS={0} is not a list of XIDs to add or, with a minus, to remove, such as 109,-74"
+)]
+pub struct InvalidXids(String);
+
+/// The XIDs after which a card is no longer offered.
+#[derive(Debug, Clone)]
+pub(crate) struct FatalXids(BTreeSet<u64>);
+
+impl FatalXids {
+    /// Applies changes such as `109,-74` to the default list.
+    pub(crate) fn with_changes(changes: &str) -> Result<Self, InvalidXids> {
+        let mut xids = BTreeSet::from(DEFAULT_FATAL_XIDS);
+        let parse = |xid: &str| xid.parse::<u64>().map_err(|_| InvalidXids(changes.to_owned()));
+        for change in changes.split(',').map(str::trim).filter(|change| !change.is_empty()) {
+            match change.strip_prefix('-') {
+                Some(xid) => xids.remove(&parse(xid)?),
+                None => xids.insert(parse(change)?),
+            };
+        }
+        Ok(Self(xids))
+    }
+}
 
 /// Collects the XIDs that cards report after the monitor was created.
 pub(crate) struct XidMonitor {
     gpus: Vec<Gpu>,
+    fatal: FatalXids,
     by_card: BTreeMap<u32, EventSet<'static>>,
 }
 
 impl XidMonitor {
-    /// Call this only once, because it leaks the NVML handle.
-    pub(crate) fn new(gpus: &[Gpu]) -> Self {
-        let library: Option<&Nvml> = gpu::load_nvml().map(|library| &*Box::leak(Box::new(library)));
-        let watch = |card: u32| {
-            let (device, set) = (library?.device_by_index(card), library?.create_event_set());
-            let set = device.ok()?.register_events(EventTypes::CRITICAL_XID_ERROR, set.ok()?);
-            Some((
-                card,
-                set.inspect_err(|error| info!(card, %error, "a GPU reports no XIDs")).ok()?,
-            ))
+    pub(crate) fn new(monitor: &GpuMonitor, fatal: FatalXids) -> Self {
+        let watch = |(&card, device): (&u32, &Device<'static>)| {
+            let set = device.nvml().create_event_set().ok()?;
+            let set = device.register_events(EventTypes::CRITICAL_XID_ERROR, set);
+            let set = set.inspect_err(|error| info!(card, %error, "a GPU reports no XIDs"));
+            Some((card, set.ok()?))
         };
-        let cards: BTreeSet<u32> = gpus.iter().map(|gpu| gpu.card).collect();
-        Self { gpus: gpus.to_vec(), by_card: cards.into_iter().filter_map(watch).collect() }
+        let by_card = monitor.cards.iter().filter_map(watch).collect();
+        Self { gpus: monitor.gpus.clone(), fatal, by_card }
     }
 
     /// Returns the indices of the GPUs whose card has reported a fatal XID since the last call.
@@ -49,12 +75,26 @@ impl XidMonitor {
             });
             for xid in xids.collect::<BTreeSet<u64>>() {
                 warn!(card, xid, "the driver reports an error of a GPU");
-                if FATAL_XIDS.contains(&xid) {
+                if self.fatal.0.contains(&xid) {
                     let card_gpus = self.gpus.iter().filter(|gpu| gpu.card == *card);
                     broken.extend(card_gpus.map(|gpu| gpu.index));
                 }
             }
         }
         broken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operators_add_and_remove_fatal_xids() {
+        let FatalXids(xids) = FatalXids::with_changes("109, -74,").unwrap();
+        assert_eq!([109, 74, 79].map(|xid| xids.contains(&xid)), [true, false, true]);
+        for malformed in ["all", "--1", "4 8", "-"] {
+            assert!(FatalXids::with_changes(malformed).is_err(), "{malformed}");
+        }
     }
 }

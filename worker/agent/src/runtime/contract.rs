@@ -17,11 +17,13 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::{Observation, Update};
 use muster_model::{
-    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, Stack, TrainingOrder, Uid,
+    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
+    TrainingOrder, Uid,
 };
 use tokio::sync::mpsc;
 
 use super::logs::{LogError, LogQuery, LogStream};
+use crate::machine::GpuOffer;
 pub use muster_shim::machine::processes::ProcessUsage;
 pub use muster_shim::protocol::LeaseDeadline;
 
@@ -53,8 +55,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// killed first.
     fn remove(&self, id: ReplicaId, fence: Fence);
 
-    /// Stops allocating the `lost` GPUs. Returns the number of remaining GPUs.
-    fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> usize;
+    /// Replaces the GPUs that may be allocated.
+    fn offer_gpus(&self, offer: GpuOffer);
+
+    /// Stops allocating the `lost` GPUs. Returns the number of remaining GPUs of each resource.
+    fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize>;
 
     /// Deletes the logs of a job.
     fn forget_logs(&self, job: &Uid);

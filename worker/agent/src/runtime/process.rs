@@ -25,13 +25,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use muster_model::{
-    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, Stack, TrainingOrder, Uid,
+    Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
+    TrainingOrder, Uid,
 };
 use muster_service::Tasks;
 
 use super::contract::{LeaseDeadline, OpenedRuntime, ReplicaUsage, Runtime, WorkingFolder};
 use super::images::Images;
 use super::logs::{LogError, LogQuery, LogStream};
+use crate::machine::GpuOffer;
 pub use adopt::Error;
 pub use config::{Config, ShimCommand};
 use replica::Origin;
@@ -97,7 +99,11 @@ impl Runtime for ProcessRuntime {
         });
     }
 
-    fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> usize {
+    fn offer_gpus(&self, offer: GpuOffer) {
+        self.shared.devices().offer = offer;
+    }
+
+    fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
         // A replica on a lost GPU would hang or fail, and its gang with it.
         let holders = self.shared.devices().holders(lost);
         holders.into_iter().for_each(|(id, fence)| self.stop(id, fence, Millis(0)));

@@ -6,12 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use muster_agent::machine::GpuOffer;
 use muster_agent::runtime::{
     LeaseDeadline, LogError, LogQuery, LogStream, ProcessRuntime, ReplicaUsage, Runtime,
 };
 use muster_model::{
-    Fence, GenerationContext, HostPathKind, JobId, LaunchSpec, Millis, Rank, ReplicaId, Stack,
-    TrainingOrder, Uid, Volume, VolumeMount, VolumeSource,
+    Fence, GenerationContext, HostPathKind, JobId, LaunchSpec, Millis, Rank, ReplicaId,
+    ResourceName, Stack, TrainingOrder, Uid, Volume, VolumeMount, VolumeSource,
 };
 use muster_tests::Podman;
 use parking_lot::Mutex;
@@ -95,7 +96,11 @@ impl Runtime for InContainers {
         self.runtime.remove(id, fence);
     }
 
-    fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> usize {
+    fn offer_gpus(&self, offer: GpuOffer) {
+        self.runtime.offer_gpus(offer);
+    }
+
+    fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
         self.runtime.withdraw_gpus(lost)
     }
 

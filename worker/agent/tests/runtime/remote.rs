@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_agent::agent::{
     Containers, EnvironmentOptions, ImagePuller, MappedImages, RuntimeChoice,
 };
-use muster_agent::machine::CgroupOptions;
+use muster_agent::machine::{CgroupOptions, GpuOffer};
 use muster_agent::runtime::{
     Config, ExecutionEnvironment, ImageError, ImageRequest, Images, ShimCommand, Source,
 };
@@ -46,16 +46,20 @@ impl Options {
                 name: "node-a".into(),
                 address: "127.0.0.1".into(),
                 capacity: Resources::new().with("cpu", 2000),
-                has_gpus: !self.gpus.is_empty(),
+                has_gpus: false,
                 slices: BTreeMap::new(),
                 path: std::env::var("PATH").ok(),
                 portable: vec![("HOME".into(), "/tmp".into())],
                 host: Vec::new(),
                 agent: Vec::new(),
             },
-            gpus: self.gpus.clone(),
-            topology: muster_model::Topology::default(),
-            cards: BTreeMap::new(),
+            gpus: GpuOffer {
+                indices: (!self.gpus.is_empty())
+                    .then(|| ("nvidia.com/gpu".into(), self.gpus.clone()))
+                    .into_iter()
+                    .collect(),
+                ..GpuOffer::default()
+            },
             log_limit: self.log_limit,
             cgroups: CgroupOptions { disabled: !self.cgroups, parent: None },
             stop_timeout: Duration::from_millis(self.stop_timeout),

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_agent_core::launch::{NodeFacts, host_variables, portable_variables, value_of};
-use muster_model::Topology;
-use muster_shim::record::Card;
+use muster_agent_core::launch::{NodeFacts, host_variables, portable_variables};
 
-use crate::machine::{CgroupOptions, Machine, cards};
+use crate::machine::{CgroupOptions, GpuOffer, Machine};
 
 const MAX_LOG_FILE_BYTES: u64 = 64 << 20;
 
@@ -28,14 +26,10 @@ pub struct Config {
     pub claims: PathBuf,
     /// How a shim is started.
     pub shim: ShimCommand,
-    /// What the node adds to every container's environment.
+    /// What the node adds to every container's environment. Its facts about GPUs come from `gpus`.
     pub node: NodeFacts,
-    /// The indices of the GPUs that may be allocated.
-    pub gpus: Vec<u32>,
-    /// How the GPUs and network cards are connected.
-    pub topology: Topology,
-    /// The card of each GPU. Empty unless replicas are isolated from the GPUs of other jobs.
-    pub cards: BTreeMap<u32, Card>,
+    /// The GPUs that may be allocated at first.
+    pub gpus: GpuOffer,
     /// The size at which a log file is rotated, in bytes. Two files are kept for each replica and
     /// generation.
     pub log_limit: u64,
@@ -65,7 +59,7 @@ impl ShimCommand {
 }
 
 impl Config {
-    /// Returns the default configuration for a node.
+    /// Returns the default configuration for a node, without GPUs.
     ///
     /// `environment` is the agent's environment. Replicas inherit the variables listed by
     /// [`portable_variables`] and [`host_variables`].
@@ -78,8 +72,6 @@ impl Config {
         environment: &[(String, String)],
     ) -> Self {
         let path = environment.iter().find(|(name, _)| name == "PATH");
-        let gpus = machine.gpu_indices();
-        let slices = machine.gpus.iter().filter(|gpu| gpu.is_slice());
         Self {
             claims: data.join(CLAIMS),
             data,
@@ -88,19 +80,14 @@ impl Config {
                 name: name.to_owned(),
                 address: address.to_owned(),
                 capacity: machine.capacity.clone(),
-                has_gpus: !gpus.is_empty(),
-                slices: slices.map(|gpu| (gpu.index, gpu.uuid.clone())).collect(),
+                has_gpus: false,
+                slices: BTreeMap::new(),
                 path: path.map(|(_, value)| value.clone()),
                 portable: portable_variables(environment),
                 host: host_variables(environment),
                 agent: Vec::new(),
             },
-            gpus,
-            topology: Topology::default(),
-            cards: match value_of(environment, "MUSTER_ISOLATE_GPUS") {
-                Some("1" | "true") => cards(&machine.gpus),
-                _ => BTreeMap::new(),
-            },
+            gpus: GpuOffer::default(),
             log_limit: MAX_LOG_FILE_BYTES,
             cgroups: CgroupOptions::default(),
             stop_timeout: STOP_TIMEOUT,

@@ -3,62 +3,87 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::Topology;
+use muster_agent_core::launch::NodeFacts;
+use muster_model::ResourceName;
 use muster_shim::Failure;
 
 use super::shared::Key;
+use crate::machine::GpuOffer;
+
+/// The indices of a replica's devices, by resource.
+pub(super) type Allocation = BTreeMap<ResourceName, Vec<u32>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Devices {
-    usable: Vec<u32>,
-    topology: Topology,
+    pub(super) offer: GpuOffer,
     held: BTreeMap<Key, Vec<u32>>,
 }
 
 impl Devices {
-    pub(super) fn new(usable: Vec<u32>, topology: Topology) -> Self {
-        Self { usable, topology, held: BTreeMap::new() }
+    pub(super) fn new(offer: GpuOffer) -> Self {
+        Self { offer, held: BTreeMap::new() }
     }
 
-    /// Allocates `count` devices to a replica, close to each other and to those of its gang.
-    pub(super) fn allocate(&mut self, key: Key, count: usize) -> Result<Vec<u32>, Failure> {
-        if let Some(held) = self.held.get(&key) {
-            return Ok(held.clone());
+    /// Allocates the `needed` number of devices of each resource to a replica, or none at all.
+    pub(super) fn allocate(
+        &mut self,
+        key: Key,
+        needed: &BTreeMap<ResourceName, usize>,
+    ) -> Result<Allocation, Failure> {
+        self.free(key);
+        let mut allocation = Allocation::new();
+        for (resource, count) in needed {
+            allocation.insert(resource.clone(), self.choose(key, resource, *count)?);
         }
+        self.restore(key, allocation.values().flatten().copied().collect());
+        Ok(allocation)
+    }
+
+    /// Chooses free devices that are close to each other and to those of the replica's gang.
+    fn choose(&self, key: Key, resource: &ResourceName, count: usize) -> Result<Vec<u32>, Failure> {
+        let usable: &[u32] = self.offer.indices.get(resource).map_or(&[], Vec::as_slice);
         let free = |index: &&u32| !self.held.values().any(|held| held.contains(index));
-        let free: Vec<u32> = self.usable.iter().filter(free).copied().collect();
+        let free: Vec<u32> = usable.iter().filter(free).copied().collect();
         let gang = self.held.iter().filter(|((id, _), _)| id.job == key.0.job);
         let near: Vec<u32> = gang.flat_map(|(_, held)| held).copied().collect();
-        let allocated = self.topology.closest(&free, count, &near);
-        if allocated.len() < count {
-            let held: Vec<String> = self
-                .held
-                .iter()
-                .filter(|(_, devices)| !devices.is_empty())
-                .map(|((id, fence), devices)| {
-                    format!("replica {id} {fence} holds {}", devices.len())
-                })
-                .collect();
-            return Err(Failure::transient(format!(
-                "it needs {count} GPUs, and {} of the node's {} are free ({})",
-                allocated.len(),
-                self.usable.len(),
-                if held.is_empty() { "none is held".into() } else { held.join(", ") }
-            )));
+        if free.len() >= count {
+            return Ok(self.offer.topology.closest(&free, count, &near));
         }
-        if count > 0 {
-            self.held.insert(key, allocated.clone());
-        }
-        Ok(allocated)
+        let held: Vec<String> = self
+            .held
+            .iter()
+            .map(|((id, fence), devices)| format!("replica {id} {fence} holds {}", devices.len()))
+            .collect();
+        Err(Failure::transient(format!(
+            "it needs {count} GPUs, and {} of the node's {} are free ({resource}; {})",
+            free.len(),
+            usable.len(),
+            if held.is_empty() { "none is held".into() } else { held.join(", ") }
+        )))
     }
 
-    /// Stops allocating the `lost` devices. Returns the number of remaining devices.
-    pub(super) fn withdraw(&mut self, lost: &BTreeSet<u32>) -> usize {
-        self.usable.retain(|index| !lost.contains(index));
-        self.usable.len()
+    /// Stops allocating the `lost` devices. Returns how many devices of each resource remain.
+    pub(super) fn withdraw(&mut self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
+        // CUDA does not count a lost card, so the indices after it shift.
+        self.offer.needs_uuids = true;
+        for indices in self.offer.indices.values_mut() {
+            indices.retain(|index| !lost.contains(index));
+        }
+        self.offer.indices.iter().map(|(name, indices)| (name.clone(), indices.len())).collect()
     }
 
-    /// Records the devices that an adopted replica holds.
+    /// Returns `node` with the current facts about its GPUs.
+    pub(super) fn describe(&self, node: &NodeFacts) -> NodeFacts {
+        let offer = &self.offer;
+        NodeFacts {
+            // Withdrawn GPUs count, because they must stay hidden from replicas.
+            has_gpus: !offer.indices.is_empty(),
+            slices: if offer.needs_uuids { offer.uuids.clone() } else { BTreeMap::new() },
+            ..node.clone()
+        }
+    }
+
+    /// Records the devices that a replica holds.
     pub(super) fn restore(&mut self, key: Key, devices: Vec<u32>) {
         if !devices.is_empty() {
             self.held.insert(key, devices);
@@ -92,28 +117,38 @@ mod tests {
         (id, fence)
     }
 
+    fn offering(indices: Vec<u32>) -> Devices {
+        let indices = [(ResourceName::nvidia_gpu(), indices)].into();
+        Devices::new(GpuOffer { indices, ..GpuOffer::default() })
+    }
+
+    fn allocate(devices: &mut Devices, rank: u32, count: usize) -> Result<Vec<u32>, Failure> {
+        let allocation = devices.allocate(key(rank), &[(ResourceName::nvidia_gpu(), count)].into());
+        Ok(allocation?.into_values().flatten().collect())
+    }
+
     #[test]
     fn no_device_is_given_twice() {
-        let mut devices = Devices::new(vec![0, 1, 2, 3], Topology::default());
-        assert_eq!(devices.allocate(key(0), 2), Ok(vec![0, 1]));
-        assert_eq!(devices.allocate(key(0), 2), Ok(vec![0, 1]));
-        assert_eq!(devices.allocate(key(1), 1), Ok(vec![2]));
-        let refused = devices.allocate(key(2), 2).unwrap_err();
+        let mut devices = offering(vec![0, 1, 2, 3]);
+        assert_eq!(allocate(&mut devices, 0, 2), Ok(vec![0, 1]));
+        assert_eq!(allocate(&mut devices, 0, 2), Ok(vec![0, 1]));
+        assert_eq!(allocate(&mut devices, 1, 1), Ok(vec![2]));
+        let refused = allocate(&mut devices, 2, 2).unwrap_err();
         assert!(refused.reason.contains("1 of the node's 4"), "{}", refused.reason);
         assert!(refused.reason.contains("1/0 a1g1 holds 2"), "{}", refused.reason);
         devices.free(key(0));
-        assert_eq!(devices.allocate(key(2), 3), Ok(vec![0, 1, 3]));
+        assert_eq!(allocate(&mut devices, 2, 3), Ok(vec![0, 1, 3]));
         devices.free(key(2));
-        assert_eq!(devices.withdraw(&[1].into()), 3);
-        assert_eq!(devices.allocate(key(3), 2), Ok(vec![0, 3]));
+        assert_eq!(devices.withdraw(&[1].into())[&ResourceName::nvidia_gpu()], 3);
+        assert_eq!(allocate(&mut devices, 3, 2), Ok(vec![0, 3]));
     }
 
     #[test]
     fn restored_devices_are_not_allocated_again() {
-        let mut devices = Devices::new(vec![0, 1], Topology::default());
+        let mut devices = offering(vec![0, 1]);
         devices.restore(key(0), vec![1]);
-        assert_eq!(devices.allocate(key(1), 1), Ok(vec![0]));
-        assert!(devices.allocate(key(2), 1).is_err());
-        assert_eq!(devices.allocate(key(2), 0), Ok(vec![]));
+        assert_eq!(allocate(&mut devices, 1, 1), Ok(vec![0]));
+        assert!(allocate(&mut devices, 2, 1).is_err());
+        assert_eq!(allocate(&mut devices, 2, 0), Ok(vec![]));
     }
 }

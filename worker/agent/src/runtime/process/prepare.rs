@@ -22,6 +22,7 @@ use muster_shim::record::{
 use muster_shim::{Failure, names_file_in};
 use tokio::sync::oneshot;
 
+use super::devices::Allocation;
 use super::directory;
 use super::shared::{Key, Shared};
 use super::sweep;
@@ -165,17 +166,20 @@ fn needs_its_script(container: &ContainerSpec, submit_dir: Option<&str>) -> bool
     })
 }
 
-/// Returns the number of GPUs that a pod needs: the sum over its containers, or the maximum over
-/// its init containers if that is larger.
-pub(super) fn gpus_needed(pod: &PodSpec) -> usize {
-    let sum: usize = pod.containers.iter().map(gpus_of).sum();
-    let max_init = pod.init_containers.iter().map(gpus_of).max();
-    sum.max(max_init.unwrap_or(0))
+/// Returns the number of GPUs of each resource that a pod needs: the sum over its containers, or
+/// the maximum over its init containers if that is larger.
+pub(super) fn gpus_needed(pod: &PodSpec) -> BTreeMap<ResourceName, usize> {
+    let needed = |resource: &ResourceName| {
+        let count = |container| gpus_of(container, resource);
+        let sum: usize = pod.containers.iter().map(count).sum();
+        (resource.clone(), pod.init_containers.iter().map(count).fold(sum, usize::max))
+    };
+    let amounts = containers(pod).flat_map(|spec| spec.requests.iter().chain(spec.limits.iter()));
+    amounts.map(|(name, _)| name).filter(|name| name.is_nvidia_device()).map(needed).collect()
 }
 
-fn gpus_of(container: &ContainerSpec) -> usize {
-    let gpu = ResourceName::nvidia_gpu();
-    let amount = container.requests.get(&gpu).max(container.limits.get(&gpu));
+fn gpus_of(container: &ContainerSpec, resource: &ResourceName) -> usize {
+    let amount = container.requests.get(resource).max(container.limits.get(resource));
     usize::try_from(amount).unwrap_or(usize::MAX)
 }
 
@@ -183,25 +187,24 @@ fn gpus_of(container: &ContainerSpec) -> usize {
 fn plans(
     spec: &LaunchSpec,
     environments: &Environments,
-    gpus: &[u32],
+    gpus: &Allocation,
     layers: &Path,
 ) -> Result<Vec<ContainerPlan>, Failure> {
     let (pod, submit_dir) = (&spec.role.pod, spec.submit_dir.as_deref());
-    let mut assigned = 0;
     let init_count = pod.init_containers.len();
     let plan = |(index, container): (usize, &ContainerSpec)| {
-        let count = gpus_of(container);
         // Init containers run before the others and may use the same devices.
-        let offset = if index < init_count { 0 } else { assigned };
-        if index >= init_count {
-            assigned += count;
-        }
+        let earlier = &pod.containers[..index.saturating_sub(init_count)];
+        let own_gpus = gpus.iter().flat_map(|(resource, indices)| {
+            let offset = earlier.iter().map(|other| gpus_of(other, resource)).sum();
+            indices.iter().skip(offset).take(gpus_of(container, resource))
+        });
         let environment = &environments[&container.image];
         let toolbox = environment.source.toolbox(&layers.join(index.to_string()));
         Ok(ContainerPlan {
             toolbox: toolbox.map_err(|error| Failure::transient(error.to_string()))?,
             described: environment.description.clone(),
-            gpus: gpus.iter().skip(offset).take(count).copied().collect(),
+            gpus: own_gpus.copied().collect(),
             engine: environment.source.engine(),
             image: environment.source.image().map(|image| ImagePlan {
                 submit_dir: submit_dir_to_mount(container, submit_dir),
@@ -226,7 +229,7 @@ pub(super) fn create_replica(
     shared: &Shared,
     spec: LaunchSpec,
     environments: Environments,
-    gpus: &[u32],
+    gpus: &Allocation,
 ) -> Result<StartedShim, Failure> {
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
@@ -242,7 +245,7 @@ fn try_create_replica(
     shared: &Shared,
     spec: LaunchSpec,
     environments: Environments,
-    gpus: &[u32],
+    gpus: &Allocation,
 ) -> Result<StartedShim, Failure> {
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
@@ -265,17 +268,19 @@ fn try_create_replica(
         .create(&name, &limits)
         .map_err(|error| failed("the replica's control groups", &error))?;
     let log = shared.data.log(&spec.job_uid, &spec.short_name, spec.fence.generation);
+    let node = shared.devices().describe(&shared.config.node);
+    let cards = shared.devices().offer.cards.clone();
     let mut launch = Launch {
         reports: None,
         marker: random::hexadecimal().map_err(|error| failed("a random marker", &error))?,
-        node: shared.config.node.clone(),
+        node,
         containers: plans(&spec, &environments, gpus, &path.join(LAYERS_DIR))?,
         environments: environments
             .values()
             .filter_map(|environment| environment.source.users())
             .collect(),
         groups,
-        cards: shared.config.cards.clone(),
+        cards,
         log: LogPlan { file: log, limit: shared.config.log_limit },
         claims: shared.config.claims.clone(),
         spec,

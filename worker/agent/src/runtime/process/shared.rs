@@ -129,7 +129,7 @@ impl Shared {
         let watcher = Watcher::start(&tasks);
         let (events_tx, events) = Events::channel();
         let shared = Self {
-            devices: Mutex::new(Devices::new(config.gpus.clone(), config.topology.clone())),
+            devices: Mutex::new(Devices::new(config.gpus.clone())),
             config,
             data,
             cgroups,

@@ -1,0 +1,61 @@
+//! Which GPUs a node offers, and under which resource names.
+
+use std::collections::BTreeMap;
+
+use muster_model::{ResourceName, Resources, Topology};
+use muster_shim::record::Card;
+
+use super::capacity::Machine;
+use super::gpu::{self, Gpu};
+
+/// The GPUs that a runtime may allocate.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GpuOffer {
+    /// The indices of the GPUs of each resource.
+    pub indices: BTreeMap<ResourceName, Vec<u32>>,
+    /// The UUID of each GPU that exists.
+    pub uuids: BTreeMap<u32, String>,
+    /// Whether CUDA may number the cards differently than NVML, so that only UUIDs are reliable.
+    pub needs_uuids: bool,
+    /// How the GPUs and network cards are connected.
+    pub topology: Topology,
+    /// The card of each GPU. Empty unless replicas are isolated from the GPUs of other jobs.
+    pub cards: BTreeMap<u32, Card>,
+}
+
+impl GpuOffer {
+    pub(crate) fn new(machine: &Machine, topology: Topology, is_isolated: bool) -> Self {
+        Self {
+            indices: machine.offered_gpus(),
+            uuids: machine.gpus.iter().map(|gpu| (gpu.index, gpu.uuid.clone())).collect(),
+            needs_uuids: machine.needs_gpu_uuids,
+            topology,
+            cards: if is_isolated { gpu::cards(&machine.gpus) } else { BTreeMap::new() },
+        }
+    }
+}
+
+/// Groups GPUs by the resource that offers them.
+///
+/// MIG slices are `nvidia.com/gpu` if the node has nothing but equal slices, as with the `single`
+/// strategy of NVIDIA's device plugin. Otherwise, or if `capacity` names their profile, they are
+/// `nvidia.com/mig-PROFILE`.
+pub(super) fn by_resource<'a>(
+    gpus: &'a [Gpu],
+    capacity: &Resources,
+) -> BTreeMap<ResourceName, Vec<&'a Gpu>> {
+    let is_mixed = gpus.iter().any(|gpu| slice_resource(gpu) != slice_resource(&gpus[0]));
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for gpu in gpus {
+        let resource = slice_resource(gpu).filter(|name| is_mixed || capacity.get(name) > 0);
+        groups.entry(resource.unwrap_or_else(ResourceName::nvidia_gpu)).or_default().push(gpu);
+    }
+    groups
+}
+
+/// Returns the resource of a slice, whose model ends in its profile: `NVIDIA H200 MIG 1g.18gb`.
+fn slice_resource(gpu: &Gpu) -> Option<ResourceName> {
+    let profile = gpu.model.rsplit(' ').next().filter(|_| gpu.is_slice())?;
+    // A profile such as `1g.10gb+me` has a character that resource names do not allow.
+    Some(ResourceName::nvidia_mig(&profile.replace('+', ".")))
+}
