@@ -40,6 +40,15 @@ def resolve_upload(upload: str | os.PathLike[str] | None, folder: Path) -> str |
     return os.path.abspath(location)
 
 
+def needs_replication(folder: Path) -> bool:
+    """Whether a folder is in the node's copy of the job's folder, and a copier can be started."""
+    copy = os.environ.get("MUSTER_FOLDER_COPY")
+    if not copy or not os.access(os.environ.get("MUSTER_BINARY", ""), os.X_OK):
+        return False
+    # The parent belongs to the job on this node, too.
+    return Path(copy).resolve().parent in folder.resolve().parents
+
+
 class Copier:
     def __init__(self, setup: Message, timeout: float, before_exit: Callable[[], None]) -> None:
         binary = os.environ.get("MUSTER_BINARY", "")

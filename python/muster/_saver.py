@@ -79,7 +79,7 @@ class Saver:
         try:
             yield new
             new._is_open = False
-            is_shared_folder = not self._settings["upload"]
+            is_shared_folder = not self._has_copier()
             writer = ShardWriter(new, self._ranks, self._base_of(step), is_shared_folder)
             if not new._futures:
                 writer.check()
@@ -164,7 +164,7 @@ class Saver:
             self._latest, self._kept = new._id, [CheckpointId(**kept) for kept in reply["kept"]]
             self._uncommitted.clear()
             self._sync_folders(before=new._id)
-            if not self._has_committed and not self._settings["upload"]:
+            if not self._has_committed and not self._has_copier():
                 self._warn_unless_shared(new._id)
             self._has_committed = True
         elif reply["reply"] == "aborted":
@@ -255,6 +255,9 @@ class Saver:
             f"its files stay in {new._folder} until a later checkpoint is committed",
             in_every_process=in_every_process,
         )
+
+    def _has_copier(self) -> bool:
+        return bool(self._settings["upload"] or self._settings.get("replicate"))
 
     def _warn_unless_shared(self, checkpoint: CheckpointId) -> None:
         if not (self._folders.publish(checkpoint) / MANIFESTS / "0.json").exists():

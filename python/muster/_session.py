@@ -11,8 +11,9 @@ from pathlib import Path
 
 from . import _process_groups
 from ._connection import Connection, Error, Interrupted, Message
-from ._copier import Copier
+from ._copier import Copier, needs_replication
 from ._diagnosis import report, report_exceptions, serve_stacks
+from ._early_signal import survive_early_signal
 from ._folders import CheckpointId, Folders
 from ._ranks import Ranks
 from ._saver import Saver
@@ -49,7 +50,16 @@ class Session:
         self._connection = connection = Connection(path)
         timeout = settings["timeout"] / 1000
         self._upload = settings["upload"] and f"{settings['upload']}/{job}"
-        self._start_copier(connection, timeout)
+        replicate = not self._upload and needs_replication(self._folders.root)
+        settings = {**settings, "replicate": replicate}
+        survive_early_signal()
+        if self._upload or replicate:
+            self._start_copier(connection, timeout)
+        if replicate and os.environ["MUSTER_GANG_SIZE"] == "1":
+            self._warn(
+                f"checkpoints stay on {os.environ['MUSTER_NODE']}; to resume on another node after "
+                "a drain or a failure, give muster.init() a shared folder, or `upload`"
+            )
         hello = {
             "version": _PROTOCOL_VERSION,
             "rank": ranks.rank,
@@ -137,7 +147,7 @@ class Session:
     def _start_copier(self, connection: Connection, timeout: float) -> None:
         """Must run before `hello`, whose reply waits until the copier has fetched the files."""
         ranks = self._ranks
-        if self._upload and ranks.local_rank == 0:
+        if ranks.local_rank == 0:
             self._create_root(timeout)
             setup = {
                 "socket": os.environ["MUSTER_SOCKET"],
@@ -179,7 +189,11 @@ class Session:
 
     def _verify(self, order: Message) -> Message:
         folder = self._folders.publish(CheckpointId(**order["checkpoint"]))
-        # The gang that wrote the checkpoint may have had another size.
+        if order["shards"] != self._ranks.size and self._ranks.rank == 0:
+            self._warn(
+                f"{folder.name} was written with a world size of {order['shards']}, and it is now "
+                f"{self._ranks.size}; the script has to divide any state that it saved per rank"
+            )
         indices = range(self._ranks.rank, order["shards"], self._ranks.size)
         try:
             return {"done": asdict(verify(folder, indices))}

@@ -238,6 +238,7 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
             Body::DeleteJob(DeleteJob { key, uid: None, unchanged_since: None, grace: None })
         }
         Operation::Suspend(key, _, Some((based_on, gang))) => {
+            let reopens = !gang.run_policy.suspend;
             let gang = *gang;
             let update = UpdateJob {
                 key,
@@ -246,6 +247,8 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
                 managed: None,
                 gang,
                 spec_changed: true,
+                // Resuming also continues a job that has ended, from its checkpoints.
+                reopens,
                 held: false,
             };
             Body::Apply(vec![Apply::Update(Box::new(update))])

@@ -212,6 +212,7 @@ impl Trainings {
                     all_have_adopted(state, &self.adopted, id.job, fence)?;
                     self.files.resumes((id, fence), checkpoint)?;
                 }
+                Reply::Committed { .. } => self.files.reported_as_committed(id, checkpoint)?,
                 Reply::Aborted { .. } => self.files.discard(id, checkpoint)?,
                 Reply::Continue { .. } => {
                     program.has_waited_long |= now.0 - program.called.0 > LONG_WAIT_MILLIS

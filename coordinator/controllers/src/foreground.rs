@@ -74,6 +74,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
                 managed: None,
                 gang: job.gang.clone(),
                 spec_changed: false,
+                reopens: false,
                 held: is_held,
             }))])
         }

@@ -125,6 +125,11 @@ impl Conditions {
         self.0.push(new);
     }
 
+    /// Removes the conditions that end a job, so that the others can change again.
+    pub fn reopen(&mut self) {
+        self.0.retain(|old| !matches!(old.kind, ConditionType::Succeeded | ConditionType::Failed));
+    }
+
     fn end_running(&mut self, now: Timestamp) {
         let running =
             self.0.iter_mut().find(|old| old.kind == ConditionType::Running && old.status);

@@ -5,13 +5,15 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use crate::time::Millis;
+use crate::exit::ExitStatus;
+use crate::time::{Millis, Timestamp};
 
 /// The default time before the deadline, as in Slurm.
 const DEFAULT_LEAD_SECONDS: u64 = 60;
 
-/// The signals that a program can handle.
-const SIGNAL_NAMES: [&str; 7] = ["USR1", "USR2", "TERM", "INT", "HUP", "QUIT", "CONT"];
+/// The signals that a program can handle, with their numbers on Linux.
+const SIGNALS: [(&str, u8); 7] =
+    [("USR1", 10), ("USR2", 12), ("TERM", 15), ("INT", 2), ("HUP", 1), ("QUIT", 3), ("CONT", 18)];
 
 /// A signal, and how long before the deadline it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +37,23 @@ pub enum EarlySignalError {
     Seconds(String),
 }
 
+impl EarlySignal {
+    /// When the signal is sent to a job with this deadline.
+    #[must_use]
+    pub fn due(self, deadline: Timestamp) -> Timestamp {
+        Timestamp(deadline.0.saturating_sub(self.before.0))
+    }
+
+    /// Whether a program died of this signal, or its shell reported that.
+    #[must_use]
+    pub fn explains(self, status: &ExitStatus) -> bool {
+        SIGNALS.into_iter().any(|(name, number)| {
+            name == self.name
+                && [ExitStatus::Signal(number), ExitStatus::Code(128 + number)].contains(status)
+        })
+    }
+}
+
 impl FromStr for EarlySignal {
     type Err = EarlySignalError;
 
@@ -45,7 +64,7 @@ impl FromStr for EarlySignal {
         };
         let upper = name.trim().to_ascii_uppercase();
         let plain = upper.strip_prefix("SIG").unwrap_or(&upper);
-        let known = SIGNAL_NAMES.into_iter().find(|known| *known == plain);
+        let known = SIGNALS.into_iter().map(|(known, _)| known).find(|known| *known == plain);
         let known = known.ok_or_else(|| EarlySignalError::Name(name.to_owned()))?;
         let seconds = match seconds {
             Some(text) => {

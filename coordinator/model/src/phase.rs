@@ -16,6 +16,8 @@ use crate::time::Timestamp;
 ///
 ///  every state that is not final --> Suspended, Failed
 /// ```
+///
+/// A job leaves a final phase only if a user reopens it, which makes it `Suspended`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum JobPhase {
     /// Suspended by `runPolicy.suspend`.

@@ -199,7 +199,7 @@ impl fmt::Display for Reason {
                 "{job} is being deleted; wait until it is gone (`muster wait --for=delete`) and try again"
             ),
             Self::Finished { job } => {
-                write!(f, "{job} has ended; delete it and create it again to run it once more")
+                write!(f, "{job} has ended; `muster resume` continues it, or delete it and create it again")
             }
             Self::StalePlan { reason } => write!(f, "the plan is out of date: {reason}"),
             Self::NodeInUse { node } => {
@@ -213,7 +213,8 @@ impl fmt::Display for Reason {
             Self::CannotCheckpoint { reason } => write!(f, "the job cannot save a checkpoint: {reason}"),
             Self::CheckpointInUse { checkpoint } => write!(
                 f,
-                "{checkpoint} is the latest checkpoint of a job that runs; suspend the job first"
+                "{checkpoint} is the latest checkpoint of a job whose ranks are running or still stopping; suspend the job, \
+                 and try again when they have stopped"
             ),
             Self::RestartForbidden { job } => write!(
                 f,

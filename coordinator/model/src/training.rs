@@ -22,6 +22,9 @@ pub struct TrainingSettings {
     pub folder: String,
     /// The folder or URI to which checkpoints are uploaded.
     pub upload: Option<String>,
+    /// Whether the folder is on each node's own disk without `upload`, so that copiers only exchange the shards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicate: bool,
     /// The number of checkpoints to keep.
     pub keep: u32,
     /// Limit for the total size of the checkpoints. The latest is kept regardless of its size.
@@ -40,6 +43,12 @@ pub struct TrainingSettings {
 impl TrainingSettings {
     /// Upper limit for `keep`, because every replica receives the list of kept checkpoints.
     pub const MAX_KEPT_CHECKPOINTS: u32 = 100;
+
+    /// Whether every replica runs a copier.
+    #[must_use]
+    pub fn has_copiers(&self) -> bool {
+        self.replicate || self.upload.is_some()
+    }
 }
 
 impl Default for TrainingSettings {
@@ -47,6 +56,7 @@ impl Default for TrainingSettings {
         Self {
             folder: String::new(),
             upload: None,
+            replicate: false,
             keep: 3,
             max_bytes: None,
             interval: None,

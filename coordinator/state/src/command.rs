@@ -153,6 +153,8 @@ pub struct UpdateJob {
     pub gang: GangSpec,
     /// Whether `spec` has changed, as opposed to metadata only.
     pub spec_changed: bool,
+    /// Whether a job that has ended runs again. It keeps its uid and its checkpoints.
+    pub reopens: bool,
     /// See [`crate::Job::held`].
     pub held: bool,
 }

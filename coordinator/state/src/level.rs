@@ -93,6 +93,8 @@ impl fmt::Display for Level {
 pub enum Feature {
     /// Checkpoints, and the timeline of a job that reports its steps.
     Checkpoints,
+    /// Copies of checkpoints between nodes, without a storage.
+    CheckpointReplication,
     /// Gangs whose size changes.
     ElasticScaling,
     /// The list of a job's failed generations.
@@ -138,7 +140,7 @@ impl Feature {
             | Self::ResourceEvents
             | Self::ResourceStatus
             | Self::TerminationMessages => Level::V0_2,
-            Self::StepOutputs | Self::TypedCauses => Level::V0_3,
+            Self::CheckpointReplication | Self::StepOutputs | Self::TypedCauses => Level::V0_3,
         }
     }
 
@@ -165,6 +167,7 @@ impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Checkpoints => "checkpoints",
+            Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::ElasticScaling => "elastic scaling",
             Self::FailureHistory => "a history of failures",
             Self::JobFinalizers => "finalizers of jobs",

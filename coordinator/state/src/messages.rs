@@ -292,6 +292,19 @@ pub(crate) fn restarting(
     message
 }
 
+pub(crate) fn ended_by_early_signal(
+    draft: &Draft<'_>,
+    job: JobId,
+    signal: muster_model::EarlySignal,
+) -> String {
+    let setting = origin(draft, job).choose("activeDeadlineSeconds", "--time");
+    format!(
+        "{} was ended by SIG{}, which announces the end of {setting}; the program has to handle that signal.",
+        subject(draft, job),
+        signal.name
+    )
+}
+
 pub(crate) fn deadline_passed(draft: &Draft<'_>, job: JobId) -> String {
     let span = draft.expect_job(job).gang.run_policy.active_deadline.unwrap_or_default();
     let setting = origin(draft, job).choose("activeDeadlineSeconds", "--time");

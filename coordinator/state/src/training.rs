@@ -8,6 +8,7 @@
 mod barrier;
 mod copies;
 mod hang;
+mod holders;
 mod joining;
 mod ranks;
 mod record;
@@ -63,14 +64,17 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
     if !draft.base.has_barriers(id.job) || !is_current {
         return;
     }
+    let mut settings = report.settings.clone();
+    settings.replicate =
+        settings.replicate && draft.supports_or_warn(id.job, Feature::CheckpointReplication);
     if draft.training(id.job).is_none() {
-        let settings = report.settings.clone();
+        let settings = settings.clone();
         draft.set_training(id.job, Some(Training { settings, ..Training::default() }));
     }
     timeline::on_reported(draft, id, report);
     edit(draft, id.job, |edit| {
         if id.rank == Rank(0) {
-            edit.training.configure(&report.settings);
+            edit.training.configure(&settings);
         }
         edit.on_joined(id.rank);
         if let Some(ack) = &report.verified {
@@ -90,6 +94,7 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
             edit.schedule();
         }
         edit.apply_copies_report(id.rank, &report.copies);
+        edit.record_holders();
         edit.collect_stacks(id.rank, &report.stacks);
     });
     hang::restart_if_hung(draft, id.job);
@@ -118,14 +123,26 @@ pub(crate) fn on_scaled(draft: &mut Draft<'_>, job: JobId) {
 
 /// Whether the gang can give up nodes. If its checkpoints are on local disks, a checkpoint from
 /// after the scaling request must be uploaded first.
-pub(crate) fn may_shrink(draft: &Draft<'_>, job: JobId) -> bool {
+fn may_shrink(draft: &Draft<'_>, job: JobId) -> bool {
     draft.training(job).is_none_or(|training| {
         training.settings.upload.is_none()
             || has_checkpoint_since_scaling(training, Durability::Uploaded)
     })
 }
 
-/// Requests the checkpoint that [`may_shrink`] waits for.
+/// How many replicas the gang can give up in one restart without losing a shard.
+pub(crate) fn max_shrinkage(draft: &Draft<'_>, job: JobId) -> u32 {
+    if !may_shrink(draft, job) {
+        0
+    } else if draft.training(job).is_some_and(|training| training.settings.replicate) {
+        // Only the next node has a copy of a shard.
+        1
+    } else {
+        u32::MAX
+    }
+}
+
+/// Requests the checkpoint that [`max_shrinkage`] waits for.
 pub(crate) fn request_checkpoint_to_shrink(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| {
         if !has_checkpoint_since_scaling(&edit.training, Durability::Written) {
@@ -141,12 +158,14 @@ fn has_checkpoint_since_scaling(training: &Training, minimum: Durability) -> boo
     })
 }
 
-/// Called before the gang is ordered to stop. A gang that is suspended, evicted or resized saves a
-/// checkpoint first.
+/// Called before the gang is ordered to stop. A gang that is suspended, evicted, resized or out of
+/// time saves a checkpoint first.
 pub(crate) fn on_stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
     edit(draft, job, |edit| {
+        let status = edit.draft.expect_status(job);
         let will_resume = matches!(next, AfterStop::Requeue | AfterStop::Resize)
-            || edit.draft.expect_status(job).phase == JobPhase::Suspended;
+            || status.phase == JobPhase::Suspended
+            || status.conditions.iter().any(|condition| condition.overdue);
         if will_resume && edit.draft.expect_job(job).deleting.is_none() {
             // The gang stops even if it cannot save.
             let _ = edit.request();

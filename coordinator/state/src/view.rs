@@ -36,7 +36,7 @@ impl State {
                     None => role.replicas.min(job.gang.places(succeeded)),
                 },
                 request: role.pod.request(),
-                rules: role.pod.node_rules(),
+                rules: self.placement_rules(*id, role),
                 spread: role.pod.options().spread(),
             });
             Some(GangView {

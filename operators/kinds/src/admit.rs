@@ -136,14 +136,16 @@ impl Resource {
         if new == stored {
             return Ok(None);
         }
-        if let Some(error) = crate::pytorch::check_scale(stored, new) {
+        let is_replaced =
+            self.job().is_some_and(|kind| update::replaces_spec(stored, status, new, kind));
+        if let Some(error) = crate::pytorch::check_scale(stored, new).filter(|_| !is_replaced) {
             return Err(Rejection::Invalid {
                 object: metadata::describe(stored),
                 errors: vec![error],
             });
         }
         let errors = match self.job() {
-            Some(kind) => update::immutable(stored, new, kind),
+            Some(kind) => update::immutable(stored, status, new, kind),
             None => {
                 let (mut findings, mut old) = (Findings::default(), stored.clone());
                 old["status"] = status.clone();
@@ -155,6 +157,12 @@ impl Resource {
             return Ok(Some(admission));
         }
         Err(Rejection::Immutable { object: metadata::describe(stored), errors })
+    }
+
+    /// Whether the manifest `new` asks a job that has ended to run again.
+    #[must_use]
+    pub fn resumes(self, stored: &Value, new: &Value) -> bool {
+        self.job().is_some_and(|kind| update::resumes(stored, new, kind))
     }
 
     /// Whether a job keeps its gang when the accepted manifest `new` replaces `stored`.

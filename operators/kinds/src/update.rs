@@ -4,12 +4,12 @@
 //! suspend, deadline, time to live, backoff limit, clean-pod policy, and the Workers of an elastic
 //! job. Everything else describes the running gang and is immutable; upstream accepts such changes
 //! but mostly ignores them. While a job is suspended its pods may change too, so that a queue such
-//! as Kueue can decide where they run.
+//! as Kueue can decide where they run. An update that resumes a stopped job may change its whole spec.
 
 #[cfg(test)]
 mod tests;
 
-use muster_model::annotations::{FOLDER, LAUNCHER};
+use muster_model::annotations::{FOLDER, LAUNCHER, RESUME};
 use muster_model::{FieldError, FieldPath, Problem};
 use serde_json::Value;
 
@@ -46,6 +46,8 @@ const OPTIONAL: [&str; 2] = ["spec.runPolicy", "spec.runPolicy.schedulingPolicy"
 /// updated files.
 const FOLDER_PATH: &str = "metadata.annotations[muster.dev/folder]";
 
+const LAUNCHER_PATH: &str = "metadata.annotations[muster.dev/launcher]";
+
 /// Whether the stored job is suspended.
 fn is_suspended(stored: &Value, kind: &dyn Kind) -> bool {
     kind.suspend_path().and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
@@ -60,16 +62,49 @@ fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
     kind.mutable().iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
 }
 
+/// Whether an update gives [`RESUME`] a new value. A job with an owner cannot be resumed, because its owner has already
+/// acted on its result.
+pub(crate) fn resumes(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
+    let path = ["metadata", "annotations", RESUME];
+    value_at(new, &path).is_some_and(|value| Some(value) != value_at(stored, &path))
+        && kind.suspend_path().is_some()
+        && stored["metadata"]["ownerReferences"][0].is_null()
+}
+
+/// Whether an update may change the whole spec, because it resumes a job that has ended or is suspended.
+pub(crate) fn replaces_spec(stored: &Value, status: &Value, new: &Value, kind: &dyn Kind) -> bool {
+    resumes(stored, new, kind) && (has_ended(status) || is_suspended(stored, kind))
+}
+
+/// Whether a job with this status has succeeded or failed.
+fn has_ended(status: &Value) -> bool {
+    status["conditions"].as_array().into_iter().flatten().any(|condition| {
+        matches!(condition["type"].as_str(), Some("Succeeded" | "Complete" | "Failed"))
+            && condition["status"] == "True"
+    })
+}
+
 /// Returns an error for each immutable field that differs from the stored job.
-pub(crate) fn immutable(stored: &Value, new: &Value, kind: &dyn Kind) -> Vec<FieldError> {
+pub(crate) fn immutable(
+    stored: &Value,
+    status: &Value,
+    new: &Value,
+    kind: &dyn Kind,
+) -> Vec<FieldError> {
     let more = kind.mutable_suspended();
+    if replaces_spec(stored, status, new, kind) {
+        return differences(stored, new, &["spec", FOLDER_PATH, LAUNCHER_PATH]);
+    }
     if is_suspended(stored, kind) {
         return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
     }
     let mut errors = differences(stored, new, &mutable(stored, kind));
     for error in &mut errors {
         let path = error.path.as_str();
-        let advice = if path == WORKERS {
+        let advice = if has_ended(status) && kind.suspend_path().is_some() {
+            "the job has ended; replace it with `kubectl replace --force` or `muster run`, or continue it from its \
+             checkpoints with `muster run --resume`"
+        } else if path == WORKERS {
             "can change only while the job is suspended, or within the range of an elasticPolicy"
         } else if path == FOLDER_PATH || more.iter().any(|more| path.starts_with(more)) {
             "can change only while the job is suspended"

@@ -45,6 +45,38 @@ impl Files {
         })
     }
 
+    /// Checks a reply that tells a rank that its checkpoint is committed.
+    pub(crate) fn reported_as_committed(
+        &self,
+        id: ReplicaId,
+        checkpoint: CheckpointId,
+    ) -> Result<(), Violation> {
+        let size = self.committed.get(&(id.job, checkpoint));
+        let has_all_shards = size.is_some_and(|size| {
+            replicas(id.job, *size).all(|id| self.shards.contains_key(&(id, checkpoint)))
+        });
+        ensure(has_all_shards, "nothing that was discarded is reported as committed", || {
+            format!("{id} is told that {checkpoint} is committed")
+        })
+    }
+
+    /// Checks that a job's new list of checkpoints gives up the newest intact one only for a later one. No simulated
+    /// user removes checkpoints, and ranks delete the files of those that are not listed.
+    fn keeps_latest(&self, job: JobId, kept: &[CheckpointId]) -> Result<(), Violation> {
+        let is_whole = |checkpoint: &&CheckpointId| {
+            replicas(job, self.committed[&(job, **checkpoint)])
+                .all(|id| self.is_whole(id, **checkpoint))
+        };
+        let latest = self.kept.get(&job).and_then(|before| before.iter().rfind(is_whole));
+        let holds = latest.is_none_or(|latest| {
+            kept.contains(latest)
+                || kept.iter().any(|new| !self.committed.contains_key(&(job, *new)))
+        });
+        ensure(holds, "the only copy is never deleted", || {
+            format!("job {job} drops {latest:?} and keeps {kept:?}")
+        })
+    }
+
     pub(crate) fn resumes(
         &mut self,
         (id, fence): Key,
@@ -66,8 +98,18 @@ impl Files {
 
     pub(crate) fn hold(&mut self, changes: &Changes) -> Result<(), Violation> {
         for change in changes.iter() {
-            let Change::Training(job, Some(training)) = change else { continue };
-            self.kept.insert(*job, training.kept.iter().map(|kept| kept.id).collect());
+            let Change::Training(job, training) = change else { continue };
+            let Some(training) = training else {
+                let is_deleted =
+                    changes.iter().any(|other| matches!(other, Change::Job(id, None) if id == job));
+                if !is_deleted {
+                    self.keeps_latest(*job, &[])?;
+                }
+                continue;
+            };
+            let ids: Vec<CheckpointId> = training.kept.iter().map(|kept| kept.id).collect();
+            self.keeps_latest(*job, &ids)?;
+            self.kept.insert(*job, ids);
             for kept in &training.kept {
                 let size = self.sizes[&(*job, kept.id)];
                 if self.committed.insert((*job, kept.id), size).is_some() {

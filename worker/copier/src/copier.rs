@@ -38,12 +38,18 @@ pub(crate) struct Setup {
     node: String,
     /// The job's checkpoint folder on this node.
     pub(crate) folder: PathBuf,
-    /// The job's folder in the storage, as a path or an S3 URI.
-    pub(crate) upload: String,
+    /// The job's folder in the storage, as a path or an S3 URI. Without one, shards are only copied between nodes.
+    upload: Option<String>,
     /// The ranks of this replica's processes.
     pub(crate) ranks: Range<u32>,
     /// The number of processes in the gang.
     pub(crate) world_size: NonZeroU32,
+}
+
+/// The place to which checkpoints are uploaded.
+pub(crate) struct Storage {
+    pub(crate) location: String,
+    pub(crate) store: Store,
 }
 
 pub(crate) struct Copier {
@@ -51,7 +57,7 @@ pub(crate) struct Copier {
     /// The address, node and ranks with which this copier registers with the first copier.
     pub(crate) identity: Member,
     pub(crate) local: Store,
-    pub(crate) storage: Store,
+    pub(crate) storage: Option<Storage>,
     pub(crate) order: watch::Sender<CopierOrder>,
     pub(crate) report: watch::Sender<CopierReport>,
     /// The copiers that have registered, by their first rank. This is empty except in the first
@@ -105,7 +111,10 @@ async fn serve_shim(setup: Setup) -> Result<()> {
     let copier = Copier {
         identity: Member { address, node: setup.node.clone(), ranks: setup.ranks.clone() },
         local: Store::Folder(setup.folder.clone()),
-        storage: Store::open(&setup.upload)?,
+        storage: match setup.upload.clone() {
+            Some(location) => Some(Storage { store: Store::open(&location)?, location }),
+            None => None,
+        },
         order: watch::Sender::new(order),
         report: watch::Sender::new(report),
         members: RefCell::default(),
@@ -152,7 +161,8 @@ impl Copier {
             self.transfer(checkpoint.id, |report| &mut report.copied, attempt).await;
         };
         let upload = async |checkpoint: Committed| {
-            let attempt = async || self.upload(checkpoint).await;
+            let Some(storage) = &self.storage else { return };
+            let attempt = async || self.upload(storage, checkpoint).await;
             self.transfer(checkpoint.id, |report| &mut report.uploaded, attempt).await;
         };
         let fetch = async |checkpoint: Committed| {

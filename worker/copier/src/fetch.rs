@@ -71,15 +71,19 @@ impl Copier {
     }
 
     async fn finish_from_storage(&self, mut search: Search<'_>) -> Result<()> {
-        search.fetch_from(&self.storage).await;
+        let Some(storage) = &self.storage else {
+            search.restore_empty_shards().await?;
+            return search.finish();
+        };
+        search.fetch_from(&storage.store).await;
         let result = search.finish();
         let has_uploaded = self.order.borrow().copies.uploaded.is_some();
         // An empty mount point must not make the gang give up a checkpoint.
         if matches!(result, Err(Error::Damaged(_)))
             && has_uploaded
-            && self.storage.list("").await?.is_empty()
+            && storage.store.list("").await?.is_empty()
         {
-            return Err(Error::EmptyStorage { location: self.setup.upload.clone() });
+            return Err(Error::EmptyStorage { location: storage.location.clone() });
         }
         result
     }
@@ -133,6 +137,30 @@ impl<'a> Search<'a> {
                 Err(Error::Damaged(damage)) => self.missing.insert(index, Some(damage)),
                 Err(error) => return Err(error),
             };
+        }
+        Ok(())
+    }
+
+    /// Recreates the missing shards if the committed digest shows that they have no files, as when only rank 0 writes.
+    async fn restore_empty_shards(&mut self) -> Result<()> {
+        if self.missing.is_empty() {
+            return Ok(());
+        }
+        let (id, mut empty, mut total) = (self.checkpoint.id, Vec::new(), Shards::default());
+        for index in 0..self.checkpoint.shards.count {
+            if self.missing.contains_key(&index) {
+                let shard = Shard::empty(id, index);
+                total = total.plus(shard.summary());
+                empty.push(shard);
+            } else {
+                total = total.plus(Shard::read(self.local, id, index).await?.summary());
+            }
+        }
+        if total == self.checkpoint.shards {
+            for shard in empty {
+                shard.copy(self.local, self.local, IfExists::Overwrite).await?;
+            }
+            self.missing.clear();
         }
         Ok(())
     }

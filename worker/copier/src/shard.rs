@@ -120,6 +120,11 @@ fn manifest_path(checkpoint: CheckpointId, index: u32) -> String {
 }
 
 impl Shard {
+    /// Returns the shard of a process that has written nothing.
+    pub(crate) fn empty(checkpoint: CheckpointId, index: u32) -> Self {
+        Self { checkpoint, index, manifest: Bytes::from_static(b"[]"), files: Vec::new() }
+    }
+
     /// Reads the shard's manifest.
     pub(crate) async fn read(
         source: &impl Source,
@@ -142,7 +147,7 @@ impl Shard {
     }
 
     /// Returns the size and digest with which the process acknowledged this shard.
-    fn summary(&self) -> Shards {
+    pub(crate) fn summary(&self) -> Shards {
         let hash = digest(&SHA256, &self.manifest);
         let prefix = *hash.as_ref().first_chunk().expect("a SHA-256 has 32 bytes");
         let bytes = self.files.iter().map(|file| file.size).fold(0, u64::saturating_add);

@@ -8,7 +8,7 @@ use muster_model::copies::Committed;
 use muster_model::{CheckpointId, Shards};
 use tokio::time::Instant;
 
-use crate::copier::{Copier, MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL, retry, warn};
+use crate::copier::{Copier, MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL, Storage, retry, warn};
 use crate::error::Result;
 use crate::shard::{IfExists, copy_missing, list_shards, read_manifests};
 use crate::store::Source as _;
@@ -35,25 +35,44 @@ impl Copier {
         self.setup.ranks.start == 0
     }
 
-    pub(crate) async fn upload(&self, checkpoint: Committed) -> Result<Shards> {
+    pub(crate) async fn upload(&self, storage: &Storage, checkpoint: Committed) -> Result<Shards> {
         let (id, shards) = (checkpoint.id, self.own_shards(checkpoint));
         self.publish(id).await;
         let uploaded =
-            copy_missing(&self.local, &self.storage, id, &shards, IfExists::Overwrite).await?;
+            copy_missing(&self.local, &storage.store, id, &shards, IfExists::Overwrite).await?;
         // Nodes may see different folders under one path, and ranks may have overwritten each other's files.
         if self.is_first() {
-            self.wait_for_all_shards(checkpoint).await?;
-            read_manifests(&self.storage, checkpoint).await?;
+            storage.wait_for_all_shards(checkpoint).await?;
+            read_manifests(&storage.store, checkpoint).await?;
         }
         Ok(uploaded)
     }
 
+    /// Prunes the storage, and retries until that succeeds. This also runs when the copier starts, so wrong credentials
+    /// are reported before the first checkpoint.
+    pub(crate) async fn apply_retention(&self, retention: Retention) {
+        let report_tidied = || self.report.send_modify(|report| report.tidied = retention.uploaded);
+        if self.is_first()
+            && let Some(storage) = &self.storage
+        {
+            let on_failure = |error| {
+                warn(format_args!("cannot use {}: {error}", storage.location));
+                // The end of the job waits for the first attempt only.
+                report_tidied();
+            };
+            retry(async || storage.prune(&retention).await, on_failure).await;
+        }
+        report_tidied();
+    }
+}
+
+impl Storage {
     async fn wait_for_all_shards(&self, Committed { id, shards }: Committed) -> Result<()> {
         let (start, mut has_warned) = (Instant::now(), false);
-        while list_shards(&self.storage, id).await?.len() < shards.count as usize {
+        while list_shards(&self.store, id).await?.len() < shards.count as usize {
             if start.elapsed() > SLOW_UPLOAD_WARNING && !has_warned {
                 has_warned = true;
-                let upload = &self.setup.upload;
+                let upload = &self.location;
                 warn(format_args!("{upload} still lacks shards of {id}; do all nodes share it?"));
             }
             let interval = (start.elapsed() / 10).clamp(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL);
@@ -62,32 +81,17 @@ impl Copier {
         Ok(())
     }
 
-    /// Prunes the storage, and retries until that succeeds. This also runs when the copier starts, so wrong credentials
-    /// are reported before the first checkpoint.
-    pub(crate) async fn apply_retention(&self, retention: Retention) {
-        let report_tidied = || self.report.send_modify(|report| report.tidied = retention.uploaded);
-        if self.is_first() {
-            let on_failure = |error| {
-                warn(format_args!("cannot use {}: {error}", self.setup.upload));
-                // The end of the job waits for the first attempt only.
-                report_tidied();
-            };
-            retry(async || self.prune(&retention).await, on_failure).await;
-        }
-        report_tidied();
-    }
-
     async fn prune(&self, Retention { kept, uploaded }: &Retention) -> Result<()> {
-        let names = self.storage.list("").await?;
-        self.storage.delete_temp_files(&names).await;
+        let names = self.store.list("").await?;
+        self.store.delete_temp_files(&names).await;
         // Write only where the checkpoint is: a file in an empty mount point would make that look like the storage.
         if let Some(latest) = uploaded.filter(|id| names.contains(&id.to_string())) {
-            self.storage.write_bytes("latest.txt", format!("{latest}\n").into()).await?;
+            self.store.write_bytes("latest.txt", format!("{latest}\n").into()).await?;
         }
         for id in names.iter().filter_map(|name| CheckpointId::of_folder(name)) {
             // The order may be stale, so only checkpoints older than its newest one are known to be dropped.
             if Some(&id) < kept.last() && !kept.contains(&id) {
-                self.storage.delete(&id.to_string()).await?;
+                self.store.delete(&id.to_string()).await?;
             }
         }
         Ok(())

@@ -36,6 +36,7 @@ impl Accepted {
                 manifest: admission.manifest().to_string(),
                 managed: Some(managed_text),
                 spec_changed: old.manifest["spec"] != admission.manifest()["spec"],
+                reopens: resource.resumes(&old.manifest, admission.manifest()),
                 gang: match admission {
                     // Keep the existing gang, because its sources, such as the runtime, may have
                     // changed since.

@@ -202,6 +202,7 @@ pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
                 managed: None,
                 gang: job.gang.clone(),
                 spec_changed: false,
+                reopens: false,
                 held: job.held,
             })))
         }

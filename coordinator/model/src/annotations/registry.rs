@@ -212,6 +212,13 @@ keys! {
         default: "",
         description: "Set by `muster run`: the name of the program.",
     }
+    RESUME = "muster.dev/resume" {
+        scopes: &[Scope::Job],
+        value_type: ValueType::Text,
+        default: "",
+        description: "An update that gives this annotation a new value [continues](resuming.md) a job that has ended, \
+            from its checkpoints. The same update may change the whole `spec` of an ended or suspended job.",
+    }
     STOP_AT_GOAL = "muster.dev/stop-at-goal" {
         scopes: EXPERIMENT,
         value_type: ValueType::Flag,

@@ -7,6 +7,7 @@ use crate::command::UpdateJob;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
+use crate::messages;
 use crate::quota::Usage;
 use crate::training;
 
@@ -31,7 +32,12 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
             ),
         });
     }
-    let (old, new) = (job.gang.run_policy.clone(), update.gang.run_policy.clone());
+    let (mut old, new) = (job.gang.run_policy.clone(), update.gang.run_policy.clone());
+    let reopens = update.reopens && draft.expect_status(id).phase.is_final();
+    if reopens {
+        lifecycle::reopen(draft, id)?;
+        old.suspend = true;
+    }
     let is_final = draft.expect_status(id).phase.is_final();
     job.gang.run_policy = new.clone();
     if is_final && (!old.suspend && new.suspend || job.gang != update.gang) {
@@ -63,13 +69,16 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     if let Some(managed) = &update.managed {
         job.managed.clone_from(managed);
     }
-    job.spec_generation += u64::from(update.spec_changed);
+    job.spec_generation += u64::from(update.spec_changed || reopens);
     job.held = update.held;
     let (external, is_deleting) = (job.external, job.deleting.is_some());
     draft.set_job(id, Some(job));
     if is_deleting {
         lifecycle::purge_if_released(draft, id);
         return Ok(id);
+    }
+    if reopens && new.suspend {
+        messages::suspended(draft, id);
     }
     if !external {
         apply_run_policy(draft, id, &old, &new);

@@ -23,7 +23,12 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
             || through
                 .iter()
                 .any(|between| old.phase.can_become(*between) && between.can_become(new.phase));
-        if !reachable {
+        // Only a request reopens a job, and every such request counts as a change of its spec.
+        let spec_generation = |state: &State| state.job(*id).map(|job| job.spec_generation);
+        let is_reopened = old.phase.is_final()
+            && matches!(new.phase, JobPhase::Suspended | JobPhase::Queued | JobPhase::Succeeded)
+            && spec_generation(after) > spec_generation(before);
+        if !reachable && !is_reopened {
             return violated(NAME, format!("job {id}: {:?} to {:?}", old.phase, new.phase));
         }
     }

@@ -6,6 +6,7 @@ mod failures;
 mod finish;
 mod generation;
 mod placement;
+mod reopen;
 mod replace;
 mod replica;
 mod resize;
@@ -21,13 +22,14 @@ pub(crate) use failures::supersedes;
 pub(crate) use finish::{deadline_passed, delete, purge_if_released};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now};
 pub(crate) use placement::{next_attempt, stays_succeeded};
+pub(crate) use reopen::reopen;
 pub(crate) use replica::set_replica_phase;
 pub(crate) use resize::resize;
 pub(crate) use settle::settle;
 pub(crate) use stop::stop;
 pub(crate) use survivors::{apply_survival_report, dismiss};
 pub(crate) use suspend::{resume, suspend};
-pub(crate) use timers::{activate, set_deadline, set_time_to_live};
+pub(crate) use timers::{activate, early_signal, set_deadline, set_time_to_live};
 
 use muster_model::{Condition, ConditionType, GangPhase, JobId, JobPhase};
 

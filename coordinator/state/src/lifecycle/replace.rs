@@ -45,9 +45,8 @@ pub(super) fn next_nodes(draft: &Draft<'_>, job: JobId) -> Option<Vec<NodeId>> {
         let (role, elastic) = (&spec.roles[index], spec.elastic_of(RoleIndex(index)));
         let minimum = elastic.map_or(role.replicas, |range| range.min) as usize;
         let mut desired = elastic.map_or(role.replicas, |range| range.desired) as usize;
-        if !training::may_shrink(draft, job) {
-            desired = desired.max(places.iter().flatten().count());
-        }
+        let max_shrinkage = training::max_shrinkage(draft, job) as usize;
+        desired = desired.max(places.iter().flatten().count().saturating_sub(max_shrinkage));
         // Surviving replicas cannot change their world size.
         if desired > places.len()
             && draft.expect_gang(job).paused == 0

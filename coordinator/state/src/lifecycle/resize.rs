@@ -33,8 +33,8 @@ pub(crate) fn resize(draft: &mut Draft<'_>, job: JobId) {
     let (size, desired) = (spec.size(), *spec.sizes().end());
     let next = if size < desired {
         replace::next_nodes(draft, job).map_or(0, |nodes| nodes.len() as u32).max(size)
-    } else if training::may_shrink(draft, job) {
-        desired
+    } else if let max_shrinkage @ 1.. = training::max_shrinkage(draft, job) {
+        desired.max(size.saturating_sub(max_shrinkage))
     } else {
         training::request_checkpoint_to_shrink(draft, job);
         size

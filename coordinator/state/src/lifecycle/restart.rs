@@ -1,12 +1,15 @@
 //! Decides whether a job restarts or fails, once all ranks of a failed generation have stopped.
 
-use muster_model::{Cause, ConditionType, GangPhase, JobId, JobPhase, Verdict};
+use muster_model::{Cause, ConditionType, GangPhase, JobId, JobPhase, Millis, Verdict};
 
 use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
 use crate::messages;
 use crate::record::{Failure, JobStatus, TimerKind};
 use crate::training;
+
+/// How far a node's clock, by which it sends the early signal, may be ahead of the coordinator's.
+const CLOCK_TOLERANCE: Millis = Millis(5_000);
 
 pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     failures::record(draft, job);
@@ -58,6 +61,12 @@ fn fatal_message(
 ) -> Option<String> {
     let spec = &draft.expect_job(job).gang;
     let (role, _) = spec.place(failure.rank)?;
+    if let Some((signal, due)) = super::early_signal(draft, job)
+        && due <= draft.now.plus(CLOCK_TOLERANCE)
+        && signal.explains(&failure.status)
+    {
+        return Some(messages::ended_by_early_signal(draft, job, signal));
+    }
     if spec.role(role).restart.verdict(&failure.status) == Verdict::Fail {
         return Some(messages::failure_is_final(draft, job));
     }

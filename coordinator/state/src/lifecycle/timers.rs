@@ -1,9 +1,9 @@
 //! Timers derived from the run policy.
 
-use muster_model::JobId;
+use muster_model::{EarlySignal, JobId, Timestamp};
 
 use crate::draft::Draft;
-use crate::record::TimerKind;
+use crate::record::{TimerKey, TimerKind};
 
 /// Starts a job's active time, even if its gang is not placed yet. As in Kubernetes, a bare pod's
 /// time starts only when it is placed.
@@ -38,4 +38,12 @@ pub(crate) fn set_time_to_live(draft: &mut Draft<'_>, job: JobId) {
         }
         _ => draft.cancel_timer(job, TimerKind::TimeToLive),
     }
+}
+
+/// Returns the signal that a job gets before its deadline, and when that is due.
+pub(crate) fn early_signal(draft: &Draft<'_>, job: JobId) -> Option<(EarlySignal, Timestamp)> {
+    let deadline = draft.timer(TimerKey { job, kind: TimerKind::Deadline })?.at;
+    let mut roles = draft.expect_job(job).gang.roles.iter();
+    let signal = roles.find_map(|role| role.pod.options().signal().ok()?)?;
+    Some((signal, signal.due(deadline)))
 }

@@ -157,7 +157,7 @@ impl Edit<'_, '_> {
 
     /// Ends the transfers that are complete or obsolete, and starts those that are due.
     fn plan_transfers(&mut self) {
-        if self.training.settings.upload.is_none() || self.training.verification.is_some() {
+        if !self.training.settings.has_copiers() || self.training.verification.is_some() {
             return;
         }
         let gang = self.draft.expect_gang(self.job);
@@ -179,7 +179,10 @@ impl Edit<'_, '_> {
             copies.transfers.retain(|transfer| transfer.goal != goal || should_continue(transfer));
             if let Some(checkpoint) = latest.filter(|latest| Some(latest.id) > reached)
                 && self.training.transfer(goal).is_none()
-                && (goal == Durability::Uploaded || self.has_several_nodes())
+                && match goal {
+                    Durability::Uploaded => self.training.settings.upload.is_some(),
+                    _ => self.has_several_nodes(),
+                }
             {
                 let (arrived, shards) = Default::default();
                 let transfer = Transfer { goal, checkpoint, arrived, shards, failure: None };

@@ -35,6 +35,9 @@ pub struct Training {
     pub(super) scaled: Option<Timestamp>,
     #[serde(default)]
     pub(super) copies: Copies,
+    /// The nodes that have the checkpoints, if no storage has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) holders: Option<super::holders::Holders>,
 }
 
 /// The outcome of a checkpoint request.

@@ -78,11 +78,13 @@ impl Edit<'_, '_> {
         self.complete_request(Err(reason));
     }
 
-    /// Schedules the next periodic request.
+    /// Schedules the next request: a periodic one, or the one that accompanies the signal before the deadline.
     pub(super) fn schedule(&mut self) {
-        let interval = self.training.settings.interval.filter(|_| self.is_fully_running());
-        self.training.scheduled =
-            interval.map(|interval| self.draft.now.plus(interval.max(Millis(1000))));
+        let (now, interval) = (self.draft.now, self.training.settings.interval);
+        let periodic = interval.map(|interval| now.plus(interval.max(Millis(1000))));
+        let signal = crate::lifecycle::early_signal(self.draft, self.job).map(|(_, due)| due);
+        let next = periodic.into_iter().chain(signal.filter(|due| *due > now)).min();
+        self.training.scheduled = next.filter(|_| self.is_fully_running());
     }
 
     pub(super) fn expire_request(&mut self) {

@@ -159,6 +159,7 @@ fn a_job_that_a_finalizer_holds_stays_without_its_gang_until_that_lets_go() {
             managed: None,
             gang: job.gang.clone(),
             spec_changed,
+            reopens: false,
             held: false,
         }))])
     };

@@ -439,6 +439,7 @@ impl World {
             managed: None,
             gang,
             spec_changed: true,
+            reopens: false,
             held: false,
         };
         self.command(Body::Apply(vec![Apply::Update(Box::new(update))])).into_result()

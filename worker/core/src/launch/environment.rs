@@ -298,6 +298,14 @@ fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     layers.set("MUSTER_CONTAINER", &inputs.container.name);
     layers.set("MUSTER_LOCAL_RANK", &inputs.local_rank.to_string());
     layers.set("MUSTER_NODE", &inputs.node.name);
+    let options = spec.role.pod.options();
+    if let Some(copy) = options.folder().and(spec.submit_dir.as_deref()) {
+        layers.set("MUSTER_FOLDER_COPY", copy);
+    }
+    if let (Ok(Some(signal)), Some(deadline)) = (options.signal(), spec.deadline) {
+        layers.set("MUSTER_SIGNAL", signal.name);
+        layers.set("MUSTER_SIGNAL_TIME", &(signal.due(deadline).0 / 1000).to_string());
+    }
     for (name, value) in &inputs.node.agent {
         layers.set(name, value);
     }

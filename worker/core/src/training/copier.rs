@@ -71,7 +71,16 @@ impl Trainers {
     pub fn is_uploading(&self) -> bool {
         self.order.as_ref().is_some_and(|order| {
             let needs_cleanup = |copier: &CopierReport| copier.tidied < order.copies.uploaded;
-            order.copies.upload.is_some() || self.copier.as_ref().is_some_and(needs_cleanup)
+            // Without a storage, the copy takes the place of the upload. One that fails must not hold up the job.
+            let has_failed = |id| {
+                let copied = self.report.copies.copied.as_ref();
+                copied.is_some_and(|ack| ack.checkpoint == id && ack.shards.is_err())
+            };
+            let is_copying = self.report.settings.replicate
+                && order.copies.copy.is_some_and(|copy| !has_failed(copy.id));
+            is_copying
+                || order.copies.upload.is_some()
+                || self.copier.as_ref().is_some_and(needs_cleanup)
         })
     }
 
@@ -81,8 +90,7 @@ impl Trainers {
 
     /// Whether files of a checkpoint may be missing on this node.
     pub(super) fn lacks(&self, id: CheckpointId) -> bool {
-        self.report.settings.upload.is_some()
-            && self.fetched(id).is_none_or(|ack| ack.shards.is_err())
+        self.report.settings.has_copiers() && self.fetched(id).is_none_or(|ack| ack.shards.is_err())
     }
 
     /// Returns the reply for a process whose checkpoint is still being fetched. An unresponsive

@@ -74,6 +74,12 @@ impl Trainers {
             return error(why.to_owned()).filter(|_| is_overdue);
         }
         if let Restore::Impossible(why) = &order.restore {
+            if self.report.settings.replicate {
+                return error(format!(
+                    "no checkpoint of this job is whole on its present nodes ({why}); the nodes that wrote the files \
+                     still have them, and `muster resume` returns the job there once they are ready and not cordoned"
+                ));
+            }
             return error(format!(
                 "no checkpoint of this job is whole ({why}); all nodes have to see the folder, and `muster checkpoints \
                  rm --all` lets the job start from the beginning"

@@ -22,7 +22,7 @@ impl Supervisor {
         match spec.role.pod.options().signal() {
             Ok(None) => {}
             Ok(Some(early)) => {
-                let due = Duration::from_millis(ends.0.saturating_sub(early.before.0));
+                let due = Duration::from_millis(early.due(ends).0);
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let at = due.checked_sub(now).and_then(|left| Instant::now().checked_add(left));
                 self.early_signal =

@@ -20,12 +20,13 @@ macro_rules! sources {
     };
 }
 
-const MODULE_SOURCES: [(&str, &str); 12] = sources![
+const MODULE_SOURCES: [(&str, &str); 13] = sources![
     "__init__.py",
     "_background.py",
     "_connection.py",
     "_copier.py",
     "_diagnosis.py",
+    "_early_signal.py",
     "_folders.py",
     "_new_checkpoint.py",
     "_process_groups.py",
