@@ -4,14 +4,14 @@
 //!
 //! * **portable**, passed to every container: who and where (`HOME USER LOGNAME SHELL LANG LANGUAGE
 //!   LC_* TZ TMPDIR TERM`), how to reach the network (`*_PROXY` in both cases, `SSL_CERT_FILE
-//!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS GIT_SSL_CAINFO`), by which interface
-//!   ranks reach each other (`NCCL_IB_HCA NCCL_SOCKET_IFNAME GLOO_SOCKET_IFNAME TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all
+//!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS GIT_SSL_CAINFO`), how
+//!   ranks reach each other (`NCCL_* FI_* UCX_* GLOO_SOCKET_IFNAME TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all
 //!   run in the machine's own network), and where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME
 //!   HF_HUB_CACHE TRANSFORMERS_CACHE`);
 //! * **host**, passed only to a container whose image is mapped to no environment and which therefore
 //!   runs in that of the machine: search paths (`LD_LIBRARY_PATH LIBRARY_PATH CPATH PYTHONPATH
 //!   PYTHONHOME VIRTUAL_ENV CONDA_* PYENV_* MODULE*`), accelerator and collective libraries
-//!   (`CUDA_HOME CUDA_PATH ROCM_* NCCL_* UCX_* FI_* GLOO_*`), thread counts (`OMP_* MKL_* KMP_*`) and
+//!   (`CUDA_HOME CUDA_PATH ROCM_* GLOO_*`), thread counts (`OMP_* MKL_* KMP_*`) and
 //!   settings of Hugging Face's hub (`HF_HUB_*`).
 //!
 //! `PATH` is treated by [`path_of`].
@@ -49,8 +49,9 @@ const PORTABLE_VARIABLES: &[&str] = &[
     "HF_HOME",
     "HF_HUB_CACHE",
     "TRANSFORMERS_CACHE",
-    "NCCL_IB_HCA",
-    "NCCL_SOCKET_IFNAME",
+    "NCCL_*",
+    "FI_*",
+    "UCX_*",
     "GLOO_SOCKET_IFNAME",
     "TP_SOCKET_IFNAME",
     "HYDRA_IFACE",
@@ -70,9 +71,6 @@ const HOST_VARIABLES: &[&str] = &[
     "CUDA_HOME",
     "CUDA_PATH",
     "ROCM_*",
-    "NCCL_*",
-    "UCX_*",
-    "FI_*",
     "GLOO_*",
     "OMP_*",
     "MKL_*",
@@ -93,8 +91,9 @@ const NETWORK_VARIABLES: &[&str] = &[
     "ftp_proxy",
     "all_proxy",
     "no_proxy",
-    "NCCL_IB_HCA",
-    "NCCL_SOCKET_IFNAME",
+    "NCCL_*",
+    "FI_*",
+    "UCX_*",
     "GLOO_SOCKET_IFNAME",
     "TP_SOCKET_IFNAME",
     "HYDRA_IFACE",
@@ -116,7 +115,7 @@ pub fn host_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     pick(agent, HOST_VARIABLES)
 }
 
-/// Selects the agent's proxy and network interface variables.
+/// Selects the agent's variables for proxies, network interfaces and collective libraries.
 #[must_use]
 pub fn network_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     pick(agent, NETWORK_VARIABLES)
@@ -167,8 +166,12 @@ mod tests {
         let names = |variables: Vec<(String, String)>| {
             variables.into_iter().map(|(name, _)| name).collect::<Vec<_>>()
         };
-        assert_eq!(names(portable_variables(&agent)), ["HF_HOME", "HOME", "LC_ALL", "https_proxy"]);
-        assert_eq!(names(host_variables(&agent)), ["LD_LIBRARY_PATH", "NCCL_DEBUG"]);
+        assert_eq!(
+            names(portable_variables(&agent)),
+            ["HF_HOME", "HOME", "LC_ALL", "NCCL_DEBUG", "https_proxy"]
+        );
+        assert_eq!(names(network_variables(&agent)), ["NCCL_DEBUG", "https_proxy"]);
+        assert_eq!(names(host_variables(&agent)), ["LD_LIBRARY_PATH"]);
     }
 
     #[test]

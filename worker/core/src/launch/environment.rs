@@ -43,8 +43,8 @@ pub struct NodeFacts {
     pub capacity: Resources,
     /// Whether it has GPUs.
     pub has_gpus: bool,
-    /// The CUDA names of GPUs whose name is not their index on this node: MIG slices, and cards
-    /// that are renumbered because others are hidden.
+    /// The CUDA names of GPUs whose name is not their index on this node: UUIDs where CUDA may
+    /// count differently than NVML, and the numbers of cards beside hidden ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub slices: BTreeMap<u32, String>,
     /// The agent's `PATH`.
@@ -314,8 +314,8 @@ fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
 }
 
 fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
-    let requests_gpus = inputs.container.requests.get(&ResourceName::nvidia_gpu()) > 0
-        || inputs.container.limits.get(&ResourceName::nvidia_gpu()) > 0;
+    let mut amounts = inputs.container.requests.iter().chain(inputs.container.limits.iter());
+    let requests_gpus = amounts.any(|(name, _)| name.is_nvidia_device());
     if !requests_gpus && !inputs.node.has_gpus {
         return;
     }
@@ -328,8 +328,15 @@ fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
         return;
     }
     let name = |gpu: &u32| inputs.node.slices.get(gpu).cloned().unwrap_or_else(|| gpu.to_string());
-    let indices: Vec<String> = inputs.gpus.iter().map(name).collect();
-    layers.set("CUDA_VISIBLE_DEVICES", &indices.join(","));
+    let mut names: Vec<String> = inputs.gpus.iter().map(name).collect();
+    let role = &inputs.spec.role;
+    let is_main = role.pod.main_container().name == inputs.container.name;
+    let are_slices = !names.is_empty() && names.iter().all(|name| name.starts_with("MIG-"));
+    if is_main && role.processes > 1 && are_slices {
+        // CUDA shows a process only the first slice in the list, so each process gets its own.
+        names = vec![names[inputs.local_rank as usize % names.len()].clone()];
+    }
+    layers.set("CUDA_VISIBLE_DEVICES", &names.join(","));
     // The indices are NVML's, which orders by bus id. CUDA's default order is fastest first.
     layers.set("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
 }
