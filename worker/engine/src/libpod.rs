@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use bollard::models::{ContainerCreateBody, ResourcesUlimits};
+use bollard::models::{ContainerCreateBody, DeviceMapping, ResourcesUlimits};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
@@ -61,7 +61,7 @@ fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
         "groups": host.group_add,
         "read_only_filesystem": host.readonly_rootfs,
         "mounts": binds.chain(memory).collect::<Vec<_>>(),
-        "devices": container.gpus.iter().map(|gpu| json!({"path": format!("nvidia.com/gpu={}", toolkit_name(*gpu))})).collect::<Vec<_>>(),
+        "devices": devices(&container.gpus, host.devices.as_deref().unwrap_or_default()),
         "netns": {"nsmode": "host"},
         "ipcns": {"nsmode": "host"},
         "log_configuration": {"driver": "none"},
@@ -72,6 +72,13 @@ fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
             "memory": {"limit": host.memory, "swap": host.memory_swap},
         },
     })
+}
+
+/// Lists the GPUs by their CDI names, and the host's other devices by their paths.
+fn devices(gpus: &[u32], others: &[DeviceMapping]) -> Value {
+    let gpus = gpus.iter().map(|gpu| format!("nvidia.com/gpu={}", toolkit_name(*gpu)));
+    let others = others.iter().filter_map(|device| device.path_on_host.clone());
+    gpus.chain(others).map(|path| json!({"path": path})).collect()
 }
 
 /// Sends one request on a connection of its own.
@@ -100,6 +107,13 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn a_container_with_gpus_keeps_its_infiniband_devices() {
+        let path_on_host = Some("/dev/infiniband".into());
+        let found = devices(&[3], &[DeviceMapping { path_on_host, ..DeviceMapping::default() }]);
+        assert_eq!(found, json!([{"path": "nvidia.com/gpu=3"}, {"path": "/dev/infiniband"}]));
+    }
 
     #[tokio::test]
     async fn a_response_is_read_from_a_connection_that_stays_open() {

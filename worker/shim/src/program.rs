@@ -9,6 +9,7 @@ use muster_model::annotations::EnvironmentChoice;
 use muster_model::{ContainerSpec, GenerationContext, JobOrigin};
 use rustix::fs::{Access, access};
 
+use crate::driver::LIBRARY_PATH;
 use crate::failure::Failure;
 use crate::files;
 use crate::image::{self, User};
@@ -107,8 +108,13 @@ fn locate(
 ) -> Result<Program, Failure> {
     if let Some(image) = &container.plan.image {
         for (name, value) in &image.variables {
+            // The driver's directories follow those of the manifest or the image.
+            let value = match value_of(&environment, name) {
+                Some(path) if name == LIBRARY_PATH && !path.is_empty() => format!("{path}:{value}"),
+                _ => value.clone(),
+            };
             environment.retain(|(existing, _)| existing != name);
-            environment.push((name.clone(), value.clone()));
+            environment.push((name.clone(), value));
         }
     }
     training::announce(&mut environment, container.plan, &work_dir.with_file_name(TRAINING_DIR));

@@ -132,7 +132,7 @@ pub struct ImagePlan {
     /// The directory that the job was submitted from, if containers shall see it.
     #[serde(default)]
     pub submit_dir: Option<PathBuf>,
-    /// Variables that override the host's. Set by the shim only.
+    /// Variables that override the host's; `LD_LIBRARY_PATH` is appended instead. Set by the shim only.
     #[serde(skip)]
     pub variables: Vec<(String, String)>,
 }

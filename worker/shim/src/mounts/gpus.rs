@@ -36,7 +36,11 @@ impl Namespaces {
             self.within(index, || close_all_but(&open))??;
         }
         for (number, card) in cards.into_iter().enumerate() {
-            launch.node.slices.insert(card.index, number.to_string());
+            let name = launch.node.slices.entry(card.index).or_default();
+            // A UUID does not depend on which cards are open.
+            if !name.starts_with("GPU-") {
+                *name = number.to_string();
+            }
         }
         Ok(true)
     }

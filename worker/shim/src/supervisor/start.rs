@@ -10,7 +10,7 @@ use muster_model::{GenerationContext, JobOrigin, Variable};
 use super::{Phase, Supervisor};
 use crate::children::Role;
 use crate::collector::Collector;
-use crate::driver;
+use crate::driver::{Driver, LIBRARY_PATH};
 use crate::events::Event;
 use crate::failure::Failure;
 use crate::files;
@@ -28,8 +28,6 @@ use crate::signals::parse_signal;
 use crate::spawn::{self, Input, SpawnOptions, Started, Step};
 use crate::store::{self, Store};
 use crate::training;
-
-const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 
 impl Supervisor {
     pub(super) fn prepare(&mut self) {
@@ -105,7 +103,12 @@ impl Supervisor {
 
     fn make_namespaces(&mut self) -> Result<Namespaces, Failure> {
         program::expand_mounts(&mut self.launch)?;
-        let tools = self.tools_for_images()?;
+        let has_images = self.launch.containers.iter().any(|plan| plan.image.is_some());
+        let library_path = launch::value_of(&self.launch.node.host, LIBRARY_PATH);
+        let needs_driver = has_images && self.launch.node.has_gpus;
+        let driver = needs_driver.then(|| Driver::find(library_path)).flatten();
+        let mut tools = if has_images { self.tools_for_images()? } else { Vec::new() };
+        tools.extend(driver.iter().flat_map(Driver::binds));
         let (launch, directory) = (&self.launch, self.directory.as_path());
         let files = files::prepare(launch, directory)?;
         let folders = files.iter().flat_map(|files| &files.mounts);
@@ -134,29 +137,36 @@ impl Supervisor {
                 .chain(files_error)
                 .chain(image::security_context_notice(launch)),
         );
+        if let Some(driver) = &driver {
+            self.install_driver(driver, &namespaces).map_err(|error| {
+                Failure::transient(format!("cannot enter the mount namespace: {error}"))
+            })?;
+        }
         Ok(namespaces)
     }
 
-    /// Returns the additional host mounts for containers that have an image as their root: the
-    /// remote shell, the GPU driver and the Python module. Also sets the matching variables.
-    fn tools_for_images(&mut self) -> Result<Vec<Bind>, Failure> {
-        if self.launch.containers.iter().all(|plan| plan.image.is_none()) {
-            return Ok(Vec::new());
+    /// Makes the GPU driver loadable in the containers that have an image as their root.
+    fn install_driver(&mut self, driver: &Driver, namespaces: &Namespaces) -> io::Result<()> {
+        for (index, plan) in self.launch.containers.iter_mut().enumerate() {
+            if let (Some(image), Some(_)) = (&mut plan.image, namespaces.of(index)) {
+                let directories = namespaces.within(index, || driver.install())?;
+                image.variables.push((LIBRARY_PATH.into(), directories));
+            }
         }
+        Ok(())
+    }
+
+    /// Returns the additional host mounts for containers that have an image as their root: the
+    /// remote shell and the Python module. Also sets the matching variables.
+    fn tools_for_images(&mut self) -> Result<Vec<Bind>, Failure> {
         let shell = self.remote_shell()?;
-        let driver = if self.launch.node.has_gpus { driver::binds() } else { Vec::new() };
         for plan in &mut self.launch.containers {
             let Some(image) = &mut plan.image else { continue };
             for (name, value) in &shell.variables {
                 image.variables.push(((*name).into(), value.clone()));
             }
-            if !driver.is_empty() {
-                let path = launch::value_of(&plan.toolbox.variables, LIBRARY_PATH);
-                let path = path.map_or_else(String::new, |path| format!(":{path}"));
-                image.variables.push((LIBRARY_PATH.into(), format!("{}{path}", driver::MOUNT_DIR)));
-            }
         }
-        Ok([shell.binds, driver, vec![training::bind(&self.directory)]].concat())
+        Ok([shell.binds, vec![training::bind(&self.directory)]].concat())
     }
 
     /// Starts the next init container, or marks the replica ready if none is left.
