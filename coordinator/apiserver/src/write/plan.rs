@@ -89,7 +89,7 @@ impl Planner<'_> {
         let admission = resource.admit(&new, context)?;
         let mut warnings = self.warnings(admission.warnings())?;
         if let Admission::Job(job) = &admission {
-            warnings.extend(self.idle_gpu_warning(job, resource));
+            warnings.extend(self.gpu_warning(job, resource));
         }
         let accepted = Accepted { resource, admission, managed, uid: new_uid(), warnings };
         planned(accepted, Outcome::Created, None)
@@ -175,15 +175,27 @@ impl Planner<'_> {
         }
     }
 
-    /// Warns if a training job requests no GPU although some are free, because a script that finds
+    /// Warns if a job requests GPUs of another vendor, which agents count but do not assign.
+    ///
+    /// Also warns if a training job requests no GPU although some are free, because a script that finds
     /// none usually falls back to the CPU silently. An explicit 0, or `muster run --gpus 0`,
     /// suppresses the warning.
-    fn idle_gpu_warning(&self, job: &Admitted, resource: Resource) -> Option<String> {
+    fn gpu_warning(&self, job: &Admitted, resource: Resource) -> Option<String> {
         let gpu = ResourceName::nvidia_gpu();
+        let request = job.gang.request();
+        let mut names = request.iter().map(|(name, _)| name);
+        let is_other_gpu = |name: &&ResourceName| {
+            !name.is_nvidia_device() && (name.0.ends_with("/gpu") || name.0.starts_with("gpu."))
+        };
+        if let Some(name) = names.find(is_other_gpu) {
+            return Some(format!(
+                "only NVIDIA GPUs are supported: {name} is counted, but no device is assigned to a replica, and environments get the CPU build of torch"
+            ));
+        }
         let is_training_job = resource.info().group.ends_with("kubeflow.org");
         let mut nodes = self.state.tables().nodes.iter();
         let is_idle = is_training_job
-            && job.gang.request().get(&gpu) == 0
+            && !request.iter().any(|(name, _)| name.is_nvidia_device())
             && nodes.any(|(id, node)| node.capacity.get(&gpu) > self.state.reserved(*id).get(&gpu))
             && JobOptions::of(&job.manifest).run.is_none()
             && !job.manifest["spec"].to_string().contains(&gpu.to_string());

@@ -361,7 +361,15 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
     let containers = "/spec/pytorchReplicaSpecs/Worker/template/spec/containers/0";
     with.pointer_mut(containers).expect("it is there")["resources"] =
         json!({"limits": {"nvidia.com/gpu": 1}});
-    assert_eq!(warnings(&member, with), [""; 0]);
+    assert_eq!(warnings(&member, with.clone()), [""; 0]);
+    let mut with_limit = |name: &str| {
+        with.pointer_mut(containers).expect("it is there")["resources"] =
+            json!({"limits": {name: 1}});
+        warnings(&member, with.clone())
+    };
+    assert_eq!(with_limit("nvidia.com/mig-1g.18gb"), [""; 0]);
+    let messages = with_limit("amd.com/gpu");
+    assert!(messages.len() == 1 && messages[0].contains("only NVIDIA"), "{messages:?}");
 }
 
 #[test]

@@ -215,7 +215,9 @@ fn requested_launcher<'m>(
 fn processes(nproc: &Nproc, replica_spec: &ReplicaSpec<'_>) -> u32 {
     let amount = match nproc.count {
         Count::Number(number) => return number,
-        Count::Gpus => requested(replica_spec, |name| name.0.contains("gpu")),
+        Count::Gpus => {
+            requested(replica_spec, |name| name.0.contains("gpu") || name.is_nvidia_device())
+        }
         Count::Cores => requested(replica_spec, |name| *name == ResourceName::cpu()) / 1000,
     };
     u32::try_from(amount).unwrap_or(u32::MAX).clamp(1, MAX_PROCESSES as u32)

@@ -236,6 +236,7 @@ fn the_agent_counts_processes_by_what_the_container_asks_for() {
         ("auto", json!({}), 1),
         ("auto", json!({"nvidia.com/gpu": 8, "cpu": "4"}), 8),
         ("gpu", json!({"amd.com/gpu": "2"}), 2),
+        ("gpu", json!({"nvidia.com/mig-1g.18gb": 3}), 3),
         ("gpu", json!({}), 1),
         ("cpu", json!({"cpu": "2500m"}), 2),
         ("cpu", json!({"cpu": "500m"}), 1),
