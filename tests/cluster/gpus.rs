@@ -1,21 +1,58 @@
-//! GPU discovery without a GPU, using a small fake of the NVML library.
+//! The discovery, assignment and health of GPUs, against the stand-in for NVML.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Gpus, Instance, Job, Role, skip, until};
+use muster_tests::{Gpus, Instance, Job, Role, image_archive, skip, until};
 use serde_json::{Value, json};
 
-/// Submits a job that prints its visible GPUs.
-fn submit(instance: &Instance, name: &str, gpus: u32) {
-    let job = Job::shell(name, 0, "echo gpus=$CUDA_VISIBLE_DEVICES").each_template(|template| {
-        template["spec"]["containers"][0]["resources"] =
-            json!({"limits": {"nvidia.com/gpu": gpus}});
-    });
-    let path = job.write(instance.data());
-    instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+const GPU: &str = "nvidia.com/gpu";
+const SLICE: &str = "nvidia.com/mig-1g.18gb";
+const PRINT_GPUS: &str = "echo gpus=$CUDA_VISIBLE_DEVICES.";
+
+fn with_limits(job: Job, limits: &Value) -> Job {
+    job.each_template(|template| {
+        template["spec"]["containers"][0]["resources"] = json!({"limits": limits});
+    })
+}
+
+fn apply(instance: &Instance, job: &Job) {
+    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+}
+
+/// Runs a job with these limits, and returns its `CUDA_VISIBLE_DEVICES`.
+fn visible(instance: &Instance, name: &str, limits: &Value) -> String {
+    apply(instance, &with_limits(Job::shell(name, 0, PRINT_GPUS), limits));
+    let logs = logs_after_success(instance, name);
+    logs.split_once("gpus=").and_then(|(_, rest)| rest.split('.').next()).expect("a list").into()
+}
+
+/// Starts a job that prints its GPUs and keeps them, and returns its logs.
+fn hold(instance: &Instance, name: &str, gpus: u32) -> String {
+    let job = Job::shell(name, 0, &format!("{PRINT_GPUS}; sleep 1000"));
+    apply(instance, &with_limits(job, &json!({GPU: gpus})));
+    instance.wait_for_logs(name, "gpus=", 1)
+}
+
+fn start(mut instance: Instance) -> Instance {
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    instance
+}
+
+fn node(instance: &Instance) -> Value {
+    instance.muster(&["get", "nodes", "-o", "json"]).ok().json()["items"][0].take()
+}
+
+/// Waits until the node offers this amount of a resource, and returns the node.
+fn wait_for_capacity(instance: &Instance, resource: &str, amount: u32) -> Value {
+    until(&format!("the node offers {amount} of {resource}"), || {
+        let node = node(instance);
+        let offered = node["status"]["capacity"][resource].as_str().unwrap_or("0");
+        (offered == amount.to_string()).then_some(node)
+    })
 }
 
 fn logs_after_success(instance: &Instance, name: &str) -> String {
@@ -35,7 +72,7 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "it takes root to make device files");
     }
-    let gpus = with_slices(3);
+    let gpus = Gpus::new(3);
     let mut instance = gpus.instance();
     instance.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
     // The agent gets a private /dev, in which each GPU is a copy of /dev/null.
@@ -72,20 +109,16 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     // The second card is this gang's first device.
     let gang = start("gang", 1);
     assert!(gang.contains("gpus=0 open nvidia0 nvidia1."), "{gang}");
-    assert!(gang.contains("gpus=MIG-2-0 open nvidia0 nvidia1."), "{gang}");
+    assert!(gang.contains("gpus=1 open nvidia0 nvidia1."), "{gang}");
 }
 
 #[test]
-fn slices_are_offered_and_lost_gpus_are_not() {
+fn slices_beside_whole_cards_are_offered_under_their_profile() {
     let gpus = with_slices(3);
-    let mut instance = gpus.instance();
-    instance.start(Role::Up);
-    instance.wait_until_ready();
-    let offered = || -> Option<Value> {
-        let nodes = instance.muster(&["get", "nodes", "-o", "json"]).ok().json();
-        Some(nodes["items"][0]["status"]["capacity"]["nvidia.com/gpu"].clone())
-    };
-    until("two cards and two slices are offered", || offered().filter(|count| count == "4"));
+    let instance = start(gpus.instance());
+    let node = wait_for_capacity(&instance, SLICE, 2);
+    assert_eq!(node["status"]["capacity"][GPU], "2");
+    assert_eq!(node["metadata"]["labels"]["nvidia.com/gpu.count"], "2");
     let used =
         instance.muster(&["top", "-o", "json"]).ok().json()["nodes"][0]["usage"]["gpus"].clone();
     let busy: Vec<_> = (0..4).map(|gpu| used[gpu]["percent"].as_u64()).collect();
@@ -99,26 +132,146 @@ fn slices_are_offered_and_lost_gpus_are_not() {
     };
     assert_eq!(warned(&["run", &plain.to_string_lossy()]), 1);
     assert_eq!(warned(&program), 0);
-    submit(&instance, "all", 4);
-    assert!(logs_after_success(&instance, "all").contains("gpus=0,1,MIG-2-0,MIG-2-2"));
+    assert_eq!(visible(&instance, "cards", &json!({GPU: 2})), "GPU-0,GPU-1");
+    assert_eq!(visible(&instance, "slice", &json!({SLICE: 1})), "MIG-2-0");
 
-    let holder = Job::shell("holder", 0, "echo gpus=$CUDA_VISIBLE_DEVICES.; sleep 1000")
+    // The second slice is destroyed.
+    gpus.set("mig.2", 1);
+    assert_eq!(wait_for_capacity(&instance, SLICE, 1)["status"]["capacity"][GPU], "2");
+}
+
+#[test]
+fn equal_slices_are_gpus_and_each_process_gets_one() {
+    let gpus = Gpus::new(2);
+    gpus.set("mig.0", 2);
+    gpus.set("mig.1", -1);
+    let instance = start(gpus.instance());
+    let labels = wait_for_capacity(&instance, GPU, 2)["metadata"]["labels"].take();
+    assert_eq!(labels["nvidia.com/gpu.product"], "NVIDIA-H200-MIG-1g.18gb");
+    assert_eq!(labels["nvidia.com/gpu.memory"], "16384");
+    let job = Job::shell("pair", 0, "echo gpus=$LOCAL_RANK:$CUDA_VISIBLE_DEVICES.")
+        .with("/spec/nprocPerNode", json!("gpu"))
         .each_template(|template| {
-            template["spec"]["containers"][0]["resources"] =
-                json!({"limits": {"nvidia.com/gpu": 4}});
+            template["metadata"]["annotations"] = json!({"muster.dev/launcher": "agent"});
         });
-    instance.muster(&["apply", "-f", &holder.write(instance.data()).to_string_lossy()]).ok();
-    instance.wait_for_logs("holder", "gpus=", 1);
-    gpus.set("nvml.1", 15);
-    until("the lost card is withdrawn", || offered().filter(|count| count == "3"));
-    // The job has lost a card, and no longer fits on the node.
-    instance.wait_for_phase("holder", "Queued");
-    submit(&instance, "rest", 3);
-    assert!(logs_after_success(&instance, "rest").contains("gpus=0,MIG-2-0,MIG-2-2"));
+    apply(&instance, &with_limits(job, &json!({GPU: 2})));
+    let logs = instance.wait_for_logs("pair", "gpus=", 2);
+    assert!(logs.contains("gpus=0:MIG-0-0.") && logs.contains("gpus=1:MIG-0-2."), "{logs}");
+}
+
+#[test]
+fn a_lost_card_takes_no_other_card_with_it() {
+    let gpus = Gpus::new(4);
+    let mut instance = start(gpus.instance());
+    assert!(hold(&instance, "victim", 2).contains("gpus=0,1."));
+    assert!(hold(&instance, "bystander", 2).contains("gpus=2,3."));
+    gpus.set("lost.1", 15);
+    wait_for_capacity(&instance, GPU, 3);
+    instance.wait_for_phase("victim", "Queued");
+    let top = instance.muster(&["top", "-o", "json"]).ok().json();
+    assert_eq!(top["nodes"][0]["usage"]["gpus"].as_array().map(Vec::len), Some(3), "{top:#}");
+    // CUDA no longer counts card 1, so indices would name the wrong cards.
+    assert_eq!(visible(&instance, "single", &json!({GPU: 1})), "GPU-0");
+    let described = instance.muster(&["describe", "bystander"]).ok().stdout;
+    assert!(described.contains("(0 restarts)"), "{described}");
+    instance.wait_for_phase("bystander", "Running");
+
+    instance.muster(&["delete", "victim"]).ok();
+    instance.muster(&["delete", "bystander"]).ok();
+    instance.stop(Role::Up);
+    let instance = start(instance);
+    assert_eq!(visible(&instance, "rest", &json!({GPU: 3})), "GPU-0,GPU-2,GPU-3");
+}
+
+#[test]
+fn cards_that_need_a_reset_are_not_offered() {
+    let gpus = Gpus::new(11);
+    gpus.set("recovery.0", 1);
+    gpus.set("fabric.1", 3);
+    gpus.set("fabric-status.1", 999);
+    gpus.set("events.10", 3);
+    // Without all device files, GPUs are not isolated but still offered.
+    gpus.set("minor.10", 3);
+    gpus.set("driver", 999);
+    let mut instance = gpus.instance();
+    instance.environment.push(("MUSTER_FATAL_XIDS".into(), "109,-74".into()));
+    instance.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
+    instance.environment.push(("CUDA_VISIBLE_DEVICES".into(), "0,2,3,4,5,6,7,8,10".into()));
+    let instance = start(instance);
+    wait_for_capacity(&instance, GPU, 8);
+    // The harmless XIDs come first, so that they have been read when the capacity changes.
+    for (card, xid) in [(2, 13), (3, 74), (4, 62), (5, 109)] {
+        gpus.set(&format!("xid.{card}"), xid);
+    }
+    gpus.set("nvml.6", 16);
+    gpus.set("nvml.7", 999);
+    gpus.set("recovery.8", 2);
+    wait_for_capacity(&instance, GPU, 3);
+    assert_eq!(visible(&instance, "rest", &json!({GPU: 3})), "GPU-2,GPU-3,GPU-10");
+}
+
+#[test]
+fn gpus_are_offered_once_the_driver_and_the_fabric_work() {
+    let (without_driver, without_fabric) = (Gpus::new(2), Gpus::new(2));
+    without_driver.set("init", 9);
+    without_fabric.set("fabric.1", 2);
+    let instances = [&without_driver, &without_fabric].map(|gpus| start(gpus.instance()));
+    for instance in &instances {
+        assert_eq!(node(instance)["status"]["capacity"][GPU], Value::Null);
+    }
+    without_driver.unset("init");
+    without_fabric.set("fabric.1", 3);
+    for instance in &instances {
+        let node = wait_for_capacity(instance, GPU, 2);
+        assert_eq!(node["metadata"]["labels"]["nvidia.com/gpu.product"], "NVIDIA-H200");
+        assert_eq!(visible(instance, "late", &json!({GPU: 2})), "0,1");
+    }
+    without_driver.set("xid.0", 79);
+    wait_for_capacity(&instances[0], GPU, 1);
+}
+
+/// Writes an empty libcuda of this version to a directory.
+fn write_libcuda(directory: &Path, version: &str) {
+    let file = format!("libcuda.so.{version}");
+    fs::create_dir_all(directory).expect("the file system is writable");
+    fs::write(directory.join(&file), "").expect("the file system is writable");
+    symlink(file, directory.join("libcuda.so.1")).expect("the file system is writable");
+}
+
+#[test]
+fn an_image_gets_the_driver_and_the_network_settings_of_the_node() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "images cannot be tested here: it takes root");
+    }
+    let gpus = Gpus::new(1);
+    write_libcuda(&gpus.libraries(), "550.54.15");
+    let mut instance = gpus.instance();
+    instance.flags = ["--runtime", "auto", "--engine", "/none"].map(String::from).into();
+    instance.environment.push(("NCCL_IB_GID_INDEX".into(), "3".into()));
+    let instance = start(instance);
+    let script = "echo $NCCL_IB_GID_INDEX $LD_LIBRARY_PATH $(readlink /usr/lib/libcuda.so.1).";
+    let (host, compat) = ("/.muster/nvidia", "/usr/local/cuda/compat");
+    for (name, version, expected) in [
+        ("older", "535.54.03", format!("3 /opt/efa:{host} {host}/libcuda.so.1.")),
+        ("newer", "580.65.06", format!("3 /opt/efa:{compat}:{host} {compat}/libcuda.so.1.")),
+    ] {
+        let folder = gpus.path().join(name);
+        write_libcuda(&folder.join(format!("image{compat}")), version);
+        fs::create_dir(folder.join("image/usr/lib")).expect("the file system is writable");
+        let config = json!({"Env": ["PATH=/bin", "LD_LIBRARY_PATH=/of/image"]});
+        let archive = match image_archive(&folder, config) {
+            Ok(archive) => archive.display().to_string(),
+            Err(reason) => return skip!(Package, "there is no image: {reason}"),
+        };
+        let job = Job::shell(name, 0, script).image(&archive).env("LD_LIBRARY_PATH", "/opt/efa");
+        apply(&instance, &with_limits(job, &json!({GPU: 1})));
+        let logs = logs_after_success(&instance, name);
+        assert!(logs.contains(&expected), "{logs}");
+    }
 }
 
 /// Writes a fake sysfs: two cards per PCIe switch, four per NUMA node, InfiniBand with one port
-/// down, and slower Ethernet.
+/// that waits for the subnet manager and one that is down, and slower Ethernet.
 fn write_sysfs(root: &Path) {
     let write = |path: &str, text: &str| {
         let path = root.join(path);
@@ -138,7 +291,7 @@ fn write_sysfs(root: &Path) {
         plug(&format!("bus/pci/devices/{address}"), card / 2, &address);
     }
     let ports = [
-        ["4: ACTIVE", "InfiniBand", "400 Gb/sec (4X NDR)"],
+        ["2: INIT", "InfiniBand", "400 Gb/sec (4X NDR)"],
         ["1: DOWN", "InfiniBand", "10 Gb/sec (4X SDR)"],
         ["4: ACTIVE", "Ethernet", "100 Gb/sec (4X EDR)"],
     ];
@@ -165,10 +318,8 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     instance.environment.push(("MUSTER_SYSFS".into(), root.display().to_string()));
     instance.start(Role::Up);
     instance.wait_until_ready();
-    let status = || {
-        instance.muster(&["get", "nodes", "-o", "json"]).ok().json()["items"][0]["status"].take()
-    };
-    let topology = until("the topology is shown", || status().get("topology").cloned());
+    let topology =
+        until("the topology is shown", || node(&instance)["status"].get("topology").cloned());
     let pci = json!({"address": "0000:a5:00.0", "rootPort": "0000:00:02.0", "numa": 1});
     assert_eq!(topology["gpus"][5], json!({"index": 5, "pci": pci, "nvlink": [7]}));
     let nics = topology["nics"].as_array().expect("a list").iter();
@@ -180,20 +331,19 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     );
 
     let hca = Job::shell("hca", 0, "echo ports:$NCCL_IB_HCA.");
-    for (job, expected) in [(hca.clone(), "=mlx5_0:1"), (hca.env("NCCL_IB_HCA", "mine"), "mine")] {
+    for (job, expected) in [(hca.clone(), "^=mlx5_2:1"), (hca.env("NCCL_IB_HCA", "mine"), "mine")] {
         let ran =
             instance.muster(&["run", "--rm", &job.write(instance.data()).to_string_lossy()]).ok();
         assert!(ran.stdout.contains(&format!("ports:{expected}.")), "{ran:?}");
     }
-    submit(&instance, "bridged", 2);
-    assert!(logs_after_success(&instance, "bridged").contains("gpus=5,7\n"));
+    assert_eq!(visible(&instance, "bridged", &json!({GPU: 2})), "GPU-5,GPU-7");
 
     // Xid 13 is an application error and not fatal. Card 2 has two slices.
     gpus.set("xid.0", 13);
     gpus.set("xid.2", 95);
     gpus.set("xid.7", 48);
     gpus.set("nvml.1", 15);
-    until("five are left", || (status()["capacity"]["nvidia.com/gpu"] == "5").then_some(()));
-    submit(&instance, "switched", 2);
-    assert!(logs_after_success(&instance, "switched").contains("gpus=4,5\n"));
+    wait_for_capacity(&instance, GPU, 5);
+    wait_for_capacity(&instance, SLICE, 0);
+    assert_eq!(visible(&instance, "switched", &json!({GPU: 2})), "GPU-4,GPU-5");
 }

@@ -31,6 +31,10 @@ const SECTIONS: [Section; 4] = [
                 "With `1` or `true`, the agent keeps a replica from opening the GPUs of other jobs",
             ),
             (
+                "MUSTER_FATAL_XIDS",
+                "XIDs to add to or remove from those that [withdraw a GPU](gpus.md#broken-gpus), such as `109,-74`",
+            ),
+            (
                 "MUSTER_SYSFS",
                 "Where the agent reads the machine's [topology](gpus.md); `/sys` by default",
             ),

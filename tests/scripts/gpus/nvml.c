@@ -79,7 +79,13 @@ static int bus_error(struct device *device) {
     return setting("lost", device->card);
 }
 
-static int state_error(struct device *device) { return bus_error(device) ?: setting("nvml", device->card); }
+static int has_slice(int card, int slice);
+
+/* The handle of a destroyed slice is invalid. */
+static int state_error(struct device *device) {
+    int exists = device->slice == WHOLE_CARD || has_slice(device->card, device->slice);
+    return bus_error(device) ?: exists ? setting("nvml", device->card) : INVALID_ARGUMENT;
+}
 
 /* Returns the error of a call that takes no MIG handle. */
 static int card_error(struct device *device) {
