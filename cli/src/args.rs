@@ -22,7 +22,7 @@ mod trust;
 mod variables_reference;
 mod web;
 
-pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand};
+pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand, NamedPin};
 pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCommand};
 pub(crate) use pipeline::{
     Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,

@@ -83,7 +83,7 @@ def start(finish: Callable[[], None]) -> threading.Thread | None:
         # This is an exit handler, so the interpreter would not wait for another thread.
         finish()
         return None
-    os._exit = _exit_after_checkpoint  # type: ignore[assignment]
+    os._exit = _exit_after_checkpoint
     thread = threading.Thread(target=finish, name=_THREAD_NAME, daemon=False)
     thread.start()
     return thread

@@ -13,10 +13,10 @@ from pathlib import Path
 from . import _background
 from ._connection import Connection, Error, Interrupted, Message
 from ._diagnosis import describe
-from ._folders import CheckpointId, Folders
+from ._folders import MANIFESTS, CheckpointId, Folders
 from ._new_checkpoint import NewCheckpoint
 from ._ranks import Ranks
-from ._shards import MANIFESTS, Shards, ShardWriter, discard, is_disk_full
+from ._shards import Shards, ShardWriter, discard, is_disk_full
 
 # A smaller shard is hashed so quickly that its block can wait for the commit.
 _MIN_BACKGROUND_BYTES = 32 << 20

@@ -205,8 +205,7 @@ impl Trainings {
             .trainers
             .set_stacks(&[muster_model::Stack { process: rank, frames: Vec::new() }], now);
         if let Some(reply) = at_once.or_else(|| Some(program.trainers.replies(now).pop()?.1)) {
-            let checkpoint =
-                CheckpointId { generation: fence.generation, step: TrainingStep(program.step) };
+            let checkpoint = CheckpointId::new(fence.generation, TrainingStep(program.step));
             match reply {
                 Reply::Resume { checkpoint, .. } => {
                     all_have_adopted(state, &self.adopted, id.job, fence)?;

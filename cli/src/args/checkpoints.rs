@@ -24,6 +24,28 @@ pub(crate) enum CheckpointsCommand {
         #[arg(long, conflicts_with = "names", required_unless_present = "names")]
         all: bool,
     },
+    /// Exempt a checkpoint from `keep` and `max_bytes`. A pin holds one checkpoint, so it moves
+    /// from the one that had it.
+    Pin {
+        #[command(flatten)]
+        pin: NamedPin,
+        /// The name or step of the checkpoint.
+        checkpoint: String,
+    },
+    /// Remove a pin, so that `keep` and `max_bytes` apply to its checkpoint again.
+    Unpin(NamedPin),
+}
+
+/// A pin of a job.
+#[derive(Debug, Args)]
+pub(crate) struct NamedPin {
+    /// NAME or KIND/NAME.
+    pub(crate) job: String,
+    /// The name of the pin.
+    #[arg(long, default_value = "pinned")]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 /// Checkpoints of a job.

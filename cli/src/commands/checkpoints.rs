@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use muster_model::ErrorCode;
 use muster_model::copies::Durability;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::training::{Checkpoint, TrainingStatus, decode, request};
-use crate::args::{CheckpointSelection, CheckpointsCommand, Format, Global, NamedObject};
+use crate::args::{CheckpointSelection, CheckpointsCommand, Format, Global, NamedObject, NamedPin};
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value};
@@ -64,6 +64,8 @@ pub(super) async fn run(global: &Global, command: CheckpointsCommand) -> Result<
         CheckpointsCommand::Ls(args) => list(global, &args).await,
         CheckpointsCommand::Verify(selection) => verify(global, &selection).await,
         CheckpointsCommand::Rm { selection, .. } => remove(global, &selection).await,
+        CheckpointsCommand::Pin { pin: args, checkpoint } => pin(global, &args, &checkpoint).await,
+        CheckpointsCommand::Unpin(args) => unpin(global, &args).await,
     }
 }
 
@@ -91,11 +93,17 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             size,
             checkpoint.committed.clone(),
             stored.into(),
+            checkpoint.pins.join(","),
             note,
         ]
     };
+    let uncommitted = files::uncommitted(&training.folder, &training.checkpoints);
     match args.output.output {
-        format @ (Format::Json | Format::Yaml) => print_value(&decode(&json)?, format)?,
+        format @ (Format::Json | Format::Yaml) => {
+            let mut status: Value = decode(&json)?;
+            status["uncommitted"] = json!(uncommitted);
+            print_value(&status, format)?;
+        }
         Format::Name => training.checkpoints.iter().for_each(|checkpoint| line(&checkpoint.name)),
         _ if training.checkpoints.is_empty() => {
             print_message("no checkpoints; a program saves them with muster.checkpoint()")
@@ -107,9 +115,72 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
                 training.folder.display(),
                 upload.unwrap_or_default()
             ));
-            let header = vec!["NAME", "STEP", "SHARDS", "SIZE", "COMMITTED", "STATE", "NOTE"];
+            let header =
+                vec!["NAME", "STEP", "SHARDS", "SIZE", "COMMITTED", "STATE", "PINS", "NOTE"];
             print_rows(&TextTable { header, rows: training.checkpoints.iter().map(row).collect() });
         }
+    }
+    if matches!(args.output.output, Format::Table | Format::Wide) {
+        if let Some(aborted) = &training.last_aborted {
+            print_message(format!(
+                "the checkpoint of step {} was aborted: {}",
+                aborted.step, aborted.reason
+            ));
+        }
+        for folder in uncommitted {
+            print_message(format!("not committed, and kept until a later checkpoint is: {folder}"));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn is_named(word: &str, checkpoint: &Checkpoint) -> bool {
+    word == checkpoint.name || word.parse() == Ok(checkpoint.step)
+}
+
+/// Returns the newest checkpoint that has this name or step.
+fn find<'a>(
+    training: &'a TrainingStatus,
+    job: &str,
+    word: &str,
+) -> Result<&'a Checkpoint, Failure> {
+    training.checkpoints.iter().rfind(|checkpoint| is_named(word, checkpoint)).ok_or_else(|| {
+        let message =
+            format!("{job} has no checkpoint {word}; `muster checkpoints ls {job}` lists them");
+        Failure::refused(ErrorCode::NOT_FOUND, message)
+    })
+}
+
+async fn pin(global: &Global, args: &NamedPin, word: &str) -> Result<ExitCode, Failure> {
+    let (job, client) = (request(global, Target::parse(&args.job)), connect(global)?);
+    let training: TrainingStatus = decode(&client.training(job.clone()).await?.json)?;
+    let checkpoint = &find(&training, &args.job, word)?.name;
+    client.pin_checkpoint(job, args.name.clone(), Some(checkpoint.clone())).await?;
+    print_pin_change(args, checkpoint, "pinned")
+}
+
+async fn unpin(global: &Global, args: &NamedPin) -> Result<ExitCode, Failure> {
+    let (job, client) = (request(global, Target::parse(&args.job)), connect(global)?);
+    let training: TrainingStatus = decode(&client.training(job.clone()).await?.json)?;
+    let Some(pinned) =
+        training.checkpoints.iter().find(|checkpoint| checkpoint.pins.contains(&args.name))
+    else {
+        let NamedPin { job, name, .. } = args;
+        let message =
+            format!("{job} has no pin {name:?}; `muster checkpoints ls {job}` lists them");
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    };
+    client.pin_checkpoint(job, args.name.clone(), None).await?;
+    print_pin_change(args, &pinned.name, "unpinned")
+}
+
+fn print_pin_change(args: &NamedPin, checkpoint: &str, verb: &str) -> Result<ExitCode, Failure> {
+    match args.output.output {
+        format @ (Format::Json | Format::Yaml) => {
+            print_value(&json!({"pin": args.name, "checkpoint": checkpoint}), format)?
+        }
+        Format::Name => line(checkpoint),
+        Format::Table | Format::Wide => line(format!("{checkpoint} {verb}")),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -122,17 +193,8 @@ async fn fetch_selected(
 ) -> Result<TrainingStatus, Failure> {
     let job = request(global, Target::parse(&selection.job));
     let mut training: TrainingStatus = decode(&connect(global)?.training(job).await?.json)?;
-    let is_named = |word: &String, checkpoint: &Checkpoint| {
-        *word == checkpoint.name || word.parse() == Ok(checkpoint.step)
-    };
-    let is_unknown =
-        |word: &&String| !training.checkpoints.iter().any(|checkpoint| is_named(word, checkpoint));
-    if let Some(word) = selection.names.iter().find(is_unknown) {
-        let message = format!(
-            "{0} has no checkpoint {word}; `muster checkpoints ls {0}` lists them",
-            selection.job
-        );
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    for word in &selection.names {
+        find(&training, &selection.job, word)?;
     }
     training.checkpoints.retain(|checkpoint| {
         selection.names.is_empty() || selection.names.iter().any(|word| is_named(word, checkpoint))

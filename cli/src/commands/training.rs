@@ -25,7 +25,7 @@ pub(super) struct TrainingStatus {
     pub(super) latest: Option<String>,
     pub(super) requested: u64,
     pub(super) answered: Option<CheckpointReply>,
-    last_aborted: Option<Aborted>,
+    pub(super) last_aborted: Option<Aborted>,
     values: BTreeMap<String, String>,
     goodput: f64,
     productive_seconds: f64,
@@ -45,6 +45,8 @@ pub(super) struct Checkpoint {
     pub(super) damage: Option<String>,
     pub(super) durability: Durability,
     pub(super) upload_error: Option<String>,
+    #[serde(default)]
+    pub(super) pins: Vec<String>,
 }
 
 /// A checkpoint that was aborted, and that no committed one has followed.

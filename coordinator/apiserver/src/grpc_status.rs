@@ -78,6 +78,7 @@ fn grpc_code(reason: &Reason) -> Code {
         | Reason::NodeNotCordoned { .. }
         | Reason::RestartForbidden { .. }
         | Reason::CannotCheckpoint { .. }
+        | Reason::CannotPin { .. }
         | Reason::CheckpointInUse { .. }
         | Reason::NodeValueConflict { .. }
         | Reason::MemberAddressTaken { .. }

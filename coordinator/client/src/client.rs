@@ -351,6 +351,21 @@ impl Client {
         call!(self, muster, remove_checkpoints, request)
     }
 
+    /// Moves a pin to a checkpoint of a job, or removes the pin.
+    ///
+    /// # Errors
+    /// If it is refused, or the call fails.
+    pub async fn pin_checkpoint(
+        &self,
+        job: api::TrainingRequest,
+        name: String,
+        checkpoint: Option<String>,
+    ) -> Result<api::TrainingReply, Error> {
+        let checkpoint = checkpoint.unwrap_or_default();
+        let request = api::PinCheckpointRequest { job: Some(job), name, checkpoint };
+        call!(self, muster, pin_checkpoint, request)
+    }
+
     /// Returns the stack traces of a job's training processes.
     ///
     /// # Errors

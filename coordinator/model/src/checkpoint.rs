@@ -17,15 +17,32 @@ pub struct CheckpointId {
     pub generation: Generation,
     /// The step after which it was written.
     pub step: TrainingStep,
+    /// How many checkpoints that generation had begun at the same step before.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revision: u32,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl CheckpointId {
+    /// The id of a generation's first checkpoint at a step.
+    #[must_use]
+    pub const fn new(generation: Generation, step: TrainingStep) -> Self {
+        Self { generation, step, revision: 0 }
+    }
+
     /// Parses the name of a checkpoint's folder. Only the exact spelling is accepted.
     #[must_use]
     pub fn of_folder(name: &str) -> Option<Self> {
-        let (step, generation) = name.strip_prefix("step-")?.split_once("-g")?;
-        let generation = Generation(generation.parse().ok()?);
-        let id = Self { generation, step: TrainingStep(step.parse().ok()?) };
+        let (step, rest) = name.strip_prefix("step-")?.split_once("-g")?;
+        let (generation, revision) = rest.split_once("-r").unwrap_or((rest, "0"));
+        let id = Self {
+            generation: Generation(generation.parse().ok()?),
+            step: TrainingStep(step.parse().ok()?),
+            revision: revision.parse().ok()?,
+        };
         (id.to_string() == name).then_some(id)
     }
 }
@@ -33,7 +50,8 @@ impl CheckpointId {
 /// The name of its folder.
 impl fmt::Display for CheckpointId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "step-{:08}-g{}", self.step.0, self.generation)
+        write!(f, "step-{:08}-g{}", self.step.0, self.generation)?;
+        if self.revision > 0 { write!(f, "-r{}", self.revision) } else { Ok(()) }
     }
 }
 
@@ -76,6 +94,9 @@ pub struct Checkpoint {
     /// Where its shards are.
     #[serde(default)]
     pub durability: Durability,
+    /// The names of the pins that hold it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<String>,
 }
 
 /// A replica's acknowledgement that it has written or verified its shards of a checkpoint.
@@ -110,7 +131,8 @@ mod tests {
     fn only_the_exact_name_is_that_of_a_checkpoint() {
         for seed in 0..1000_u64 {
             let bits = seed.wrapping_mul(6_364_136_223_846_793_005) >> (seed % 64);
-            let id = CheckpointId { generation: Generation(bits as u32), step: TrainingStep(bits) };
+            let (generation, step) = (Generation(bits as u32), TrainingStep(bits));
+            let id = CheckpointId { generation, step, revision: seed as u32 % 3 };
             let mut name = id.to_string();
             assert_eq!(CheckpointId::of_folder(&name), Some(id));
             name.insert(bits as usize % (name.len() + 1), ['+', '/', '.', '-'][seed as usize % 4]);

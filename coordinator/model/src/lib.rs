@@ -28,6 +28,7 @@ mod node_rules;
 mod origin;
 mod outputs;
 mod phase;
+pub mod pins;
 mod policy;
 mod probe;
 mod progress;
@@ -101,7 +102,8 @@ pub use template::{
 pub use time::{Millis, Timestamp};
 pub use topology::{GpuLinks, Nic, PciPlace, Topology, Transport};
 pub use training::{
-    Closed, Fault, Offer, Restore, SaveRequest, TrainingOrder, TrainingReport, TrainingSettings,
+    Arrival, Closed, Fault, Gathering, Offer, Restore, SaveRequest, TrainingOrder, TrainingReport,
+    TrainingSettings,
 };
 pub use view::{GangView, NodeView, Placement, RoleView, View};
 pub use wait::{Shortage, Wait};

@@ -58,6 +58,8 @@ pub enum Reason {
     },
     /// A running job may be resuming from the checkpoint.
     CheckpointInUse { checkpoint: CheckpointId },
+    /// A checkpoint cannot be pinned.
+    CannotPin { reason: crate::pins::NoPin },
     /// Labels or taints already have other values.
     #[serde(rename = "NodeHasOther")]
     NodeValueConflict {
@@ -149,9 +151,9 @@ impl Reason {
             Self::StalePlan { .. } | Self::Conflict { .. } => ErrorCode::CONFLICT,
             Self::NodeInUse { .. } => ErrorCode::NODE_IN_USE,
             Self::NodeNotCordoned { .. } | Self::RestartForbidden { .. } => ErrorCode::CANNOT_EVICT,
-            Self::CannotCheckpoint { .. } | Self::CheckpointInUse { .. } => {
-                ErrorCode::CHECKPOINT_REFUSED
-            }
+            Self::CannotCheckpoint { .. }
+            | Self::CannotPin { .. }
+            | Self::CheckpointInUse { .. } => ErrorCode::CHECKPOINT_REFUSED,
             Self::NodeValueConflict { .. } => ErrorCode::NEEDS_OVERWRITE,
             Self::TaintNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::NodeNameTaken { .. } => ErrorCode::NODE_NAME_TAKEN,
@@ -211,6 +213,7 @@ impl fmt::Display for Reason {
                  `muster nodes cordon {node}`"
             ),
             Self::CannotCheckpoint { reason } => write!(f, "the job cannot save a checkpoint: {reason}"),
+            Self::CannotPin { reason } => write!(f, "the pin cannot be changed: {reason}"),
             Self::CheckpointInUse { checkpoint } => write!(
                 f,
                 "{checkpoint} is the latest checkpoint of a job whose ranks are running or still stopping; suspend the job, \

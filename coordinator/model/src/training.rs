@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoint::{Ack, Checkpoint, CheckpointId};
 use crate::copies::{CopiesOrder, CopiesReport};
 use crate::ids::{Fence, SaveId, TrainingStep};
+use crate::pins::{Pin, PinId, PinRequest};
 use crate::stack::Stack;
 use crate::survival::{Recovery, Survival};
 use crate::time::Millis;
@@ -82,6 +83,10 @@ pub struct TrainingReport {
     pub verified: Option<Ack>,
     /// The replica's acknowledgement of the newest checkpoint.
     pub saved: Option<Ack>,
+    /// The newest checkpoint that a process finishes in the background.
+    pub deferred: Option<CheckpointId>,
+    /// The changes of pins that the coordinator has not confirmed, the oldest first.
+    pub pins: Vec<PinRequest>,
     /// The replica's response to a checkpoint request.
     pub offer: Option<Offer>,
     /// A requested checkpoint whose step the replica passed without saving.
@@ -103,6 +108,34 @@ pub struct TrainingReport {
 pub struct Offer {
     pub request: SaveId,
     pub step: TrainingStep,
+    /// `None` from a shim older than 0.3, whose processes save without waiting for the others.
+    #[serde(default)]
+    pub arrival: Option<Arrival>,
+}
+
+/// Whether a replica's processes have reached the step of a requested checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Arrival {
+    /// None has.
+    Pending,
+    /// Some wait there.
+    Partial,
+    /// All have.
+    Complete,
+    /// One has stopped making steps while others wait for it.
+    Stalled,
+}
+
+/// Whether a gang's processes have reached the step of a requested checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Gathering {
+    /// None has.
+    NotBegun,
+    /// Some wait there for the others.
+    Begun,
+    /// All have, so they may save. A coordinator older than 0.3 does not track this.
+    #[default]
+    Complete,
 }
 
 /// An error that ends a process.
@@ -130,6 +163,13 @@ pub struct TrainingOrder {
     /// The last checkpoint that was committed or aborted. Neither it nor an earlier one can be
     /// committed any more.
     pub closed: Option<Closed>,
+    /// The newest checkpoint that a rank finishes in the background. No rank waits for its commit.
+    pub deferred: Option<CheckpointId>,
+    /// Whether the coordinator stores pins, and several checkpoints of one step.
+    pub is_extended: bool,
+    pub pinned: Vec<Pin>,
+    /// The program's last request for a pin that the coordinator has handled.
+    pub last_pin: Option<PinId>,
     /// The pending checkpoint request.
     pub request: Option<SaveRequest>,
     /// Whether all processes should report their stacks, because one of them hangs.
@@ -168,4 +208,6 @@ pub struct SaveRequest {
     /// The highest offer, once all ranks have made one. Processes save after their first step that
     /// is at least this one.
     pub step: Option<TrainingStep>,
+    #[serde(default)]
+    pub gathering: Gathering,
 }

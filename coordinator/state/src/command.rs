@@ -100,6 +100,8 @@ pub enum Body {
     RequestCheckpoint(JobId),
     /// Removes checkpoints from a job's records.
     RemoveCheckpoints(RemoveCheckpoints),
+    /// Moves a pin to one of a job's checkpoints, or removes it.
+    PinCheckpoint(PinCheckpoint),
     /// Fires the timers that are due.
     Tick,
 }
@@ -288,6 +290,15 @@ pub struct ChangeQuorum {
 pub struct RemoveCheckpoints {
     pub job: JobId,
     pub checkpoints: Vec<CheckpointId>,
+}
+
+/// See [`Body::PinCheckpoint`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PinCheckpoint {
+    pub job: JobId,
+    pub name: String,
+    /// `None` removes the pin.
+    pub checkpoint: Option<CheckpointId>,
 }
 
 /// See [`Body::BindGang`].

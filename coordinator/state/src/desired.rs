@@ -87,7 +87,12 @@ impl State {
 
     pub(crate) fn training_order(&self, job: JobId) -> Option<TrainingOrder> {
         let training = self.tables().trainings.get(&job);
-        self.has_barriers(job).then(|| training.map(Training::order).unwrap_or_default())
+        self.has_barriers(job).then(|| self.order_of_training(training))
+    }
+
+    pub(crate) fn order_of_training(&self, training: Option<&Training>) -> TrainingOrder {
+        let is_extended = self.meta().level.supports(Feature::ExtendedCheckpoints);
+        TrainingOrder { is_extended, ..training.map(Training::order).unwrap_or_default() }
     }
 
     /// Returns a node's orders except `Clear`, sorted by replica. This is complete, because an

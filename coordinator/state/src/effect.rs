@@ -77,7 +77,9 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
             Change::Replica(id, new) => {
                 add_replica_effects(before, *id, new.as_deref(), &mut effects);
             }
-            Change::Training(id, Some(new)) if before.training_order(*id) != Some(new.order()) => {
+            Change::Training(id, Some(new))
+                if before.training_order(*id) != Some(before.order_of_training(Some(new))) =>
+            {
                 moved_gangs.insert(*id);
             }
             // A gang may be waiting for this object.

@@ -97,6 +97,8 @@ pub enum Feature {
     CheckpointReplication,
     /// Gangs whose size changes.
     ElasticScaling,
+    /// Pins, several checkpoints of one step, and barriers that ranks do not wait for.
+    ExtendedCheckpoints,
     /// The list of a job's failed generations.
     FailureHistory,
     /// Finalizers that delay the deletion of a job.
@@ -140,7 +142,10 @@ impl Feature {
             | Self::ResourceEvents
             | Self::ResourceStatus
             | Self::TerminationMessages => Level::V0_2,
-            Self::CheckpointReplication | Self::StepOutputs | Self::TypedCauses => Level::V0_3,
+            Self::CheckpointReplication
+            | Self::ExtendedCheckpoints
+            | Self::StepOutputs
+            | Self::TypedCauses => Level::V0_3,
         }
     }
 
@@ -169,6 +174,7 @@ impl fmt::Display for Feature {
             Self::Checkpoints => "checkpoints",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::ElasticScaling => "elastic scaling",
+            Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::JobFinalizers => "finalizers of jobs",
             Self::Lighthouses => "lighthouses",

@@ -43,9 +43,9 @@ pub use command::{
     Accepted, AddMember, AnnounceMember, Apply, BindGang, Body, ChangeQuorum, Collect, Command,
     CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang,
     LabelNode, MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice,
-    Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode,
-    RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas,
-    Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
+    PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
+    RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply,
+    ReportReplicas, Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
 };
 pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};

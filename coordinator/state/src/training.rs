@@ -10,6 +10,7 @@ mod copies;
 mod hang;
 mod holders;
 mod joining;
+mod pins;
 mod ranks;
 mod record;
 mod request;
@@ -26,6 +27,7 @@ pub use record::{SaveOutcome, Training};
 pub use timeline::{End, Ending, FirstFault, Goodput, Span, Timeline};
 pub(crate) use timeline::{end_span, first_fault, has_advanced, repeats_fault};
 
+use crate::command::PinCheckpoint;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -79,6 +81,10 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         edit.on_joined(id.rank);
         if let Some(ack) = &report.verified {
             edit.on_verified(id.rank, ack);
+        }
+        if edit.draft.supports(Feature::ExtendedCheckpoints) {
+            edit.on_deferred(report.deferred);
+            edit.on_pins_requested(&report.pins);
         }
         if let Some(ack) = &report.saved {
             edit.on_saved(id.rank, ack);
@@ -167,6 +173,7 @@ pub(crate) fn on_stopping(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
             || status.phase == JobPhase::Suspended
             || status.conditions.iter().any(|condition| condition.overdue);
         if will_resume && edit.draft.expect_job(job).deleting.is_none() {
+            edit.drop_deferred_request();
             // The gang stops even if it cannot save.
             let _ = edit.request();
         } else {
@@ -207,6 +214,14 @@ pub(crate) fn request_checkpoint(draft: &mut Draft<'_>, job: JobId) -> Result<()
     draft.require(Feature::Checkpoints)?;
     let refusal = Reason::CannotCheckpoint { reason: muster_model::NoCheckpoint::NoSteps };
     edit(draft, job, |edit| edit.request()).unwrap_or(Err(refusal))
+}
+
+/// Moves or removes a pin.
+pub(crate) fn pin_checkpoint(draft: &mut Draft<'_>, pin: &PinCheckpoint) -> Result<(), Reason> {
+    draft.require(Feature::ExtendedCheckpoints)?;
+    edit(draft, pin.job, |edit| edit.training.move_pin(&pin.name, pin.checkpoint))
+        .unwrap_or(Ok(()))
+        .map_err(|reason| Reason::CannotPin { reason })
 }
 
 /// Removes checkpoints from the record. Unknown ids are ignored.

@@ -167,6 +167,9 @@ impl Copier {
         };
         let fetch = async |checkpoint: Committed| {
             let shards = self.fetch(checkpoint).await.map_err(|damage| damage.to_string());
+            if shards.is_ok() {
+                self.fetch_pinned().await;
+            }
             let ack = Ack { checkpoint: checkpoint.id, shards };
             self.report.send_modify(|report| report.fetched = Some(ack));
         };
@@ -227,7 +230,10 @@ impl Copier {
     pub(crate) async fn publish(&self, id: CheckpointId) {
         let folder = &self.setup.folder;
         let staging = folder.join(format!(".staging-{id}"));
-        let _ = tokio::fs::rename(staging, folder.join(id.to_string())).await;
+        // After the rename, the processes leave a link under the staging name.
+        if tokio::fs::symlink_metadata(&staging).await.is_ok_and(|metadata| metadata.is_dir()) {
+            let _ = tokio::fs::rename(staging, folder.join(id.to_string())).await;
+        }
     }
 }
 

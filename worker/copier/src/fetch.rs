@@ -43,6 +43,21 @@ impl Copier {
         retry(attempt, drop).await
     }
 
+    /// Fetches the pinned checkpoints that this node lacks. The gang can resume without them, so each gets one attempt.
+    pub(crate) async fn fetch_pinned(&self) {
+        let pinned = self.order.borrow().pinned.clone();
+        for checkpoint in pinned {
+            if read_manifests(&self.local, checkpoint).await.is_err()
+                && let Err(error) = Box::pin(self.try_fetch(checkpoint)).await
+            {
+                warn(format_args!(
+                    "the pinned checkpoint {} is not on this node: {error}",
+                    checkpoint.id
+                ));
+            }
+        }
+    }
+
     async fn try_fetch(&self, checkpoint: Committed) -> Result<()> {
         self.publish(checkpoint.id).await;
         let _lock = self.lock_folder().await;

@@ -4,20 +4,26 @@
 //! A call only records what a process waits for. [`Trainers::replies`] returns the replies that are
 //! due. Every wait has a timeout, so that training continues without a coordinator.
 
+mod arrival;
+mod background;
 mod copier;
 mod messages;
+mod pins;
 mod replies;
 mod survival;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use muster_model::pins::PinRequest;
 use muster_model::{
-    Ack, CheckpointId, Fault, Generation, Millis, Offer, ProcessRank, Rank, Shards, Stack,
+    Ack, Arrival, CheckpointId, Fault, Generation, Millis, Offer, ProcessRank, Rank, Shards, Stack,
     Survival, TrainingOrder, TrainingReport, TrainingStep,
 };
 
+use background::Background;
 pub use copier::{CopierOrder, CopierReport};
 pub use messages::{Call, Hello, Reply};
 
@@ -41,6 +47,11 @@ pub struct Trainers {
     processes: BTreeMap<ProcessRank, Process>,
     verifying: Option<Round>,
     saving: Option<Round>,
+    /// A checkpoint that this replica will never acknowledge, because a process began a later one.
+    superseded: Option<CheckpointId>,
+    /// Since when processes of the gang wait for others at the step of a request.
+    awaited_since: Option<Millis>,
+    pin_requests: u64,
     /// The last step that processes began to save before their launcher restarted them.
     begun_before_restart: Option<TrainingStep>,
     report: TrainingReport,
@@ -69,6 +80,17 @@ struct Process {
     begun: Option<TrainingStep>,
     /// The training time of this generation that its in-memory state represents.
     trained: Millis,
+    /// The revision of the last checkpoint that it began.
+    revision: u32,
+    /// How long its last step took.
+    step_time: Millis,
+    /// Whether a request has failed because of it, and it has made no step since.
+    is_stalled: bool,
+    /// Without this connection, it knows neither background checkpoints nor revisions.
+    has_background_connection: bool,
+    background: Option<Background>,
+    /// When its last background checkpoint ended, which the training may have waited for.
+    background_ended: Millis,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -85,6 +107,8 @@ enum State {
     Writing(CheckpointId),
     /// Waits for the barrier.
     Written(CheckpointId),
+    /// Waits for the coordinator to change a pin.
+    Pinning(PinRequest),
     /// Waits for the order to pause, after an exception.
     Broken,
     Pausing,
@@ -144,8 +168,11 @@ impl Trainers {
             let last_step =
                 self.processes.values().filter_map(|process| process.step.max(process.begun)).max();
             let step = TrainingStep(last_step.map_or(0, |step| step.0.saturating_add(1)));
-            self.report.offer = Some(Offer { request: request.id, step });
+            self.report.offer =
+                Some(Offer { request: request.id, step, arrival: Some(Arrival::Pending) });
+            self.awaited_since = None;
         }
+        self.report.pins.retain(|request| Some(request.id) > order.last_pin);
         self.order = Some(order);
     }
 
@@ -208,6 +235,8 @@ impl Trainers {
         let process = self.processes.get_mut(&rank)?;
         match (call, &process.state) {
             (Call::Step { step, values }, State::Training) => {
+                process.step_time = Millis(now.0.saturating_sub(process.since.0));
+                process.is_stalled = false;
                 process.enter(State::Stepped(step), now);
                 if self.processes.keys().next() == Some(&rank) && !values.is_empty() {
                     let values = values.iter().take(MAX_VALUES);
@@ -217,17 +246,14 @@ impl Trainers {
                 }
                 None
             }
-            (Call::Begin(step), State::Training) if process.begun >= Some(step) => {
-                Some(Reply::Write { checkpoint: None })
+            (Call::Begin(step), State::Training) if process.background.is_none() => {
+                Some(Reply::Write { checkpoint: self.begin(rank, step, now) })
             }
-            (Call::Begin(step), State::Training) => {
-                let checkpoint = CheckpointId { generation: self.generation, step };
-                process.begun = Some(step);
-                process.enter(State::Writing(checkpoint), now);
-                if self.saving.as_ref().is_none_or(|round| round.checkpoint < checkpoint) {
-                    self.saving = Some(Round::new(checkpoint));
-                }
-                Some(Reply::Write { checkpoint: Some(checkpoint) })
+            (Call::Defer {}, &State::Writing(checkpoint)) if process.has_background_connection => {
+                self.defer(rank, checkpoint, now)
+            }
+            (Call::Pin { name, checkpoint }, State::Training | State::Writing(_)) => {
+                self.request_pin(rank, name, checkpoint, now)
             }
             (Call::Done(shards), _) => self.acknowledge(rank, Ok(shards), now),
             (Call::Failed(why), _) => self.acknowledge(rank, Err(sanitize_text(&why)), now),
@@ -243,6 +269,34 @@ impl Trainers {
             (Call::Broken {}, state) if *state != State::Paused => self.handle_broken(rank, now),
             _ => Some(out_of_turn()),
         }
+    }
+
+    /// Returns the checkpoint that a process is to write, or `None` if its step is too low.
+    fn begin(
+        &mut self,
+        rank: ProcessRank,
+        step: TrainingStep,
+        now: Millis,
+    ) -> Option<CheckpointId> {
+        let process = self.processes.get_mut(&rank)?;
+        let may_repeat = process.has_background_connection
+            && self.order.as_ref()?.is_extended
+            && self.begun_before_restart < Some(step);
+        process.revision = match process.begun.cmp(&Some(step)) {
+            Ordering::Less => 0,
+            Ordering::Equal if may_repeat => process.revision.checked_add(1)?,
+            _ => return None,
+        };
+        let checkpoint =
+            CheckpointId { generation: self.generation, step, revision: process.revision };
+        process.begun = Some(step);
+        process.enter(State::Writing(checkpoint), now);
+        if self.saving.as_ref().is_none_or(|round| round.checkpoint < checkpoint) {
+            let previous = self.saving.replace(Round::new(checkpoint));
+            self.superseded =
+                previous.filter(|round| round.acked.is_none()).map(|round| round.checkpoint);
+        }
+        Some(checkpoint)
     }
 
     fn acknowledge(
@@ -261,14 +315,27 @@ impl Trainers {
             }
             State::Writing(checkpoint) => {
                 process.enter(State::Written(checkpoint), now);
-                let part = Ack { checkpoint, shards };
-                self.report.saved =
-                    Some(self.saving.as_mut()?.add_part(rank, part, self.local_size, now)?);
-                self.update_report(now);
+                self.add_saved_part(rank, checkpoint, shards, now);
             }
             _ => return Some(out_of_turn()),
         }
         None
+    }
+
+    fn add_saved_part(
+        &mut self,
+        rank: ProcessRank,
+        checkpoint: CheckpointId,
+        shards: Result<Shards, String>,
+        now: Millis,
+    ) {
+        let (part, size) = (Ack { checkpoint, shards }, self.local_size);
+        if let Some(ack) =
+            self.saving.as_mut().and_then(|round| round.add_part(rank, part, size, now))
+        {
+            self.report.saved = Some(ack);
+            self.update_report(now);
+        }
     }
 
     /// Reports the newest checkpoint as failed. This has no effect if it is already committed.
@@ -291,12 +358,13 @@ impl Trainers {
     /// Fails the checkpoint that the process was writing. A process that dies while verifying does
     /// not show that the checkpoint is damaged.
     fn fail_unfinished_write(&mut self, rank: ProcessRank, now: Millis) {
-        if self
-            .processes
-            .get(&rank)
-            .is_some_and(|process| matches!(process.state, State::Writing(_)))
-        {
+        let Some(process) = self.processes.get_mut(&rank) else { return };
+        let background = process.background.take().filter(|background| background.acked.is_none());
+        if matches!(process.state, State::Writing(_)) {
             self.acknowledge(rank, Err(format!("rank {rank} ended while it wrote")), now);
+        } else if let Some(Background { checkpoint, .. }) = background {
+            let why = format!("rank {rank} ended before it had finished it in the background");
+            self.add_saved_part(rank, checkpoint, Err(why), now);
         }
     }
 
@@ -362,9 +430,9 @@ impl Trainers {
     /// Whether a process writes a checkpoint or waits for its barrier.
     #[must_use]
     pub fn is_saving(&self) -> bool {
-        self.processes
-            .values()
-            .any(|process| matches!(process.state, State::Writing(_) | State::Written(_)))
+        let is_in_block =
+            |process: &Process| matches!(process.state, State::Writing(_) | State::Written(_));
+        self.processes.values().any(is_in_block) || self.is_saving_in_background()
     }
 
     /// Returns the earliest time at which a process counts as hung if it makes no call.
@@ -372,7 +440,9 @@ impl Trainers {
         let settings = &self.report.settings;
         let hang_after = settings.hang_after?;
         let at = |process: &Process| match process.state {
-            State::Training if process.step.is_some() => Some(add(process.since, hang_after)),
+            State::Training if process.step.is_some() && process.background.is_none() => {
+                Some(add(process.since.max(process.background_ended), hang_after))
+            }
             // Loading, compiling and saving take longer than a step.
             State::Training | State::Verifying(_) | State::Writing(_) => {
                 Some(add(add(process.since, hang_after), settings.timeout))
@@ -405,7 +475,12 @@ impl Trainers {
     /// Returns the next timeout after `now`.
     #[must_use]
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
-        let waits = self.processes.values().filter_map(|process| self.waits_until(process));
+        let waits = self.processes.values().flat_map(|process| {
+            let background = process.background.and_then(|background| {
+                self.barrier_deadline(background.checkpoint, background.acked?)
+            });
+            [self.waits_until(process), background, self.stalls_at(process)].into_iter().flatten()
+        });
         waits.chain(self.hangs_at()).chain(self.pause_deadline()).filter(|at| *at > now).min()
     }
 }

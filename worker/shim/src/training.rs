@@ -21,8 +21,8 @@ use muster_model::{LaunchSpec, Millis, ProcessRank, Stack, Variable};
 use connection::{Connection, Frames, Opening, Peer};
 pub(crate) use module::{announce, bind};
 
-/// Two for each process.
-const MAX_CONNECTIONS: usize = 1024;
+/// Three for each process.
+const MAX_CONNECTIONS: usize = 1536;
 /// A process that takes longer to send its stack is stopped, or holds Python's interpreter lock.
 const STACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client that requested the stacks may take to read them.
@@ -109,6 +109,10 @@ impl Training {
         for (rank, reply) in self.trainers.replies(self.now) {
             self.connections_of(Peer::Process(rank)).for_each(|connection| connection.send(&reply));
         }
+        for (rank, reply) in self.trainers.background_replies(self.now) {
+            self.connections_of(Peer::Background(rank))
+                .for_each(|connection| connection.send(&reply));
+        }
         if !was_pausing && self.trainers.pause_deadline().is_some() {
             self.watchers().for_each(|connection| connection.send(&Reply::Pause));
         }
@@ -145,6 +149,13 @@ impl Training {
                         Err(reply) => connection.send(&reply),
                     }
                 }
+                Some(Opening::Background(rank)) => {
+                    let reply = self.trainers.connect_background(rank);
+                    if reply == Reply::Ready {
+                        connection.peer = Peer::Background(rank);
+                    }
+                    connection.send(&reply);
+                }
                 Some(Opening::Watch(rank)) => connection.peer = Peer::Watcher(rank),
                 Some(Opening::Stacks {}) => connection.peer = Peer::StackClient,
                 Some(Opening::Copier {}) => self.register_copier(connection),
@@ -154,6 +165,14 @@ impl Training {
             Peer::Process(rank) => {
                 let call = connection.parse(line);
                 if let Some(reply) = call.and_then(|call| self.trainers.call(rank, call, self.now))
+                {
+                    connection.send(&reply);
+                }
+            }
+            Peer::Background(rank) => {
+                let call = connection.parse(line);
+                if let Some(reply) =
+                    call.and_then(|call| self.trainers.background_call(rank, call, self.now))
                 {
                     connection.send(&reply);
                 }

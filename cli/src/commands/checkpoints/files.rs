@@ -78,6 +78,8 @@ pub(super) fn delete(
     let (folder, link) = (folder_of(root, checkpoint), root.join("latest"));
     read_manifests(&folder, checkpoint)?;
     let mut result = fs::remove_dir_all(&folder);
+    // The link under the staging name is absent on file systems without links.
+    let _ = fs::remove_file(staging_of(root, checkpoint));
     if fs::read_link(&link).is_ok_and(|to| to == Path::new(&checkpoint.name)) {
         result = result.and(fs::remove_file(&link));
         result = result.and(latest.map_or(Ok(()), |name| std::os::unix::fs::symlink(name, &link)));
@@ -88,8 +90,28 @@ pub(super) fn delete(
 /// Returns the folder of a checkpoint. It still has its staging name if the ranks died between the
 /// commit and the rename.
 fn folder_of(root: &Path, checkpoint: &Checkpoint) -> PathBuf {
-    let staging = root.join(format!(".staging-{}", checkpoint.name));
-    if staging.exists() { staging } else { root.join(&checkpoint.name) }
+    let staging = staging_of(root, checkpoint);
+    if staging.exists() && !staging.is_symlink() { staging } else { root.join(&checkpoint.name) }
+}
+
+fn staging_of(root: &Path, checkpoint: &Checkpoint) -> PathBuf {
+    root.join(format!(".staging-{}", checkpoint.name))
+}
+
+/// Returns the paths of the folders that are aborted or being written, as far as this machine sees them.
+pub(super) fn uncommitted(root: &Path, committed: &[Checkpoint]) -> Vec<String> {
+    let is_uncommitted = |entry: &fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let id = name.strip_prefix(".staging-").or(name.strip_prefix(".unused-"));
+        id.and_then(CheckpointId::of_folder).is_some()
+            && entry.file_type().is_ok_and(|kind| kind.is_dir())
+            && committed.iter().all(|checkpoint| entry.path() != staging_of(root, checkpoint))
+    };
+    let entries = fs::read_dir(root).into_iter().flatten().flatten();
+    let mut paths: Vec<String> =
+        entries.filter(is_uncommitted).map(|entry| entry.path().display().to_string()).collect();
+    paths.sort();
+    paths
 }
 
 /// Reads the file lists of all shards, and checks them against the checkpoint's digest.

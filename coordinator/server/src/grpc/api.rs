@@ -322,6 +322,14 @@ impl wire::muster_server::Muster for Api {
         training::remove(&self.context, &caller, request.into_inner()).await.map(Response::new)
     }
 
+    async fn pin_checkpoint(
+        &self,
+        request: Request<wire::PinCheckpointRequest>,
+    ) -> Result<Response<wire::TrainingReply>, Status> {
+        let caller = caller(&request)?;
+        training::pin(&self.context, &caller, request.into_inner()).await.map(Response::new)
+    }
+
     async fn get_stacks(
         &self,
         request: Request<wire::TrainingRequest>,

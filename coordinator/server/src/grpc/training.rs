@@ -3,9 +3,11 @@
 use muster_apiserver::{Caller, status_of};
 use muster_driver::Clock;
 use muster_kinds::rfc3339;
-use muster_model::{AccessRole, Checkpoint, JobId, Millis, Timestamp};
+use muster_model::{AccessRole, Checkpoint, CheckpointId, JobId, Millis, Timestamp};
 use muster_proto::v1 as wire;
-use muster_state::{Body, Ending, Goodput, RemoveCheckpoints, SaveOutcome, Span, State, Training};
+use muster_state::{
+    Body, Ending, Goodput, PinCheckpoint, RemoveCheckpoints, SaveOutcome, Span, State, Training,
+};
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -57,6 +59,23 @@ pub(super) async fn remove(
     context.read(|state| training_reply(state, job)).await
 }
 
+pub(super) async fn pin(
+    context: &ApiContext,
+    caller: &Caller,
+    request: wire::PinCheckpointRequest,
+) -> Result<wire::TrainingReply, Status> {
+    let job = request.job.unwrap_or_default();
+    caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), "pin checkpoints")?;
+    let (job, _) = context.find(&job.kind, &job.namespace, &job.name).await?;
+    let checkpoint = CheckpointId::of_folder(&request.checkpoint);
+    if checkpoint.is_none() && !request.checkpoint.is_empty() {
+        return Err(Status::invalid_argument("a checkpoint has a name such as step-00000100-g1"));
+    }
+    let body = Body::PinCheckpoint(PinCheckpoint { job, name: request.name, checkpoint });
+    context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
+    context.read(|state| training_reply(state, job)).await
+}
+
 fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
     let training = state.tables().trainings.get(&job).cloned().unwrap_or_default();
     let timeline = state.tables().timelines.get(&job).cloned().unwrap_or_default();
@@ -96,6 +115,7 @@ fn checkpoint_json(checkpoint: &Checkpoint, training: &Training) -> Value {
         "digest": format!("{:016x}", checkpoint.shards.digest),
         "committed": rfc3339(checkpoint.committed),
         "damage": checkpoint.damage,
+        "pins": checkpoint.pins,
         "durability": checkpoint.durability,
         "uploadError": training.upload_error(checkpoint.id),
     })

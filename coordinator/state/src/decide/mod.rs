@@ -99,6 +99,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             training::remove_checkpoints(draft, remove.job, &remove.checkpoints)
                 .map(|()| Accepted::Done)
         }
+        Body::PinCheckpoint(pin) => training::pin_checkpoint(draft, pin).map(|()| Accepted::Done),
         Body::PreflightFinished(preflight) => Ok(preflight::decide(draft, preflight)),
         Body::NodesMeasured(measured) => hardware::measured(draft, measured),
         Body::NodeTopology(report) => hardware::topology(draft, report),

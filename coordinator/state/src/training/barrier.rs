@@ -5,7 +5,7 @@ use muster_model::copies::Durability;
 use muster_model::{Ack, Checkpoint, CheckpointId, Closed, Rank, Severity, Shards, seeded_bug};
 
 use super::ranks::Ranks;
-use super::record::Barrier;
+use super::record::{Barrier, Deferred};
 use super::{Edit, timeline};
 
 impl Edit<'_, '_> {
@@ -43,6 +43,14 @@ impl Edit<'_, '_> {
         }
     }
 
+    /// Records that a rank finishes a checkpoint in the background, which releases the others.
+    pub(super) fn on_deferred(&mut self, checkpoint: Option<CheckpointId>) {
+        if checkpoint > self.training.deferred.map(|deferred| deferred.checkpoint) {
+            let since = self.draft.now;
+            self.training.deferred = checkpoint.map(|checkpoint| Deferred { checkpoint, since });
+        }
+    }
+
     /// Returns the rank of the first replica that has exited, if any.
     pub(super) fn first_exited_rank(&self) -> Option<Rank> {
         self.draft.expect_gang(self.job).tally.iter().find(|role| role.exited() > 0)?;
@@ -56,11 +64,14 @@ impl Edit<'_, '_> {
     }
 
     fn commit(&mut self, id: CheckpointId, shards: Shards) {
-        let trained = timeline::on_committed(self.draft, self.job, id.step);
+        let deferred = self.training.deferred.filter(|deferred| deferred.checkpoint == id);
+        let written = deferred.map_or(self.draft.now, |deferred| deferred.since);
+        let trained = timeline::on_committed(self.draft, self.job, id.step, written);
         let kept = &mut self.training.kept;
-        kept.retain(|checkpoint| checkpoint.damage.is_none());
-        let (committed, durability) = (self.draft.now, Durability::Written);
-        kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability });
+        kept.retain(|checkpoint| checkpoint.damage.is_none() || !checkpoint.pins.is_empty());
+        let (committed, durability, pins) = (self.draft.now, Durability::Written, Vec::new());
+        kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability, pins });
+        self.apply_pending_pins(id);
         self.training.apply_retention();
         self.training.barrier = None;
         self.training.closed = Some(Closed { checkpoint: id, aborted: None });
@@ -89,9 +100,13 @@ impl Edit<'_, '_> {
         {
             let (late, timeout) =
                 (self.describe_late_ranks(&open.arrived), self.training.settings.timeout);
-            self.abort(&format!(
-                "{late} did not acknowledge it within {timeout}; every process has to call muster.checkpoint()"
-            ));
+            let deferred = self.training.deferred.map(|deferred| deferred.checkpoint);
+            let advice = if deferred == Some(open.checkpoint) {
+                "every process has to call muster.checkpoint(), and its futures have to complete"
+            } else {
+                "every process has to call muster.checkpoint()"
+            };
+            self.abort(&format!("{late} did not acknowledge it within {timeout}; {advice}"));
         }
     }
 }

@@ -18,6 +18,9 @@ pub(super) struct Copies {
     first: Option<FirstCopier>,
     /// At most one transfer per goal.
     transfers: Vec<Transfer>,
+    /// Pinned checkpoints whose upload has failed. They are retried after the next one succeeds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    postponed: Vec<CheckpointId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +47,16 @@ impl Training {
     fn newest(&self, minimum: Durability) -> Option<CheckpointId> {
         let mut intact = self.kept.iter().filter(|checkpoint| checkpoint.damage.is_none());
         intact.rfind(|checkpoint| checkpoint.durability >= minimum).map(|checkpoint| checkpoint.id)
+    }
+
+    /// Returns the pinned checkpoints that are not in the storage, the newest first.
+    fn pinned_backlog(&self) -> Vec<Committed> {
+        let pinned = self.kept.iter().rev().filter(|checkpoint| !checkpoint.pins.is_empty());
+        pinned
+            .filter(|checkpoint| checkpoint.durability < Durability::Uploaded)
+            .filter(|checkpoint| checkpoint.damage.is_none())
+            .map(Committed::from)
+            .collect()
     }
 
     /// Returns the error that is blocking a checkpoint's upload, if any.
@@ -73,14 +86,15 @@ impl Training {
         self.settings.clone_from(settings);
     }
 
-    /// Drops the oldest checkpoints beyond `keep` and `max_bytes`. Keeps those that are being
-    /// transferred, and the newest of each durability, which may be the only one to survive a
+    /// Drops the oldest checkpoints beyond `keep` and `max_bytes`. Keeps those that are pinned or
+    /// being transferred, and the newest of each durability, which may be the only one to survive a
     /// failure.
     pub(super) fn apply_retention(&mut self) {
         let levels = [Durability::Written, Durability::Copied, Durability::Uploaded];
         let mut retained: Vec<_> =
             levels.into_iter().filter_map(|minimum| self.newest(minimum)).collect();
         retained.extend(self.copies.transfers.iter().map(|transfer| transfer.checkpoint.id));
+        retained.extend(self.pinned().iter().map(|pin| pin.checkpoint.id));
         let keep = self.settings.keep.min(TrainingSettings::MAX_KEPT_CHECKPOINTS) as usize;
         let mut total = Shards::default();
         for checkpoint in
@@ -135,6 +149,9 @@ impl Edit<'_, '_> {
                     {
                         entry.durability = entry.durability.max(goal);
                     }
+                    if goal == Durability::Uploaded {
+                        self.training.copies.postponed.clear();
+                    }
                     return;
                 }
                 "its manifests are not those that were acknowledged".into()
@@ -166,18 +183,33 @@ impl Edit<'_, '_> {
         let latest = self.training.latest().map(Committed::from).filter(|_| is_intact);
         for goal in [Durability::Copied, Durability::Uploaded] {
             let reached = self.training.newest(goal);
-            let Training { copies, kept, .. } = &mut self.training;
-            let should_continue = |transfer: &Transfer| {
+            let due = latest.filter(|latest| Some(latest.id) > reached);
+            let is_upload = goal == Durability::Uploaded;
+            let backlog = if is_upload { self.training.pinned_backlog() } else { Vec::new() };
+            let Training { copies: Copies { transfers, postponed, .. }, kept, .. } =
+                &mut self.training;
+            transfers.retain(|transfer| {
                 let id = transfer.checkpoint.id;
+                let is_pinned = backlog.contains(&transfer.checkpoint);
                 // Prefer a newer checkpoint after a failure, because the files may be damaged, and
                 // while stopping, because the grace period is too short for two transfers.
-                let prefers_newer = transfer.failure.is_some() || is_stopping;
-                Some(id) > reached
+                let prefers_newer = transfer.failure.is_some() || (is_stopping && due.is_some());
+                let is_replaced = prefers_newer && latest.is_some_and(|latest| latest.id > id);
+                if transfer.goal != goal {
+                    return true;
+                }
+                if is_pinned && is_replaced {
+                    postponed.push(id);
+                }
+                (is_pinned || Some(id) > reached)
                     && kept.iter().any(|kept| kept.id == id)
-                    && !(prefers_newer && latest.is_some_and(|latest| latest.id > id))
-            };
-            copies.transfers.retain(|transfer| transfer.goal != goal || should_continue(transfer));
-            if let Some(checkpoint) = latest.filter(|latest| Some(latest.id) > reached)
+                    && !is_replaced
+            });
+            // Slow storage skips checkpoints, but must not skip a pinned one.
+            let pinned =
+                backlog.into_iter().find(|pinned| is_intact && !postponed.contains(&pinned.id));
+            let next = if is_stopping { due.or(pinned) } else { pinned.or(due) };
+            if let Some(checkpoint) = next
                 && self.training.transfer(goal).is_none()
                 && match goal {
                     Durability::Uploaded => self.training.settings.upload.is_some(),

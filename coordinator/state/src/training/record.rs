@@ -1,8 +1,9 @@
 //! The stored training state of a job.
 
+use muster_model::pins::{PinId, PinRequest};
 use muster_model::{
-    Checkpoint, CheckpointId, Closed, Restore, SaveId, SaveRequest, Shards, StackGroups, Timestamp,
-    TrainingOrder, TrainingSettings, TrainingStep,
+    Checkpoint, CheckpointId, Closed, Gathering, Restore, SaveId, SaveRequest, Shards, StackGroups,
+    Timestamp, TrainingOrder, TrainingSettings, TrainingStep,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,14 @@ pub struct Training {
     pub(super) scaled: Option<Timestamp>,
     #[serde(default)]
     pub(super) copies: Copies,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deferred: Option<Deferred>,
+    /// The program's last request for a pin that was handled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_pin: Option<PinId>,
+    /// The requests for pins whose checkpoints are not committed yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) pending_pins: Vec<PinRequest>,
     /// The nodes that have the checkpoints, if no storage has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) holders: Option<super::holders::Holders>,
@@ -68,6 +77,25 @@ pub(super) struct Barrier {
 pub(super) struct Request {
     pub(super) stage: Stage,
     pub(super) until: Timestamp,
+    /// Present until all ranks have reached the agreed step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) arrivals: Option<Arrivals>,
+}
+
+/// The ranks that have reached the step of a request.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct Arrivals {
+    pub(super) arrived: Ranks,
+    /// Whether any process waits at that step.
+    pub(super) has_begun: bool,
+}
+
+/// The newest checkpoint that a rank finishes in the background.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Deferred {
+    pub(super) checkpoint: CheckpointId,
+    /// When the training continued.
+    pub(super) since: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,10 +133,20 @@ impl Training {
             },
             open: self.barrier.as_ref().map(|open| open.checkpoint),
             closed: self.closed.clone(),
-            request: self
-                .request
-                .as_ref()
-                .map(|_| SaveRequest { id: self.requested, step: self.agreed_step() }),
+            deferred: self.deferred.map(|deferred| deferred.checkpoint),
+            // This depends on the cluster, not on the job.
+            is_extended: false,
+            pinned: self.pinned(),
+            last_pin: self.last_pin,
+            request: self.request.as_ref().map(|request| SaveRequest {
+                id: self.requested,
+                step: self.agreed_step(),
+                gathering: match &request.arrivals {
+                    Some(arrivals) if arrivals.has_begun => Gathering::Begun,
+                    Some(_) => Gathering::NotBegun,
+                    None => Gathering::Complete,
+                },
+            }),
             wants_stacks: self.hang.is_some(),
             copies: self.copies_order(),
             recovery: None,

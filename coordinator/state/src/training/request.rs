@@ -1,14 +1,16 @@
 //! Checkpoints on request. Ranks receive a request at different steps but must all save at the same
 //! step. Each rank therefore offers the first step that it has not passed and waits there, and the
-//! highest offer is chosen.
+//! highest offer is chosen. The ranks are told to save once all of them have reached that step.
 
 use muster_model::{
-    CheckpointId, GangPhase, Millis, NoCheckpoint, Offer, Rank, Reason, Severity, TrainingStep,
+    Arrival, CheckpointId, GangPhase, Millis, NoCheckpoint, Offer, Rank, Reason, Severity,
+    TrainingStep,
 };
 
 use super::Edit;
 use super::ranks::Ranks;
-use super::record::{Request, SaveOutcome, Stage};
+use super::record::{Arrivals, Request, SaveOutcome, Stage};
+use crate::level::Feature;
 
 /// Timeout for collecting the offers of all ranks.
 const OFFER_TIMEOUT: Millis = Millis(20_000);
@@ -24,8 +26,22 @@ impl Edit<'_, '_> {
         }
         let stage = Stage::Offering { arrived: Ranks::default(), greatest: TrainingStep(0) };
         self.training.requested = self.training.requested.next();
-        self.training.request = Some(Request { stage, until: self.draft.now.plus(OFFER_TIMEOUT) });
+        let arrivals = self.draft.supports(Feature::ExtendedCheckpoints).then(Arrivals::default);
+        let until = self.draft.now.plus(OFFER_TIMEOUT);
+        self.training.request = Some(Request { stage, until, arrivals });
         Ok(())
+    }
+
+    /// Drops a request whose checkpoint is being finished in the background, so that a new request
+    /// also saves the steps since.
+    pub(super) fn drop_deferred_request(&mut self) {
+        let generation = self.draft.expect_gang(self.job).generation;
+        if let Some((deferred, agreed)) = self.training.deferred.zip(self.training.agreed_step())
+            && deferred.checkpoint >= CheckpointId::new(generation, agreed)
+            && self.obstacle().is_none()
+        {
+            self.training.request = None;
+        }
     }
 
     fn is_fully_running(&self) -> bool {
@@ -62,6 +78,29 @@ impl Edit<'_, '_> {
                 request.until = self.draft.now.plus(self.training.settings.timeout);
             }
         }
+        if offer.request == self.training.requested {
+            self.on_arrival(rank, offer.arrival);
+        }
+    }
+
+    fn on_arrival(&mut self, rank: Rank, arrival: Option<Arrival>) {
+        let size = self.size();
+        let Some(request) = &mut self.training.request else { return };
+        let Some(arrivals) = &mut request.arrivals else { return };
+        arrivals.has_begun |= matches!(arrival, Some(Arrival::Partial | Arrival::Complete));
+        match arrival {
+            Some(Arrival::Pending | Arrival::Partial) => {}
+            Some(Arrival::Complete) | None => {
+                if arrivals.arrived.insert(rank) && arrivals.arrived.count() == size {
+                    request.arrivals = None;
+                }
+            }
+            Some(Arrival::Stalled) => self.fail_request(format!(
+                "{} has stopped making steps before the step that other ranks have reached; \
+                 all ranks have to report the same steps",
+                self.name(rank)
+            )),
+        }
     }
 
     /// Completes the pending request, if any.
@@ -69,6 +108,11 @@ impl Edit<'_, '_> {
         if self.training.request.take().is_some() {
             self.training.answered =
                 Some(SaveOutcome { request: self.training.requested, outcome });
+            // The interval counts from the end of a failed request, too, so that the gang trains
+            // between two attempts.
+            if self.training.scheduled.is_some() {
+                self.schedule();
+            }
         }
     }
 

@@ -193,10 +193,14 @@ pub(super) fn on_resumed(draft: &mut Draft<'_>, job: JobId, from: &Checkpoint) {
     });
 }
 
-/// Records a committed checkpoint and returns the training time that it contains.
-pub(super) fn on_committed(draft: &mut Draft<'_>, job: JobId, step: TrainingStep) -> Millis {
-    let trained =
-        draft.timeline(job).map(|timeline| timeline.trained(draft.now)).unwrap_or_default();
+/// Records a committed checkpoint and returns the training time up to `written`.
+pub(super) fn on_committed(
+    draft: &mut Draft<'_>,
+    job: JobId,
+    step: TrainingStep,
+    written: Timestamp,
+) -> Millis {
+    let trained = draft.timeline(job).map(|timeline| timeline.trained(written)).unwrap_or_default();
     change(draft, job, |_, timeline, span| {
         span.saved = Some(step);
         span.fault.take_if(|first| first.fault.step < Some(step));

@@ -40,7 +40,7 @@ fn report_from(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, 
 /// Each rank writes as many bytes as the step number. The size limit is 100 bytes.
 fn save(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, step: u64) {
     let generation = world.state.gang(job).expect("it is there").generation;
-    let checkpoint = CheckpointId { generation, step: TrainingStep(step) };
+    let checkpoint = CheckpointId::new(generation, TrainingStep(step));
     let report = TrainingReport {
         settings: TrainingSettings { max_bytes: Some(100), ..TrainingSettings::default() },
         step: Some(checkpoint.step),

@@ -243,7 +243,7 @@ fn report_step(world: &mut World, id: ReplicaId, step: TrainingStep) {
     let latest = Sample { number: step.0, at: world.now, value: "0.5".into() };
     let curve = vec![latest.clone()];
     let loss = Metric { name: "loss".into(), latest, min: None, max: None, curve, stride: 1 };
-    let checkpoint = CheckpointId { generation: replica.fence.generation, step };
+    let checkpoint = CheckpointId::new(replica.fence.generation, step);
     let saved = Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) });
     let training = TrainingReport { step: Some(step), saved, ..TrainingReport::default() };
     for report in [

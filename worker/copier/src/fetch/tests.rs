@@ -11,7 +11,7 @@ use crate::error::WireError;
 use crate::shard::{copy_missing, sha256_hex};
 use crate::store::Chunks;
 
-const ID: CheckpointId = CheckpointId { generation: Generation(1), step: TrainingStep(5) };
+const ID: CheckpointId = CheckpointId::new(Generation(1), TrainingStep(5));
 /// A search looks only at the number of shards.
 const CHECKPOINT: Committed =
     Committed { id: ID, shards: Shards { count: 2, bytes: 0, digest: 0 } };

@@ -18,6 +18,9 @@ pub struct CopierOrder {
     pub kept: Vec<CheckpointId>,
     /// The checkpoint that the processes need to resume from.
     pub fetch: Option<Committed>,
+    /// The pinned checkpoints, which are fetched with it because the program may read them.
+    #[serde(default)]
+    pub pinned: Vec<Committed>,
 }
 
 /// The status of a copier, sent whenever it changes.
@@ -45,6 +48,7 @@ impl Trainers {
             copies: order.copies.clone(),
             kept: order.kept.clone(),
             fetch: lacking.map(Committed::from),
+            pinned: order.pinned.iter().map(|pin| pin.checkpoint).collect(),
         })
     }
 

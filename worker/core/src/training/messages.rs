@@ -31,6 +31,10 @@ pub enum Call {
     },
     /// It is about to write its shard of a step.
     Begin(TrainingStep),
+    /// It leaves its block, and will acknowledge its shard on its background connection.
+    Defer {},
+    /// It moves a pin to a checkpoint, or removes the pin.
+    Pin { name: String, checkpoint: Option<CheckpointId> },
     /// It has durably written its shard, or verified the requested shards.
     Done(Shards),
     /// Writing or verifying has failed, for this reason.
@@ -69,9 +73,18 @@ pub enum Reply {
     },
     /// Write your shard.
     Write {
-        /// `None` if this step or a later one was already written.
+        /// `None` if a later step was already begun, or this step cannot be saved again.
         checkpoint: Option<CheckpointId>,
     },
+    /// Continue to train, and get the checkpoint's outcome on the background connection.
+    Pending {
+        /// Whether the gang saves in order to stop.
+        stop: bool,
+    },
+    /// The background connection is registered.
+    Ready,
+    /// The pin is changed, or will be together with the commit.
+    Pinned,
     /// The checkpoint is committed.
     Committed {
         /// The committed checkpoints.

@@ -1,7 +1,7 @@
 //! Decides when a waiting process may continue, and with which reply.
 
 use muster_model::{
-    Ack, CheckpointId, Millis, ProcessRank, Rank, Restore, TrainingStep, seeded_bug,
+    Ack, CheckpointId, Gathering, Millis, ProcessRank, Rank, Restore, TrainingStep, seeded_bug,
 };
 
 use super::{Process, REPORT_INTERVAL, Reply, Round, State, Trainers, add};
@@ -17,6 +17,7 @@ impl Trainers {
     pub fn replies(&mut self, now: Millis) -> Vec<(ProcessRank, Reply)> {
         self.start_pause_timer(now);
         self.abort_if_process_exited(now);
+        self.update_arrival(now);
         let ranks: Vec<ProcessRank> = self.connected_ranks().collect();
         let replies =
             ranks.into_iter().filter_map(|rank| Some((rank, self.reply(rank, now)?))).collect();
@@ -32,16 +33,18 @@ impl Trainers {
         }
         let process = self.processes.get(&rank)?;
         let is_overdue = self.waits_until(process)? <= now;
+        let is_restoring = matches!(process.state, State::Restoring(_));
         let reply = match process.state.clone() {
             State::Restoring(verified) => self.restore(verified, is_overdue),
             State::Stepped(step) => self.reply_to_step(rank, step, is_overdue, now),
-            State::Written(checkpoint) => self.reply_to_write(checkpoint, is_overdue, now),
+            State::Written(checkpoint) => self.reply_to_write(rank, checkpoint, is_overdue, now),
+            State::Pinning(request) => self.reply_to_pin(&request, is_overdue),
             _ => None,
         }?;
         let state = match reply {
             Reply::Verify { checkpoint, .. } => State::Verifying(checkpoint),
             // It has not resumed, so it must not save either.
-            Reply::Error { .. } => State::Gone,
+            Reply::Error { .. } if is_restoring => State::Gone,
             _ => State::Training,
         };
         self.processes.get_mut(&rank)?.enter(state, now);
@@ -54,16 +57,25 @@ impl Trainers {
         match process.state {
             State::Restoring(_) => Some(add(add(process.since, timeout), AGREEMENT_TIMEOUT)),
             State::Stepped(_) => Some(add(process.since, AGREEMENT_TIMEOUT)),
-            State::Written(checkpoint) => {
-                let is_open = self.order.as_ref()?.open == Some(checkpoint);
-                Some(match self.saving.as_ref()?.acked {
-                    None => add(process.since, timeout),
-                    Some(at) if is_open => add(add(at, timeout), ACK_TIMEOUT),
-                    Some(at) => add(at, ACK_TIMEOUT),
-                })
-            }
+            State::Written(checkpoint) => self.barrier_deadline(checkpoint, process.since),
+            State::Pinning(_) => Some(add(process.since, ACK_TIMEOUT)),
             _ => None,
         }
+    }
+
+    /// Returns how long a process that has acknowledged its shard at `since` waits for the outcome.
+    pub(super) fn barrier_deadline(
+        &self,
+        checkpoint: CheckpointId,
+        since: Millis,
+    ) -> Option<Millis> {
+        let timeout = self.report.settings.timeout;
+        let is_open = self.order.as_ref()?.open == Some(checkpoint);
+        Some(match self.saving.as_ref()?.acked {
+            None => add(since, timeout),
+            Some(at) if is_open => add(add(at, timeout), ACK_TIMEOUT),
+            Some(at) => add(at, ACK_TIMEOUT),
+        })
     }
 
     fn restore(&mut self, verified: Option<Ack>, is_overdue: bool) -> Option<Reply> {
@@ -126,12 +138,20 @@ impl Trainers {
                 None if reaches(offer.step) && !is_overdue && !seeded_bug("pass_offered_step") => {
                     return None;
                 }
+                // A rank that is far behind but still makes steps catches up at the barrier.
+                Some(agreed)
+                    if reaches(agreed)
+                        && request.gathering != Gathering::Complete
+                        && !is_overdue =>
+                {
+                    return None;
+                }
                 Some(agreed) if reaches(agreed) => save = true,
                 Some(agreed)
                     if process.step >= Some(agreed) && process.begun.max(missed) < Some(agreed) =>
                 {
                     self.report.missed =
-                        process.step.map(|step| CheckpointId { generation: self.generation, step });
+                        process.step.map(|step| CheckpointId::new(self.generation, step));
                 }
                 _ => {}
             }
@@ -146,18 +166,36 @@ impl Trainers {
 
     fn reply_to_write(
         &mut self,
+        rank: ProcessRank,
+        checkpoint: CheckpointId,
+        is_overdue: bool,
+        now: Millis,
+    ) -> Option<Reply> {
+        match self.outcome(checkpoint, is_overdue, now) {
+            Some(reply @ Reply::Committed { .. }) => {
+                self.saved = self.processes.values().next()?.trained;
+                Some(reply)
+            }
+            None if self.should_defer(rank, checkpoint) => self.defer(rank, checkpoint, now),
+            outcome => outcome,
+        }
+    }
+
+    /// Returns the outcome of a checkpoint, once it is known or overdue.
+    pub(super) fn outcome(
+        &mut self,
         checkpoint: CheckpointId,
         is_overdue: bool,
         now: Millis,
     ) -> Option<Reply> {
         let (order, round) = (self.order.as_ref()?, self.saving.as_ref()?);
         if order.kept.contains(&checkpoint) {
-            self.saved = self.processes.values().next()?.trained;
             let stop = self.is_stopping && order.request.is_none();
             return Some(Reply::Committed { kept: order.kept.clone(), stop });
         }
         let closed = order.closed.as_ref().filter(|closed| closed.checkpoint >= checkpoint);
-        if closed.is_some() || order.open > Some(checkpoint) {
+        if closed.is_some() || order.open > Some(checkpoint) || self.superseded == Some(checkpoint)
+        {
             let why = closed.and_then(|closed| closed.aborted.clone());
             return Some(Reply::Aborted {
                 why: why.unwrap_or_else(|| "other ranks save a later step".into()),

@@ -28,7 +28,11 @@ impl Trainers {
         let process = self.processes.get_mut(&rank)?;
         let (state, reply) = match process.state {
             State::Broken | State::Paused if self.is_stopping => (State::Gone, Reply::Unavailable),
-            State::Broken | State::Restoring(_) | State::Stepped(_) | State::Written(_)
+            State::Broken
+            | State::Restoring(_)
+            | State::Stepped(_)
+            | State::Written(_)
+            | State::Pinning(_)
                 if self.pause_by.is_some() =>
             {
                 (State::Pausing, Reply::Pause)

@@ -1,6 +1,6 @@
 //! Replicas of several processes, and a coordinator that is away. The simulator has whole gangs.
 
-use muster_model::{SaveId, SaveRequest, TrainingSettings};
+use muster_model::{Gathering, SaveId, SaveRequest, TrainingSettings};
 
 use super::*;
 
@@ -90,7 +90,7 @@ fn a_process_that_exits_after_saving_does_not_fail_the_checkpoint() {
 fn a_process_that_has_exited_fails_a_checkpoint_that_another_replica_begins() {
     let mut trainers = two_processes();
     trainers.disconnect(ProcessRank(1), NOW);
-    let checkpoint = CheckpointId { generation: Generation(1), step: TrainingStep(5) };
+    let checkpoint = CheckpointId::new(Generation(1), TrainingStep(5));
     trainers.apply_order(TrainingOrder { open: Some(checkpoint), ..TrainingOrder::default() });
     trainers.replies(NOW);
     let ack = trainers.report.saved.unwrap();
@@ -120,7 +120,7 @@ fn only_processes_at_the_offered_step_wait_for_the_agreement() {
         replies(trainers, NOW)
     };
     let save_request = |step| TrainingOrder {
-        request: Some(SaveRequest { id: SaveId(1), step }),
+        request: Some(SaveRequest { id: SaveId(1), step, gathering: Gathering::Complete }),
         ..TrainingOrder::default()
     };
     step(&mut trainers, 0, 10);

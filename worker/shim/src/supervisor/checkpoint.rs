@@ -40,7 +40,7 @@ impl Supervisor {
         let is_busy = if trainers.is_save_requested() {
             trainers.is_saving()
         } else {
-            trainers.is_uploading()
+            trainers.is_saving_in_background() || trainers.is_uploading()
         };
         self.terminate_at.filter(|_| !is_busy)
     }

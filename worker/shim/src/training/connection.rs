@@ -15,6 +15,7 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Opening {
     Hello(Hello),
+    Background(ProcessRank),
     Watch(ProcessRank),
     Stacks {},
     Copier {},
@@ -33,6 +34,8 @@ pub(super) enum Peer {
     Unknown,
     /// A training process.
     Process(ProcessRank),
+    /// The thread of a training process that finishes its checkpoints.
+    Background(ProcessRank),
     /// The thread of a training process that reports its stack.
     Watcher(ProcessRank),
     /// A client that waits for the stacks of all processes.
