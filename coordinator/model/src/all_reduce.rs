@@ -8,23 +8,44 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{JobId, Uid};
 use crate::time::Millis;
 
-/// Timeout for loading NCCL, and separately for connecting and running.
+/// Timeout for checking a node's GPUs on their own, and separately for connecting and running.
 pub const NCCL_TIMEOUT: Millis = Millis(60_000);
 
-/// A request to an agent. The response is a `Result` with a message as its error.
+/// A request to an agent. The response is a [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Round {
-    /// Prepare, and respond with [`Listening`].
+    /// Check the node's GPUs on their own, and respond with [`Listening`].
     Listen {
         /// Identifies the all-reduce. Only its nodes know the token, and they authenticate each
         /// other with it.
         token: Uid,
-        /// A job whose GPUs take part, besides those that are free.
+        /// The job whose GPUs take part. Without a job, the free GPUs do.
         job: Option<JobId>,
+        /// Whether the leader is of version 0.3 or later: it reads every kind of [`Reply`], and the
+        /// job's replicas are ready.
+        #[serde(default)]
+        extended: bool,
     },
     /// Run the all-reduce, and respond with the bus bandwidth in bytes per second, or 0 for a
     /// single rank.
     Run(Plan),
+    /// End the node's process, and respond with `()` once its GPUs are free. Agents of 0.2 do not
+    /// respond.
+    Cancel { token: Uid },
+}
+
+/// The response to a [`Round`]. Version 0.2 knows only `Ok` and `Err`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply<T> {
+    Ok(T),
+    /// A failure that any node of the ring may have caused.
+    Err(String),
+    /// A GPU of this node has failed while no other node took part.
+    FaultyGpu(String),
+    /// The result is wrong, which any node of the ring may have caused.
+    WrongSums(String),
+    /// NCCL has rejected the nodes' settings, which says nothing about their hardware.
+    Misconfigured(String),
 }
 
 /// A node that is ready.
@@ -37,6 +58,10 @@ pub struct Listening {
     /// An `ncclUniqueId`, if the node has usable GPUs. It is valid only while the process that
     /// created it lives.
     pub nccl_id: Vec<u8>,
+    /// The result of `ncclGetVersion`, if the node has usable GPUs. All ranks of a communicator need
+    /// the same version. Agents of 0.2 do not send it.
+    #[serde(default)]
+    pub nccl_version: Option<u32>,
     /// Why some of the node's GPUs do not take part.
     pub note: Option<String>,
 }
@@ -66,6 +91,9 @@ pub struct NcclPlan {
     pub first_rank: u32,
     /// How many GPUs there are in all.
     pub ranks: u32,
+    /// Whether the ranks repeat their measurement, which those of 0.2 cannot do.
+    #[serde(default)]
+    pub repeat: bool,
 }
 
 /// How fast an all-reduce was.

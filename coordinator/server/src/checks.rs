@@ -3,20 +3,23 @@
 
 mod history;
 mod preflight;
+mod report;
 mod ring;
 mod search;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use futures_util::future::join_all;
 use muster_driver::Driver;
 use muster_model::all_reduce::Measurement;
 use muster_model::{JobId, Millis, NodeId};
 use muster_sessions::AgentCalls;
 use muster_state::{Body, NodesMeasured, State};
+use parking_lot::Mutex;
 
 pub(crate) use preflight::run_preflights;
-pub(crate) use ring::Outcome;
-pub(crate) use search::Findings;
+use report::{Part, Report, format_bandwidth};
+use ring::{Outcome, Ring, Transport};
 
 /// The parameters of a node check.
 #[derive(Debug)]
@@ -36,38 +39,84 @@ pub(crate) struct Check {
 impl Check {
     pub(crate) const DEFAULT_TIMEOUT: Millis = Millis(10_000);
 
-    pub(crate) async fn run(&self, driver: &Driver, nodes: &[NodeId]) -> Findings {
-        let full_ring = OnceLock::new();
-        let findings = search::search(nodes, |ring| async {
-            let ring: Vec<NodeId> = ring;
-            let outcome = self.all_reduce(&ring).await;
-            let Outcome::Passed { bandwidth: bandwidth @ 1.., gpus, .. } = outcome else {
-                return outcome;
-            };
-            if ring == nodes && driver.read_applied(|state| self.has_exclusive_use(state, nodes)) {
-                full_ring.get_or_init(|| Measurement {
-                    nodes: nodes.len() as u32,
-                    gpus,
-                    bandwidth,
-                });
+    /// Checks each node's GPUs on their own, and then the nodes together.
+    ///
+    /// If NCCL cannot connect all nodes, they are checked over TCP, and each group of nodes that it
+    /// can connect is checked over NCCL. A search thus only compares nodes that are alike.
+    pub(crate) async fn run(&self, driver: &Driver, nodes: &[NodeId]) -> Report {
+        let evidence = Mutex::default();
+        let ring = Ring::listen(self, &evidence, nodes).await;
+        let (notes, mut groups) = (ring.notes(), ring.nccl_groups());
+        let mut parts = Vec::new();
+        if groups.first().is_some_and(|group| group == ring.nodes()) {
+            parts.push(self.examine(driver, ring, Transport::Nccl, self.min_bandwidth).await);
+        } else if !ring.nodes().is_empty() {
+            // The threshold is meant for the fastest network that the check uses.
+            let has_nccl_network = groups.iter().any(|group| group.len() > 1);
+            let min_bandwidth = if has_nccl_network { 0 } else { self.min_bandwidth };
+            let tcp = self.examine(driver, ring, Transport::Tcp, min_bandwidth).await;
+            for group in &mut groups {
+                group.retain(|node| !tcp.findings.nodes.contains_key(node));
             }
-            // Pairs are compared with the historical bandwidth of the whole ring.
+            groups.retain(|group| !group.is_empty());
+            parts.push(tcp);
+            let evidence = &evidence;
+            let checks = groups.iter().map(|group| async move {
+                let ring = Ring::listen(self, evidence, group).await;
+                self.examine(driver, ring, Transport::Nccl, self.min_bandwidth).await
+            });
+            parts.extend(join_all(checks).await);
+        }
+        let evidence = std::mem::take(&mut *evidence.lock());
+        Report { parts, notes, evidence }
+    }
+
+    /// Runs the all-reduce of a ring. Finds the cause if it fails, and stores its bandwidth.
+    async fn examine(
+        &self,
+        driver: &Driver,
+        ring: Ring<'_>,
+        transport: Transport,
+        min_bandwidth: u64,
+    ) -> Part {
+        let (nodes, evidence, nccl) = (ring.nodes().to_vec(), ring.evidence(), ring.nccl_version());
+        let outcome = ring.run(transport).await;
+        let measurement = match outcome {
+            Outcome::Passed { bandwidth: bandwidth @ 1.., gpus }
+                if driver.read_applied(|state| self.has_exclusive_use(state, &nodes)) =>
+            {
+                Some(Measurement { nodes: nodes.len() as u32, gpus, bandwidth })
+            }
+            _ => None,
+        };
+        // Pairs are compared with the historical bandwidth of the whole ring.
+        let expected = measurement.and_then(|measurement| {
             let histories = nodes.iter().filter_map(|node| self.state.node(*node));
-            let histories = histories.map(|node| &node.all_reduces[..]);
-            let expected = full_ring
-                .get()
-                .and_then(|full_ring| history::expected_bandwidth(histories, *full_ring));
-            self.low_bandwidth_reason(bandwidth, expected).map_or(outcome, Outcome::Failed)
-        })
-        .await;
-        if let Some(measurement) = full_ring.into_inner()
+            history::expected_bandwidth(histories.map(|node| &node.all_reduces[..]), measurement)
+        });
+        let judge = move |outcome: Outcome| match outcome {
+            Outcome::Passed { bandwidth: bandwidth @ 1.., .. } => {
+                low_bandwidth_reason(bandwidth, min_bandwidth, expected)
+                    .map_or(outcome, Outcome::Failed)
+            }
+            _ => outcome,
+        };
+        let findings =
+            search::search(&nodes, judge(outcome), move |pair: Vec<NodeId>| async move {
+                let ring = Ring::listen(self, evidence, &pair).await;
+                let is_whole = ring.nodes() == pair;
+                let outcome = judge(ring.run(transport).await);
+                if is_whole { outcome } else { Outcome::Unknown("a GPU has failed".into()) }
+            })
+            .await;
+        if let Some(measurement) = measurement
             && findings.nodes.is_empty()
         {
-            let measured = NodesMeasured { nodes: nodes.to_vec(), measurement };
+            let measured = NodesMeasured { nodes: nodes.clone(), measurement };
             // The findings are valid even if the measurement cannot be stored.
             let _ = driver.submit(None, Body::NodesMeasured(measured)).await;
         }
-        findings
+        Part { nodes, nccl_version: nccl.filter(|_| transport == Transport::Nccl), findings }
     }
 
     /// Returns whether no other job runs on `nodes`. If one does, bandwidth says little about
@@ -80,48 +129,16 @@ impl Check {
         })
     }
 
-    fn low_bandwidth_reason(&self, bandwidth: u64, expected: Option<u64>) -> Option<String> {
-        let measured = format!("only {}", ring::format_bandwidth(bandwidth));
-        if self.min_bandwidth > 0 {
-            return (bandwidth < self.min_bandwidth).then_some(measured);
-        }
-        let expected = expected.filter(|expected| bandwidth < expected / 2)?;
-        Some(format!("{measured}, {} % of the usual", bandwidth.saturating_mul(100) / expected))
-    }
-
     pub(crate) fn name(&self, node: NodeId) -> &str {
         self.state.node(node).map_or("?", |node| node.name.as_str())
     }
+}
 
-    /// Describes the findings, one sentence each.
-    pub(crate) fn describe(&self, findings: &Findings) -> Vec<String> {
-        let mut sentences = match &findings.full_ring {
-            Outcome::Passed { bandwidth, gpus, notes } => {
-                let transport =
-                    if *gpus == 0 { "TCP".into() } else { format!("NCCL on {gpus} GPUs") };
-                let speed = if *bandwidth == 0 {
-                    String::new()
-                } else {
-                    format!(", at {}", ring::format_bandwidth(*bandwidth))
-                };
-                [&[format!("the all-reduce passed over {transport}{speed}")], &notes[..]].concat()
-            }
-            Outcome::Failed(reason) => vec![format!("the all-reduce failed ({reason})")],
-            Outcome::Unknown(reason) => vec![format!("the all-reduce was not run: {reason}")],
-        };
-        for (node, reason) in &findings.nodes {
-            sentences.push(format!(
-                "node {} fails with nodes that pass with each other ({reason})",
-                self.name(*node)
-            ));
-        }
-        for ([first, second], reason) in &findings.links {
-            sentences.push(format!(
-                "the link between {} and {} fails ({reason})",
-                self.name(*first),
-                self.name(*second)
-            ));
-        }
-        sentences
+fn low_bandwidth_reason(bandwidth: u64, min: u64, expected: Option<u64>) -> Option<String> {
+    let measured = format!("only {}", format_bandwidth(bandwidth));
+    if min > 0 {
+        return (bandwidth < min).then_some(measured);
     }
+    let expected = expected.filter(|expected| bandwidth < expected / 2)?;
+    Some(format!("{measured}, {} % of the usual", bandwidth.saturating_mul(100) / expected))
 }

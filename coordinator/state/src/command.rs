@@ -258,6 +258,8 @@ pub enum Preflight {
     Inconclusive,
     /// These nodes caused the check to fail.
     Bad(Vec<NodeId>),
+    /// The nodes computed wrong sums, and no node could be identified as the cause.
+    WrongSums,
 }
 
 /// See [`Body::NodesMeasured`].

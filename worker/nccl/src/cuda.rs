@@ -1,77 +1,209 @@
-//! All calls into CUDA and NCCL. The libraries are loaded at run time, and cudarc panics if one is
-//! missing.
+//! The calls into CUDA and NCCL for one GPU. cudarc panics if a library or a function is missing.
+//!
+//! Nothing is released before the process ends. Releasing can hang after a fault, and aborting a
+//! communicator can disturb ranks that are still finishing.
 
-use std::ffi::c_char;
-use std::sync::mpsc;
-use std::thread;
+#![allow(unsafe_code, reason = "cudarc's safe wrappers cannot poll a stream or a communicator")]
+
+use std::ffi::{CStr, c_char, c_int};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{ptr, thread};
 
-use cudarc::driver::CudaContext;
-use cudarc::nccl::{Comm, Id, ReduceOp};
-use muster_model::all_reduce::NcclPlan;
+use cudarc::driver::sys::{CUresult, cuStreamQuery};
+use cudarc::driver::{CudaContext, CudaSlice, CudaStream, DevicePtr as _, DevicePtrMut as _};
+use cudarc::nccl::result::{self as nccl, NcclError};
+use cudarc::nccl::sys::{self, ncclComm_t, ncclDataType_t, ncclRedOp_t, ncclResult_t};
 
 use crate::error::Error;
 
 pub(crate) const PAYLOAD_BYTES: usize = 256 << 20;
-const TIMED_ITERATIONS: u32 = 5;
+const PAYLOAD_LEN: usize = PAYLOAD_BYTES / size_of::<u32>();
+/// The payload is written and compared in chunks, so that it needs little host memory.
+const CHUNK_LEN: usize = PAYLOAD_LEN / 256;
+/// Room for the payload, its sums and NCCL's buffers. With less, NCCL could fail for lack of memory
+/// in a way that looks like a fault of the node.
+const MIN_FREE_BYTES: usize = 2 << 30;
+/// Spreads the inputs over all bits of a word.
+const INPUT_FACTOR: u32 = 0x9e37_79b1;
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
-/// Returns the name of a library that cannot be loaded, if any. In that case nothing else in this
-/// module may be called.
-#[allow(unsafe_code, reason = "cudarc has no safe way to ask")]
-pub(crate) fn missing_library() -> Option<&'static str> {
-    // SAFETY: loading runs the initialisers of NVIDIA's libraries, as any call of them does.
-    if !unsafe { cudarc::nccl::sys::is_culib_present() } {
-        return Some("libnccl.so.2");
-    }
-    // SAFETY: likewise.
-    (!unsafe { cudarc::driver::sys::is_culib_present() }).then_some("libcuda.so.1")
+/// The iterations that are timed together. Agents of 0.2 run one such batch.
+const BATCH_ITERATIONS: u32 = 5;
+const MIN_MEASURING_TIME: Duration = Duration::from_secs(1);
+/// This many batches run unless they take longer than [`MAX_MEASURING_TIME`].
+const MIN_BATCHES: u32 = 3;
+const MAX_MEASURING_TIME: Duration = Duration::from_secs(10);
+
+/// A GPU with the buffers of the check.
+pub(crate) struct Gpu {
+    stream: Arc<CudaStream>,
+    input: CudaSlice<u32>,
+    sums: CudaSlice<u32>,
+    vote: CudaSlice<u32>,
+    votes: CudaSlice<u32>,
+}
+
+/// A GPU as a member of a communicator.
+pub(crate) struct Rank<'a> {
+    gpu: &'a mut Gpu,
+    comm: ncclComm_t,
+    ranks: u32,
+}
+
+pub(crate) fn start_driver() -> Result<(), Error> {
+    Ok(cudarc::driver::result::init()?)
 }
 
 pub(crate) fn unique_id() -> Result<Vec<u8>, Error> {
-    Ok(Id::new()?.internal().iter().flat_map(|byte| byte.to_ne_bytes()).collect())
+    Ok(nccl::get_uniqueid()?.internal.iter().flat_map(|byte| byte.to_ne_bytes()).collect())
 }
 
-/// Runs the all-reduce on all GPUs and checks the sums. Returns the time of one iteration on the
-/// slowest GPU.
-pub(crate) fn all_reduce(plan: &NcclPlan, gpus: u32) -> Result<Duration, Error> {
-    let (done, outcomes) = mpsc::sync_channel(gpus as usize);
-    for gpu in 0..gpus {
-        let (done, plan) = (done.clone(), plan.clone());
-        // The threads are not joined, because if one fails the others wait for it forever.
-        thread::spawn(move || {
-            done.send(on_gpu(&plan, gpu).map_err(|error| Error::Gpu {
-                gpu,
-                gpus,
-                source: Box::new(error),
-            }))
-        });
-    }
-    drop(done);
-    (0..gpus).try_fold(Duration::ZERO, |slowest, _| {
-        Ok(slowest.max(outcomes.recv().map_err(|_| Error::MissingFunction)??))
-    })
-}
-
-fn on_gpu(plan: &NcclPlan, gpu: u32) -> Result<Duration, Error> {
-    let id = <[u8; 128]>::try_from(&plan.id[..]).map_err(|_| Error::InvalidUniqueId)?;
-    let id = Id::uninit(id.map(|byte| c_char::from_ne_bytes([byte])));
-    let rank = plan.first_rank + gpu;
-    let stream = CudaContext::new(gpu as usize)?.default_stream();
-    let input = stream.clone_htod(&vec![rank + 1; PAYLOAD_BYTES / 4])?;
-    let mut sums = stream.alloc_zeros::<u32>(PAYLOAD_BYTES / 4)?;
-    let comm = Comm::from_rank(stream.clone(), rank as usize, plan.ranks as usize, id)?;
-    let mut reduce = |iterations| {
-        for _ in 0..iterations {
-            comm.all_reduce(&input, &mut sums, &ReduceOp::Sum)?;
+impl Gpu {
+    /// Opens the GPU at this position of `CUDA_VISIBLE_DEVICES`.
+    pub(crate) fn open(ordinal: usize) -> Result<&'static mut Self, Error> {
+        let context = CudaContext::new(ordinal)?;
+        let (free, _) = context.mem_get_info()?;
+        if free < MIN_FREE_BYTES {
+            return Err(Error::Full(free >> 20));
         }
-        stream.synchronize().map_err(Error::from)
-    };
-    // The first iteration sets up the connections.
-    reduce(1)?;
-    let started = Instant::now();
-    reduce(TIMED_ITERATIONS)?;
-    let elapsed = started.elapsed() / TIMED_ITERATIONS;
-    let expected = (1..=plan.ranks).fold(0, u32::wrapping_add);
-    let sums = stream.clone_dtoh(&sums)?;
-    if sums.iter().all(|sum| *sum == expected) { Ok(elapsed) } else { Err(Error::WrongSums) }
+        let stream = context.default_stream();
+        let (input, sums) = (stream.alloc_zeros(PAYLOAD_LEN)?, stream.alloc_zeros(PAYLOAD_LEN)?);
+        let (vote, votes) = (stream.alloc_zeros(1)?, stream.alloc_zeros(1)?);
+        stream.synchronize()?;
+        Ok(Box::leak(Box::new(Self { stream, input, sums, vote, votes })))
+    }
+
+    /// Joins a communicator and checks one all-reduce, which also sets up the connections. Blocks
+    /// until all ranks have joined.
+    pub(crate) fn join(&mut self, id: &[u8], rank: u32, ranks: u32) -> Result<Rank<'_>, Error> {
+        let id = <[u8; 128]>::try_from(id).map_err(|_| Error::InvalidUniqueId)?;
+        let id = sys::ncclUniqueId { internal: id.map(|byte| c_char::from_ne_bytes([byte])) };
+        // NCCL takes the device from the thread's context.
+        self.stream.context().bind_to_thread()?;
+        let chunk = vec![input_of(rank); CHUNK_LEN];
+        for start in (0..PAYLOAD_LEN).step_by(CHUNK_LEN) {
+            self.stream.memcpy_htod(&chunk, &mut self.input.slice_mut(start..start + CHUNK_LEN))?;
+        }
+        let mut comm = ptr::null_mut();
+        // SAFETY: `comm` is valid for writing.
+        unsafe { nccl::comm_init_rank(&raw mut comm, ranks as c_int, id, rank as c_int) }
+            .map_err(|error| explain(&self.stream, error))?;
+        let mut rank = Rank { gpu: self, comm, ranks };
+        rank.time_batch(1)?;
+        rank.verify()?;
+        Ok(rank)
+    }
+}
+
+impl Rank<'_> {
+    /// Returns the time of one iteration. With `repeat`, that is the best of several batches, so
+    /// that a thread which loses its core for a moment does not make the node look slow.
+    pub(crate) fn measure(&mut self, repeat: bool) -> Result<Duration, Error> {
+        let (started, mut best) = (Instant::now(), Duration::MAX);
+        for batches in 1_u32.. {
+            best = best.min(self.time_batch(BATCH_ITERATIONS)?);
+            let limit = if batches < MIN_BATCHES { MAX_MEASURING_TIME } else { MIN_MEASURING_TIME };
+            // All ranks must make the same calls, whatever their own clocks say.
+            if !repeat || !self.vote(started.elapsed() < limit)? {
+                break;
+            }
+        }
+        self.verify()?;
+        Ok(best)
+    }
+
+    fn time_batch(&mut self, iterations: u32) -> Result<Duration, Error> {
+        self.gpu.stream.memset_zeros(&mut self.gpu.sums)?;
+        self.wait()?;
+        let started = Instant::now();
+        for _ in 0..iterations {
+            enqueue_sum(self.comm, &self.gpu.input, &mut self.gpu.sums)?;
+        }
+        self.wait()?;
+        Ok(started.elapsed() / iterations)
+    }
+
+    /// Returns whether any rank has voted yes.
+    fn vote(&mut self, yes: bool) -> Result<bool, Error> {
+        self.gpu.stream.memcpy_htod(&[u32::from(yes)][..], &mut self.gpu.vote)?;
+        enqueue_sum(self.comm, &self.gpu.vote, &mut self.gpu.votes)?;
+        self.wait()?;
+        let votes = self.gpu.stream.clone_dtoh(&self.gpu.votes)?[0];
+        if votes > self.ranks { Err(Error::WrongSums) } else { Ok(votes > 0) }
+    }
+
+    fn verify(&self) -> Result<(), Error> {
+        let expected = vec![(0..self.ranks).map(input_of).fold(0, u32::wrapping_add); CHUNK_LEN];
+        let mut chunk = vec![0_u32; CHUNK_LEN];
+        for start in (0..PAYLOAD_LEN).step_by(CHUNK_LEN) {
+            // A copy into pageable memory is complete when the call returns.
+            let sums = self.gpu.sums.slice(start..start + CHUNK_LEN);
+            self.gpu.stream.memcpy_dtoh(&sums, &mut chunk)?;
+            if chunk != expected {
+                return Err(Error::WrongSums);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the stream. It polls, because after a network error the stream never finishes and
+    /// only the communicator has the error.
+    fn wait(&self) -> Result<(), Error> {
+        while !is_idle(&self.gpu.stream)? {
+            let mut status = ncclResult_t::ncclSuccess;
+            // SAFETY: the communicator is never destroyed, and `status` is valid for writing.
+            unsafe { sys::ncclCommGetAsyncError(self.comm, &raw mut status) }.result()?;
+            status.result()?;
+            thread::park_timeout(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+impl From<NcclError> for Error {
+    fn from(error: NcclError) -> Self {
+        // SAFETY: NCCL ignores the argument, and returns a static, terminated buffer.
+        let reason = unsafe { CStr::from_ptr(sys::ncclGetLastError(ptr::null_mut())) };
+        let reason = match reason.to_string_lossy().trim() {
+            "" => "set NCCL_DEBUG=INFO for details in the agent's log".to_owned(),
+            reason => reason.to_owned(),
+        };
+        Self::Nccl { code: error.0, reason }
+    }
+}
+
+fn input_of(rank: u32) -> u32 {
+    (rank + 1).wrapping_mul(INPUT_FACTOR)
+}
+
+fn enqueue_sum(
+    comm: ncclComm_t,
+    input: &CudaSlice<u32>,
+    sums: &mut CudaSlice<u32>,
+) -> Result<(), Error> {
+    let (stream, len) = (input.stream(), input.len().min(sums.len()));
+    let (from, _reading) = input.device_ptr(stream);
+    let (to, _writing) = sums.device_ptr_mut(stream);
+    let (kind, sum) = (ncclDataType_t::ncclUint32, ncclRedOp_t::ncclSum);
+    // SAFETY: both buffers hold `len` words on the communicator's GPU, and are never freed.
+    unsafe {
+        nccl::all_reduce(from as _, to as _, len, kind, sum, comm, stream.cu_stream().cast())
+    }
+    .map_err(|error| explain(stream, error))?;
+    Ok(())
+}
+
+fn is_idle(stream: &CudaStream) -> Result<bool, Error> {
+    // SAFETY: the stream is alive.
+    match unsafe { cuStreamQuery(stream.cu_stream()) } {
+        CUresult::CUDA_ERROR_NOT_READY => Ok(false),
+        status => Ok(status.result().map(|()| true)?),
+    }
+}
+
+/// NCCL has one code for all errors of CUDA. A fault of the GPU persists in its context, so the
+/// stream can tell which it was.
+fn explain(stream: &CudaStream, error: NcclError) -> Error {
+    is_idle(stream).err().unwrap_or_else(|| error.into())
 }

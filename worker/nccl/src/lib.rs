@@ -1,15 +1,14 @@
-//! L2: an all-reduce that checks the health of nodes, over TCP and, if all have GPUs, over NCCL.
+//! L2: an all-reduce that checks the health of nodes, over TCP and over NCCL.
 //!
 //! It runs as a separate process that the agent can kill, because CUDA and NCCL calls hang on the
 //! very faults that it looks for.
 
 mod cuda;
 mod error;
+mod gpus;
 mod libraries;
-mod library;
 mod node;
 mod ring;
 
 pub use libraries::{Libraries, Library, LoadError, Version};
-pub use library::search_path;
-pub use node::run;
+pub use node::{Setup, run};

@@ -1,50 +1,80 @@
-//! One node's part of the check. It prints its listening address, reads its plan, and prints the
-//! bandwidth, each as a line of JSON.
+//! One node's part of the check. The process reads its [`Setup`], replies with its address, reads
+//! its plan, and replies with the bandwidth, each as a line of JSON.
+//!
+//! All four lines use the socket that is its standard input, because NCCL writes to standard output.
 
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::TcpListener;
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use muster_model::all_reduce::{Listening, Plan};
+use muster_model::all_reduce::{Listening, Plan, Reply};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::Error;
+use crate::gpus::Gpus;
 use crate::{cuda, ring};
 
-/// Runs the check at the address `host`, with the GPUs of `CUDA_VISIBLE_DEVICES`.
-#[must_use]
-pub fn run(host: &str) -> ExitCode {
-    let outcome = run_check(host);
-    print_line(&json!(outcome.as_ref().map_err(Error::to_string)));
-    if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+/// What the agent tells the process at its start.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Setup {
+    /// The indices of the GPUs in `CUDA_VISIBLE_DEVICES`, in the same order.
+    pub gpus: Vec<u32>,
+    /// Why the agent has left out other GPUs.
+    pub note: Option<String>,
+    /// An empty directory at the start of `LD_LIBRARY_PATH`. The process creates `libcuda.so` and
+    /// `libnccl.so` there, the names that cudarc tries first. Otherwise cudarc would not find
+    /// `libnccl.so.2`, and would prefer the toolkit's stub to the driver.
+    pub links: PathBuf,
+    /// See [`Libraries::load`](crate::Libraries::load).
+    pub job_environments: Vec<PathBuf>,
+    pub environments_root: PathBuf,
 }
 
-fn run_check(host: &str) -> Result<u64, Error> {
+/// Runs the check at the address `host`.
+#[must_use]
+pub fn run(host: &str) -> ExitCode {
+    let reply = run_check(host).unwrap_or_else(|error| error.ring_reply());
+    send(&reply);
+    if matches!(reply, Reply::Ok(_)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_check(host: &str) -> Result<Reply<u64>, Error> {
+    let setup: Setup = receive()?;
     let cannot_listen = |source| Error::Listen { host: host.to_owned(), source };
     let listener = TcpListener::bind((host, 0)).map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
-    let visible = std::env::var("CUDA_VISIBLE_DEVICES").unwrap_or_default();
-    let mut listening = Listening { address, gpus: 0, nccl_id: Vec::new(), note: None };
-    if !visible.is_empty() {
-        listening.note = cuda::missing_library()
-            .map(|name| format!("its GPUs are not checked: {name} is not installed or in the agent's LD_LIBRARY_PATH"));
-        if listening.note.is_none() {
-            listening.gpus = visible.split(',').count() as u32;
-            listening.nccl_id = cuda::unique_id()?;
+    let mut notes = Vec::from_iter(setup.note.clone());
+    let checked = if setup.gpus.is_empty() { Ok(None) } else { Gpus::check(&setup, &mut notes) };
+    let gpus = match checked {
+        Ok(gpus) => gpus,
+        Err(error) if error.is_hardware_fault() => return Ok(Reply::FaultyGpu(error.to_string())),
+        Err(error) => {
+            notes.push(format!("its GPUs are not checked: {error}"));
+            None
         }
-    }
-    print_line(&json!({"Ok": listening}));
-    let line = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-    let plan: Plan = serde_json::from_str(&line).map_err(Error::Plan)?;
+    };
+    send(&Reply::Ok(Listening {
+        address,
+        gpus: gpus.as_ref().map_or(0, Gpus::count),
+        nccl_id: gpus.as_ref().map(|gpus| gpus.nccl_id.clone()).unwrap_or_default(),
+        nccl_version: gpus.as_ref().map(|gpus| gpus.nccl_version),
+        note: (!notes.is_empty()).then(|| notes.join("; ")),
+    }));
+    let plan: Plan = receive()?;
     // TCP runs first even with GPUs, because NCCL would wait much longer for an unreachable node.
     let elapsed = ring::all_reduce(listener, &plan)?;
-    Ok(match &plan.nccl {
-        Some(nccl) => {
-            bus_bandwidth(cuda::PAYLOAD_BYTES, nccl.ranks, cuda::all_reduce(nccl, listening.gpus)?)
+    Ok(Reply::Ok(match plan.nccl.zip(gpus) {
+        Some((nccl, gpus)) => {
+            bus_bandwidth(cuda::PAYLOAD_BYTES, nccl.ranks, gpus.all_reduce(nccl)?)
         }
         None => bus_bandwidth(ring::PAYLOAD_BYTES, plan.size, elapsed),
-    })
+    }))
 }
 
 /// Computes the bus bandwidth as nccl-tests defines it, which is independent of the number of
@@ -54,7 +84,14 @@ fn bus_bandwidth(bytes: usize, ranks: u32, elapsed: Duration) -> u64 {
     (bytes as f64 * 2.0 * (ranks - 1.0) / ranks / elapsed.as_secs_f64()) as u64
 }
 
-fn print_line(line: &serde_json::Value) {
+fn receive<T: DeserializeOwned>() -> Result<T, Error> {
+    let line = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    serde_json::from_str(&line).map_err(Error::Message)
+}
+
+fn send<T: Serialize>(reply: &Reply<T>) {
+    let line = format!("{}\n", json!(reply));
+    let socket = io::stdin().as_fd().try_clone_to_owned();
     // The write fails only if the agent is gone.
-    let _ = writeln!(io::stdout(), "{line}");
+    let _ = socket.and_then(|socket| File::from(socket).write_all(line.as_bytes()));
 }

@@ -141,7 +141,7 @@ keys! {
         scopes: POD,
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "[Check the nodes](fault-tolerance.md) of the gang whenever it is placed.",
+        description: "[Check the nodes](node-checks.md) of the gang whenever it is placed.",
     }
     SIGNAL = "muster.dev/signal" {
         scopes: POD,

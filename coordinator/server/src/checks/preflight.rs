@@ -11,7 +11,7 @@ use muster_sessions::AgentCalls;
 use muster_state::{Body, Gang, Preflight, PreflightFinished, State};
 use tokio::task::JoinSet;
 
-use super::{Check, Outcome};
+use super::Check;
 
 /// The delay before a retry. Agents that do not respond may be reconnecting to a new leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -51,10 +51,13 @@ pub(crate) async fn run_preflights(
     }
 }
 
+/// A check waits until all replicas are ready. They then hold their GPUs, their environments exist,
+/// and building those no longer disturbs the measurement.
 fn pending_fence(state: &State, job: JobId) -> Option<Fence> {
     state
         .gang(job)
         .filter(|gang| gang.awaits_preflight && gang.phase == GangPhase::Preparing)
+        .filter(|gang| state.job(job).is_some_and(|job| gang.all_ready(&job.gang)))
         .map(Gang::fence)
 }
 
@@ -62,21 +65,24 @@ async fn preflight(driver: Driver, check: Check, job: JobId, fence: Fence) {
     let nodes: BTreeSet<NodeId> =
         check.state.replicas_of(job).map(|(_, replica)| replica.node).collect();
     let nodes = Vec::from_iter(nodes);
-    let mut findings = check.run(&driver, &nodes).await;
-    if matches!(findings.full_ring, Outcome::Unknown(_)) {
+    let mut report = check.run(&driver, &nodes).await;
+    if report.is_worth_retrying() {
         tokio::time::sleep(RETRY_INTERVAL).await;
-        findings = check.run(&driver, &nodes).await;
+        report = check.run(&driver, &nodes).await;
     }
-    let mut sentences = check.describe(&findings);
+    let mut sentences = report.describe(&check);
     sentences.truncate(MAX_FINDINGS_PER_EVENT);
     let message = sentences.join("; ");
-    let outcome = match findings.full_ring {
-        Outcome::Passed { .. } => Preflight::Passed,
-        _ if findings.nodes.is_empty() => Preflight::Inconclusive,
-        _ => {
-            tracing::warn!(%message, "a preflight has found bad nodes");
-            Preflight::Bad(findings.nodes.into_keys().collect())
-        }
+    let bad = report.bad_nodes();
+    let outcome = if !bad.is_empty() {
+        tracing::warn!(%message, "a preflight has found bad nodes");
+        Preflight::Bad(bad.into_iter().collect())
+    } else if report.evidence.wrong_sums.is_some() {
+        Preflight::WrongSums
+    } else if report.bandwidth().is_some() {
+        Preflight::Passed
+    } else {
+        Preflight::Inconclusive
     };
     let checked = Body::PreflightFinished(PreflightFinished { job, fence, outcome, message });
     // Retry until the result is committed, because nothing else unblocks the gang.

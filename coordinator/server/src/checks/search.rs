@@ -12,7 +12,7 @@ use super::Outcome;
 
 type Pair = [NodeId; 2];
 
-/// The results of a node check.
+/// The results for one ring.
 #[derive(Debug)]
 pub(crate) struct Findings {
     /// The outcome of the all-reduce over all nodes.
@@ -23,11 +23,12 @@ pub(crate) struct Findings {
     pub(crate) links: BTreeMap<Pair, String>,
 }
 
+/// Tests pairs of `ring` if `full_ring`, the outcome for all of its nodes, is a failure.
 pub(super) async fn search<F: Future<Output = Outcome>>(
     ring: &[NodeId],
+    full_ring: Outcome,
     all_reduce: impl Fn(Vec<NodeId>) -> F,
 ) -> Findings {
-    let full_ring = all_reduce(ring.to_vec()).await;
     let mut findings = Findings { full_ring, nodes: BTreeMap::new(), links: BTreeMap::new() };
     if !matches!(findings.full_ring, Outcome::Failed(_)) || ring.len() < 3 {
         return findings;
@@ -85,10 +86,11 @@ mod tests {
 
     fn search_ring(size: u32, fails: impl Fn(&[NodeId]) -> bool) -> Findings {
         let all_reduce = |ring: Vec<NodeId>| {
-            let passed = Outcome::Passed { bandwidth: 1, gpus: 0, notes: Vec::new() };
+            let passed = Outcome::Passed { bandwidth: 1, gpus: 0 };
             std::future::ready(if fails(&ring) { Outcome::Failed(String::new()) } else { passed })
         };
-        search(&(0..size).map(NodeId).collect::<Vec<_>>(), all_reduce).now_or_never().unwrap()
+        let ring: Vec<NodeId> = (0..size).map(NodeId).collect();
+        search(&ring, all_reduce(ring.clone()).into_inner(), all_reduce).now_or_never().unwrap()
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio_stream::Stream;
 use tonic::{Code, Status};
 
 use super::api::ApiContext;
-use crate::checks::{Check, Outcome};
+use crate::checks::Check;
 
 pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<wire::CheckNodesReply, Status>> + Send>>;
 
@@ -50,16 +50,13 @@ pub(super) async fn check(
     let driver = context.driver.clone();
     Ok(Box::pin(futures_util::stream::once(async move {
         let nodes = Vec::from_iter(nodes);
-        let findings = check.run(&driver, &nodes).await;
+        let report = check.run(&driver, &nodes).await;
         let name = |node: &NodeId| check.name(*node).to_owned();
         Ok(wire::CheckNodesReply {
             nodes: nodes.iter().map(name).collect(),
-            bandwidth: match findings.full_ring {
-                Outcome::Passed { bandwidth, .. } => Some(bandwidth),
-                Outcome::Failed(_) | Outcome::Unknown(_) => None,
-            },
-            bad: findings.nodes.keys().map(name).collect(),
-            findings: check.describe(&findings),
+            bandwidth: report.bandwidth(),
+            bad: report.bad_nodes().iter().map(name).collect(),
+            findings: report.describe(&check),
         })
     })))
 }

@@ -1,6 +1,6 @@
 //! Handles the result of a gang's preflight check. If bad nodes were identified, they are cordoned
 //! and the gang is rescheduled. Otherwise the gang starts, because rescheduling would choose the
-//! same nodes.
+//! same nodes. If those nodes computed wrong sums, the job fails instead.
 
 use muster_model::{GangPhase, Severity};
 
@@ -26,6 +26,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, result: &PreflightFinished) -> Accep
             }
         }
         lifecycle::evict(draft, job, "nodes that failed the preflight are cordoned".into(), None);
+    }
+    if result.outcome == Preflight::WrongSums {
+        let message = "the preflight computed wrong sums and cannot tell on which node; run \
+                       `muster nodes check` with three or more nodes";
+        lifecycle::fail(draft, job, message.into());
     }
     lifecycle::settle(draft, job);
     Accepted::Done

@@ -49,7 +49,7 @@ fn longest_grace(draft: &Draft<'_>, job: JobId) -> Millis {
 }
 
 /// Marks a job as failed and stops its gang.
-pub(super) fn fail(draft: &mut Draft<'_>, job: JobId, message: String) {
+pub(crate) fn fail(draft: &mut Draft<'_>, job: JobId, message: String) {
     mark_failed(draft, job, message, false);
 }
 

@@ -19,7 +19,7 @@ mod timers;
 
 pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, update_eviction_timers};
 pub(crate) use failures::supersedes;
-pub(crate) use finish::{deadline_passed, delete, purge_if_released};
+pub(crate) use finish::{deadline_passed, delete, fail, purge_if_released};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now};
 pub(crate) use placement::{next_attempt, stays_succeeded};
 pub(crate) use reopen::reopen;

@@ -1,25 +1,32 @@
 //! This node's part in the all-reduce that the leader runs to check nodes. Each all-reduce gets its
 //! own `muster-nccl` process.
 
+mod job;
+mod process;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs, io};
 
-use muster_model::all_reduce::{NCCL_TIMEOUT, Plan, Round};
+use muster_agent_core::launch::value_of;
+use muster_model::all_reduce::{Listening, NCCL_TIMEOUT, Plan, Reply, Round};
 use muster_model::{JobId, Millis, Uid};
+use muster_nccl::Setup;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
+use serde::Serialize;
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
 use crate::machine::Machine;
 use crate::runtime::Runtime;
+use job::JobSettings;
+use process::{Channel, Process};
 
 const ALL_REDUCE: TaskKind =
     TaskKind { name: "all-reduce", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -31,7 +38,7 @@ const PLAN_TIMEOUT: Duration = Duration::from_millis(2 * NCCL_TIMEOUT.0);
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("cannot start a process: {0}")]
-    Spawn(std::io::Error),
+    Spawn(#[from] io::Error),
     #[error("its agent has restarted")]
     UnknownRound,
     #[error("the process has crashed; see the agent's log")]
@@ -42,20 +49,34 @@ enum Error {
 
 pub(super) struct AllReduces {
     pub(super) address: String,
-    /// A directory owned by the agent that holds symbolic links to libraries.
+    /// A directory owned by the agent, in which each process gets one for links to libraries.
     pub(super) libraries: PathBuf,
+    /// The directory of the node's Python environments, which may contain NCCL.
+    pub(super) environments: PathBuf,
     /// The agent's environment variables, including those that select the network interface.
     pub(super) variables: Vec<(String, String)>,
     pub(super) machine: watch::Receiver<Machine>,
     pub(super) lost_gpus: watch::Receiver<BTreeSet<u32>>,
     pub(super) runtime: Arc<dyn Runtime>,
-    pub(super) listening: Mutex<BTreeMap<Uid, Process>>,
+    pub(super) active: Mutex<BTreeMap<Uid, Active>>,
 }
 
-/// A `muster-nccl` process. It is killed on drop.
-pub(super) struct Process {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
+/// An all-reduce after its first round.
+pub(super) struct Active {
+    process: Process,
+    /// `None` once the second round has started.
+    channel: Option<Channel>,
+    /// As in [`Round::Listen`].
+    extended: bool,
+}
+
+/// The GPUs that take part in an all-reduce.
+#[derive(Default)]
+struct Selection {
+    /// The UUID of each GPU, by its index.
+    uuids: BTreeMap<u32, String>,
+    /// Why other GPUs are left out.
+    note: Option<String>,
 }
 
 impl AllReduces {
@@ -68,82 +89,178 @@ impl AllReduces {
         tasks: &Tasks,
     ) {
         let Ok(round) = serde_json::from_slice(round) else { return };
-        let send = move |line: Result<String, Error>| async move {
-            let json = line.unwrap_or_else(|error| json!({"Err": error.to_string()}).to_string());
+        let send = move |json: String| async move {
             let answer =
                 wire::Answer { number, what: Some(wire::answer::What::AllReduce(json.into())) };
             let body = Some(wire::agent_message::Body::Answer(answer));
             // The send fails only if the session with the leader has ended.
             let _ = session.send(wire::AgentMessage { body }).await;
         };
+        let spawner = tasks.clone();
         tasks.spawn(ALL_REDUCE, async move {
             match round {
-                Round::Listen { token, job } => {
-                    send(self.listen(&token, job).await).await;
+                Round::Listen { token, job, extended } => {
+                    let reply = self.listen(&token, job, extended, &spawner).await;
+                    send(encode(reply, extended)).await;
                     tokio::time::sleep(PLAN_TIMEOUT).await;
-                    self.listening().remove(&token);
+                    self.active.lock().retain(|key, run| *key != token || run.channel.is_none());
                 }
                 Round::Run(plan) => send(self.run(&plan).await).await,
+                Round::Cancel { token } => {
+                    self.stop(&token).await;
+                    send(encode(Ok(Reply::Ok(())), true)).await;
+                }
             }
             Ok::<(), Infallible>(())
         });
     }
 
-    fn listening(&self) -> MutexGuard<'_, BTreeMap<Uid, Process>> {
-        self.listening.lock()
+    async fn listen(
+        &self,
+        token: &Uid,
+        job: Option<JobId>,
+        extended: bool,
+        tasks: &Tasks,
+    ) -> Result<Reply<Listening>, Error> {
+        // A leader of 0.2 asks before the job's replicas are prepared.
+        let settings = job.filter(|_| extended).map(|job| JobSettings::read(&*self.runtime, job));
+        let mut selection = self.select_gpus(job, settings.as_ref());
+        let settings = settings.unwrap_or_default();
+        loop {
+            let uses_gpus = !selection.uuids.is_empty();
+            let (process, mut channel, setup) = self.start(selection, &settings, tasks)?;
+            match channel.ask(json!(setup), NCCL_TIMEOUT).await {
+                // A library that does not suit the machine may crash, which is no fault of the node.
+                Err(Error::Crashed) if uses_gpus => {
+                    let note = format!("its GPUs are not checked: {}", Error::Crashed);
+                    selection = Selection { note: Some(note), ..Selection::default() };
+                }
+                Ok(Reply::Ok(listening)) => {
+                    let active = Active { process, channel: Some(channel), extended };
+                    self.active.lock().insert(token.clone(), active);
+                    return Ok(Reply::Ok(listening));
+                }
+                failure => return failure,
+            }
+        }
     }
 
-    /// Returns the UUIDs of the GPUs that no other job holds. MIG slices are excluded because NCCL
-    /// does not run on them.
-    fn usable_gpus(&self, job: Option<JobId>) -> String {
+    /// Selects the job's own GPUs if they are known, and otherwise those that no other job holds.
+    fn select_gpus(&self, job: Option<JobId>, settings: Option<&JobSettings>) -> Selection {
         let others = self.runtime.usage().into_iter().filter(|replica| Some(replica.id.job) != job);
-        let mut taken = self.lost_gpus.borrow().clone();
-        taken.extend(others.flat_map(|replica| replica.gpus));
-        let machine = self.machine.borrow();
-        let usable =
-            machine.gpus.iter().filter(|gpu| !gpu.is_slice() && !taken.contains(&gpu.index));
-        usable.map(|gpu| &*gpu.uuid).collect::<Vec<_>>().join(",")
+        let taken: BTreeSet<u32> = others.flat_map(|replica| replica.gpus).collect();
+        let (lost, machine) = (self.lost_gpus.borrow().clone(), self.machine.borrow());
+        let (mut uuids, mut left_out) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        for gpu in &machine.gpus {
+            let reason = if settings.is_some_and(|job| !job.gpus.contains(&gpu.index)) {
+                continue;
+            } else if gpu.is_slice() {
+                "NCCL does not run on MIG slices"
+            } else if lost.contains(&gpu.index) {
+                "lost or broken"
+            } else if taken.contains(&gpu.index) {
+                "in use by a job"
+            } else {
+                uuids.insert(gpu.index, gpu.uuid.clone());
+                continue;
+            };
+            left_out.entry(reason).or_default().push(gpu.index.to_string());
+        }
+        let describe = |(reason, indices): (&str, Vec<String>)| match &indices[..] {
+            [index] => format!("GPU {index} is not checked: {reason}"),
+            _ => format!("GPUs {} are not checked: {reason}", indices.join(", ")),
+        };
+        let notes: Vec<String> = left_out.into_iter().map(describe).collect();
+        Selection { uuids, note: (!notes.is_empty()).then(|| notes.join("; ")) }
     }
 
-    async fn listen(&self, token: &Uid, job: Option<JobId>) -> Result<String, Error> {
+    fn start(
+        &self,
+        selection: Selection,
+        job: &JobSettings,
+        tasks: &Tasks,
+    ) -> io::Result<(Process, Channel, Setup)> {
+        fs::create_dir_all(&self.libraries)?;
+        let links = tempfile::tempdir_in(&self.libraries)?;
+        let mut search_path = links.path().as_os_str().to_owned();
+        if let Some(inherited) = env::var_os("LD_LIBRARY_PATH").filter(|path| !path.is_empty()) {
+            search_path.push(":");
+            search_path.push(inherited);
+        }
+        let setup = Setup {
+            gpus: selection.uuids.keys().copied().collect(),
+            note: selection.note,
+            links: links.path().to_owned(),
+            job_environments: job.environments.clone(),
+            environments_root: self.environments.clone(),
+        };
+        // NCCL flushes its log after each line only if it has opened the file itself.
+        let log = value_of(&self.variables, "NCCL_DEBUG_FILE").unwrap_or("/dev/stdout");
         let mut command = Command::new("/proc/self/exe");
         command
             .args(["all-reduce", &self.address])
-            .envs(self.variables.iter().cloned())
-            .env("LD_LIBRARY_PATH", muster_nccl::search_path(&self.libraries))
-            .env("CUDA_VISIBLE_DEVICES", self.usable_gpus(job))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true);
-        let mut child = command.spawn().map_err(Error::Spawn)?;
-        let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-        let mut process = Process { child, lines };
-        let line = process.read_reply(NCCL_TIMEOUT).await?;
-        self.listening().insert(token.clone(), process);
-        Ok(line)
+            .envs(self.variables.iter().chain(&job.variables).cloned())
+            .env("NCCL_DEBUG_FILE", log)
+            // It would replace the address in the ncclUniqueId.
+            .env_remove("NCCL_COMM_ID")
+            .env("LD_LIBRARY_PATH", search_path)
+            .env("CUDA_VISIBLE_DEVICES", Vec::from_iter(selection.uuids.into_values()).join(","));
+        let (process, channel) = Process::spawn(command, links, tasks)?;
+        Ok((process, channel, setup))
     }
 
-    async fn run(&self, plan: &Plan) -> Result<String, Error> {
-        let mut process = self.listening().remove(&plan.token).ok_or(Error::UnknownRound)?;
-        let stdin = process.child.stdin.as_mut().expect("it is piped");
-        // If the process has exited, reading its reply gives a more useful error.
-        let _ = stdin.write_all(format!("{}\n", json!(plan)).as_bytes()).await;
-        process.read_reply(plan.limit()).await
+    async fn run(&self, plan: &Plan) -> String {
+        let waiting = (self.active.lock().get_mut(&plan.token))
+            .and_then(|active| Some((active.channel.take()?, active.extended)));
+        let Some((mut channel, extended)) = waiting else {
+            return encode::<u64>(Err(Error::UnknownRound), false);
+        };
+        let reply = channel.ask::<u64>(json!(plan), plan.limit()).await;
+        if matches!(reply, Ok(Reply::Ok(_))) {
+            self.stop(&plan.token).await;
+        } else {
+            // The leader should hear of the cause before the other nodes report its effects.
+            self.active.lock().remove(&plan.token);
+        }
+        encode(reply, extended)
+    }
+
+    /// Ends a process, and waits until it has released its GPUs.
+    async fn stop(&self, token: &Uid) {
+        let active = self.active.lock().remove(token);
+        if let Some(active) = active {
+            active.process.stop().await;
+        }
     }
 }
 
-impl Process {
-    async fn read_reply(&mut self, timeout: Millis) -> Result<String, Error> {
-        let read = async {
-            while let Ok(Some(line)) = self.lines.next_line().await {
-                if line.starts_with('{') {
-                    return Ok(line);
-                }
-                tracing::info!(%line, "NCCL");
-            }
-            Err(Error::Crashed)
+/// Encodes a reply. A leader of 0.2 gets every failure as [`Reply::Err`].
+fn encode<T: Serialize>(reply: Result<Reply<T>, Error>, extended: bool) -> String {
+    let reply =
+        match reply {
+            Ok(
+                Reply::FaultyGpu(reason) | Reply::WrongSums(reason) | Reply::Misconfigured(reason),
+            ) if !extended => Reply::Err(reason),
+            Ok(reply) => reply,
+            Err(error) => Reply::Err(error.to_string()),
         };
-        let read = tokio::time::timeout(Duration::from_millis(timeout.0), read).await;
-        read.unwrap_or(Err(Error::Timeout(timeout)))
+    json!(reply).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_of_0_2_is_understood_and_reads_every_reply_as_a_result() {
+        let round = serde_json::from_str(r#"{"Listen": {"token": "t", "job": null}}"#);
+        assert!(matches!(round, Ok(Round::Listen { extended: false, .. })));
+        let read = |reply: Reply<u64>| {
+            serde_json::from_str::<Result<u64, String>>(&encode(Ok(reply), false)).unwrap()
+        };
+        assert_eq!(read(Reply::Ok(7)), Ok(7));
+        for failure in [Reply::Err, Reply::FaultyGpu, Reply::WrongSums, Reply::Misconfigured] {
+            assert_eq!(read(failure("reason".into())), Err("reason".into()));
+        }
     }
 }

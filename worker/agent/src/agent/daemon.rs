@@ -264,14 +264,18 @@ impl Agent {
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
         let (data, overrides) = (config.data.clone(), config.overrides.clone());
         let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
+        let libraries = config.data.join("libraries");
+        // A killed agent leaves the links of its checks behind.
+        let _ = std::fs::remove_dir_all(&libraries);
         let all_reduces = Arc::new(AllReduces {
             address: hello.address.clone(),
-            libraries: config.data.join("libraries"),
+            libraries,
+            environments: config.environments.root.clone(),
             variables,
             machine: gpus.machine.clone(),
             lost_gpus: gpus.lost.clone(),
             runtime: Arc::clone(&runtime),
-            listening: Mutex::default(),
+            active: Mutex::default(),
         });
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),

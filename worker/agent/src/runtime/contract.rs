@@ -20,6 +20,7 @@ use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
     TrainingOrder, Uid,
 };
+use muster_shim::record::Launch;
 use tokio::sync::mpsc;
 
 use super::logs::{LogError, LogQuery, LogStream};
@@ -76,6 +77,9 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Returns the resource usage of the running replicas.
     fn usage(&self) -> Vec<ReplicaUsage>;
+
+    /// Returns how the replicas of a job were prepared, for those that have not exited.
+    fn launches(&self, job: JobId) -> Vec<Launch>;
 
     /// Reads a replica's log.
     ///

@@ -29,6 +29,7 @@ use muster_model::{
     TrainingOrder, Uid,
 };
 use muster_service::Tasks;
+use muster_shim::record::{self, LAUNCH_FILE, Launch};
 
 use super::contract::{LeaseDeadline, OpenedRuntime, ReplicaUsage, Runtime, WorkingFolder};
 use super::images::Images;
@@ -124,6 +125,11 @@ impl Runtime for ProcessRuntime {
 
     fn usage(&self) -> Vec<ReplicaUsage> {
         usage::measure(&self.shared)
+    }
+
+    fn launches(&self, job: JobId) -> Vec<Launch> {
+        let replicas = self.shared.directories().into_iter().filter(|((id, _), _)| id.job == job);
+        replicas.filter_map(|(_, path)| record::read(&path, LAUNCH_FILE).ok().flatten()).collect()
     }
 
     fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {

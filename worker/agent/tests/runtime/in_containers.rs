@@ -120,6 +120,10 @@ impl Runtime for InContainers {
         self.runtime.usage()
     }
 
+    fn launches(&self, job: JobId) -> Vec<muster_shim::record::Launch> {
+        self.runtime.launches(job)
+    }
+
     fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {
         self.runtime.logs(query)
     }
