@@ -129,7 +129,7 @@ pub(crate) enum Command {
     /// Suspend a job: stop its ranks and free its resources.
     #[command(alias = "stop")]
     Suspend(NamedObject),
-    /// Resume a suspended job.
+    /// Resume a suspended job, or continue a failed one from its checkpoints.
     Resume(NamedObject),
     /// Change the number of Workers of an elastic job.
     Scale(Scale),

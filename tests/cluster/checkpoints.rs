@@ -8,6 +8,7 @@ mod folders;
 mod frameworks;
 mod module;
 mod restarts;
+mod resuming;
 mod storage;
 
 use std::fs;

@@ -37,7 +37,21 @@ impl Run {
     pub(crate) fn manifests(&self) -> Result<Vec<PathBuf>, Failure> {
         let arguments: Vec<String> = std::env::args().skip(1).collect();
         let program = &self.program;
-        let Some(first) = self.files.first() else {
+        let mut paths = self.files.clone();
+        // In `muster run --resume FILE`, the file has been parsed as the name of a run.
+        if let Some(Some(word)) = &self.resume
+            && program.command.is_empty()
+            && program.module.is_none()
+        {
+            if word != "-" && !Path::new(word).exists() {
+                return Err(Failure::usage(format!(
+                    "--resume {word}: there is no such manifest; name the program too, as in `muster run --resume {word} \
+                     -- python train.py`, or continue the job unchanged with `muster resume {word}`"
+                )));
+            }
+            paths.insert(0, word.into());
+        }
+        let Some(first) = paths.first() else {
             let extension =
                 |word: &String| Path::new(word).extension()?.to_str().map(str::to_owned);
             let is_manifest = |word| {
@@ -78,7 +92,7 @@ impl Run {
             );
             return Err(Failure::usage(message));
         }
-        Ok(self.files.clone())
+        Ok(paths)
     }
 }
 

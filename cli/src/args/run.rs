@@ -29,6 +29,11 @@ pub(crate) struct Run {
     /// if the jobs' folder was sent to the nodes.
     #[arg(long, value_name = "DIR", conflicts_with = "detach")]
     pub(crate) fetch: Option<PathBuf>,
+    /// Continue an earlier run from its latest checkpoint, with the present files and options.
+    /// [default: the run of this program with the newest checkpoint; the jobs of the manifests]
+    #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
+    #[expect(clippy::option_option, reason = "clap's type for an option with an optional value")]
+    pub(crate) resume: Option<Option<String>>,
     /// The working directory of ranks. [default: the current one; that of the manifest]
     #[arg(long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,

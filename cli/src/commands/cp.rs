@@ -85,6 +85,20 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
+/// Checks before a run that the directory of `--fetch` can be created and written.
+pub(super) fn check_destination(directory: &Path) -> Result<(), Failure> {
+    let absolute = std::path::absolute(directory)?;
+    let existing = absolute.ancestors().find(|path| path.exists()).unwrap_or(&absolute);
+    let probe = StagingDir(existing.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
+    fs::create_dir(&probe.0).map_err(|error| {
+        Failure::usage(format!(
+            "--fetch {}: cannot write to {}: {error}",
+            directory.display(),
+            existing.display()
+        ))
+    })
+}
+
 /// `muster run --fetch`: copies the files that the ranks of a job wrote, overwriting those of an
 /// earlier run.
 pub(super) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<(), Failure> {

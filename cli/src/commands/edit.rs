@@ -1,4 +1,4 @@
-//! Changes one field of a job that has not ended.
+//! Changes one field of a job.
 
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
@@ -12,12 +12,31 @@ use crate::target::Target;
 /// How many times to try an edit that fails with a conflict.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Applies `change` to a job, retrying on conflicts. Returns whether `change` modified the job.
+/// Applies `change` to a job that has not ended. Returns whether `change` modified the job.
 pub(super) async fn edit(
     client: &Client,
     namespace: &str,
     target: &Target,
     change: impl Fn(&mut Value) -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    let unless_ended = |job: &mut Value, phase: &str| {
+        let advice = match phase {
+            "Succeeded" => "delete it and create it again to run it once more",
+            "Failed" => "`muster resume` continues it",
+            _ => return change(job),
+        };
+        let message = format!("{} has ended ({}); {advice}", target.name, phase.to_lowercase());
+        Err(Failure::refused(ErrorCode::JOB_ENDED, message))
+    };
+    edit_in_any_phase(client, namespace, target, unless_ended).await
+}
+
+/// Applies `change`, which also gets the job's phase, and retries on conflicts.
+pub(super) async fn edit_in_any_phase(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
     for _ in 1..MAX_ATTEMPTS {
         match try_edit(client, namespace, target, &change).await {
@@ -32,7 +51,7 @@ async fn try_edit(
     client: &Client,
     namespace: &str,
     target: &Target,
-    change: impl Fn(&mut Value) -> Result<bool, Failure>,
+    change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
     let request = api::GetRequest {
         kind: target.kind.clone(),
@@ -47,15 +66,7 @@ async fn try_edit(
         )
     })?;
     let phase = object.summary.unwrap_or_default().phase;
-    if matches!(&*phase, "Succeeded" | "Failed") {
-        let message = format!(
-            "{} has ended ({}); delete it and create it again to run it once more",
-            target.name,
-            phase.to_lowercase()
-        );
-        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
-    }
-    if !change(&mut job)? {
+    if !change(&mut job, &phase)? {
         return Ok(false);
     }
     let manifest = Manifest {

@@ -30,6 +30,7 @@ mod node_options;
 mod nodes;
 mod pipeline;
 mod printed;
+mod reopen;
 mod rsh;
 mod run;
 mod run_as;

@@ -13,6 +13,7 @@ mod pty;
 mod record;
 mod refusals;
 mod rerun;
+mod resume;
 mod script;
 mod size;
 mod uv;
@@ -77,6 +78,9 @@ impl Reconnect {
 
 pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure> {
     let manifests = args.manifests()?;
+    if let Some(directory) = &args.fetch {
+        cp::check_destination(directory)?;
+    }
     if !manifests.is_empty() {
         if args.detach && args.rm {
             print_message(
@@ -103,8 +107,12 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     if args.program.pty {
         return pty::run(&client, global, training, name).await;
     }
-    let submit =
-        async { rerun::create(&client, global, training, name).await.map(|job| vec![job]) };
+    let submit = async {
+        match &args.resume {
+            Some(run) => resume::program(&client, global, training, run.as_deref().or(name)).await,
+            None => rerun::create(&client, global, training, name).await.map(|job| vec![job]),
+        }
+    };
     Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
 }
 
@@ -117,16 +125,20 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     let reconnect = Reconnect { global: global.clone() };
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
+        && args.resume.is_none()
         && pipeline::is_pipeline(manifest)
     {
         return pipeline::run_file(&client, global, manifest, args.detach, args.output).await;
     }
     check_all(&client, &global.namespace, &manifests).await?;
     folder::attach(&client, global, &mut manifests, true).await?;
-    if experiment::should_follow(&manifests) {
+    if args.resume.is_none() && experiment::should_follow(&manifests) {
         return experiment::run(&client, global, args, &manifests).await;
     }
     let submit = async {
+        if args.resume.is_some() {
+            return resume::manifests(&client, global, &manifests).await;
+        }
         let mut jobs = Vec::new();
         for manifest in &manifests {
             jobs.extend(create(&client, global, manifest).await?);
@@ -178,6 +190,11 @@ async fn submit_and_follow(
             *aborted = training::last_aborted(client, job).await;
             if args.fetch.is_none() {
                 node_files::report(client, job, args.rm).await;
+            }
+        }
+        for (job, ended) in jobs.iter().zip(&ended) {
+            if !args.rm && matches!(ended, Ended::Failed(_) | Ended::Interrupted) {
+                resume::advise(client, job).await;
             }
         }
     };
@@ -307,6 +324,13 @@ async fn delete_ended(
 
 async fn replace(client: &Client, job: &api::Ref, phase: &str) -> Result<Existing, Failure> {
     print_message(format!("replacing {} from an earlier run ({phase})", job.name));
+    if let Ok(Some(checkpoint)) = training::latest_checkpoint(client, job).await {
+        print_message(format!(
+            "the earlier run had a checkpoint of step {}, whose files are kept; without --resume, this run starts from \
+             the beginning",
+            checkpoint.step
+        ));
+    }
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
     match delete::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
         // Someone else has deleted it.

@@ -2,16 +2,17 @@
 
 use std::process::ExitCode;
 
-use muster_client::Client;
+use muster_client::{Client, api};
 use muster_kinds::Resource;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::edit::edit;
+use super::edit::{edit, edit_in_any_phase};
+use super::{reopen, training};
 use crate::args::{Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::line;
+use crate::output::{line, print_message};
 use crate::target::Target;
 
 pub(super) async fn run(
@@ -21,7 +22,17 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let target = args.target()?;
     let client = connect(global)?;
-    let changed = set(&client, &global.namespace, &target, suspend).await?;
+    let job = api::Ref {
+        kind: target.kind.clone(),
+        namespace: global.namespace.clone(),
+        name: target.name.clone(),
+        ..api::Ref::default()
+    };
+    let changed = if !suspend && reopen::summary(&client, &job).await?.phase == "Failed" {
+        resume_failed(&client, &job, &target).await?
+    } else {
+        set(&client, &global.namespace, &target, suspend).await?
+    };
     let outcome = match (suspend, changed) {
         (true, true) => "suspended",
         (false, true) => "resumed",
@@ -29,7 +40,36 @@ pub(super) async fn run(
         (false, false) => "is not suspended",
     };
     line(format!("{} {outcome}", target.name));
+    if suspend
+        && reopen::summary(&client, &job)
+            .await
+            .is_ok_and(|summary| summary.gang_phase == "Stopping")
+    {
+        print_message("its ranks are still stopping, and may save a checkpoint first");
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Lets a failed job run again, unchanged. Returns `false` if someone else has already done so.
+async fn resume_failed(client: &Client, job: &api::Ref, target: &Target) -> Result<bool, Failure> {
+    reopen::wait_until_stopped(client, job).await?;
+    let before = reopen::summary(client, job).await?;
+    let latest = training::latest_checkpoint(client, job).await?;
+    let change = |manifest: &mut Value, phase: &str| {
+        reopen::request(manifest);
+        Ok(phase == "Failed")
+    };
+    if !edit_in_any_phase(client, &job.namespace, target, change).await? {
+        return Ok(false);
+    }
+    reopen::confirm(client, job, &before).await?;
+    print_message(match latest {
+        Some(checkpoint) => format!("{} continues from step {}", job.name, checkpoint.step),
+        None => {
+            format!("{} has no checkpoint that Muster knows, so its program starts anew", job.name)
+        }
+    });
+    Ok(true)
 }
 
 /// Sets `suspend` of an existing job, and nothing else. Returns whether it has changed.

@@ -114,6 +114,18 @@ pub(super) async fn last_aborted(client: &Client, job: &api::Ref) -> Option<Abor
     decode::<TrainingStatus>(&reply.json).ok()?.last_aborted
 }
 
+/// Returns the checkpoint from which a job would resume. Damaged ones count, because they are verified again.
+pub(super) async fn latest_checkpoint(
+    client: &Client,
+    job: &api::Ref,
+) -> Result<Option<Checkpoint>, Failure> {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    match client.training(api::TrainingRequest { kind, namespace, name }).await {
+        Err(error) if error.is_unimplemented() || error.is_not_found() => Ok(None),
+        reply => Ok(decode::<TrainingStatus>(&reply?.json)?.checkpoints.pop()),
+    }
+}
+
 pub(super) fn show(training: Value) -> Result<(), Failure> {
     let training: TrainingStatus = serde_json::from_value(training).map_err(invalid)?;
     let span = |seconds| elapsed(Duration::try_from_secs_f64(seconds).unwrap_or_default());

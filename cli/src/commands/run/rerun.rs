@@ -1,5 +1,6 @@
 //! Names repeated runs of a program. A run that has ended is replaced by the next one of the same
-//! name. While a run is still active, the next one gets a numbered name.
+//! name. While a run is still active, or is the one that `--resume` would continue, the next one
+//! gets a numbered name.
 
 use std::fs::File;
 
@@ -11,6 +12,7 @@ use serde_json::Value;
 use super::history::RunHistory;
 use super::manifest::TrainingSpec;
 use super::refusals::with_flags;
+use super::resume::EarlierRun;
 use super::{fetch_existing, is_name_taken, node_files, replace};
 use crate::args::Global;
 use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -40,6 +42,17 @@ pub(super) async fn create(
 ) -> Result<api::Ref, Failure> {
     let namespace = &global.namespace;
     let _lock = lock_names(global).await?;
+    let resumable = match explicit_name {
+        Some(_) => None,
+        None => EarlierRun::of_program(client, global, &training).await.ok().flatten(),
+    };
+    let resumable = resumable.filter(EarlierRun::is_unfinished);
+    if let Some(EarlierRun { job, latest: Some(checkpoint), .. }) = &resumable {
+        print_message(format!(
+            "this run starts from the beginning; {0} has a checkpoint of step {1}, and `--resume {0}` continues from it",
+            job.name, checkpoint.step
+        ));
+    }
     let mut number = 1;
     let (mut running, mut other) = (None, None);
     loop {
@@ -65,6 +78,8 @@ pub(super) async fn create(
         };
         match holder(client, &job, &training).await? {
             NameHolder::Gone => continue,
+            NameHolder::Ended(..)
+                if resumable.as_ref().is_some_and(|run| run.job.name == job.name) => {}
             NameHolder::Ended(phase, object) => {
                 match node_files::save(client, global, &job).await {
                     Ok(()) => {
@@ -100,7 +115,7 @@ pub(super) async fn create(
 
 /// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise one
 /// command could delete the job that another has just created.
-async fn lock_names(global: &Global) -> Result<File, Failure> {
+pub(super) async fn lock_names(global: &Global) -> Result<File, Failure> {
     let folder = data_dir(global)?.join("runs");
     std::fs::create_dir_all(&folder)?;
     let file = File::create(folder.join("lock"))?;
@@ -126,7 +141,7 @@ async fn save_output(
     Ok(())
 }
 
-fn manifest(training: &TrainingSpec) -> Manifest {
+pub(super) fn manifest(training: &TrainingSpec) -> Manifest {
     Manifest {
         name: format!("the job {}", training.name),
         bytes: training.manifest().to_string().into_bytes(),

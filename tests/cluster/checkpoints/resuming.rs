@@ -1,0 +1,130 @@
+//! Trainings that continue after their job has ended.
+
+use std::fs;
+use std::path::PathBuf;
+
+use muster_tests::{Instance, Job, Outcome, script_path, until};
+use serde_json::json;
+
+use super::storage::Nodes;
+use super::{JOB, contains};
+
+/// A folder with `counting.py` as `train.py`.
+struct Project<'a> {
+    instance: &'a Instance,
+    folder: PathBuf,
+}
+
+impl<'a> Project<'a> {
+    /// `marker` is the file that makes the script fail or stall.
+    fn new(instance: &'a Instance, marker: &str) -> Self {
+        let folder = instance.data().join("project");
+        fs::create_dir(&folder).expect("the file system is writable");
+        fs::copy(script_path("counting.py"), folder.join("train.py")).expect("the script exists");
+        fs::write(folder.join(marker), "").expect("the file system is writable");
+        Self { instance, folder }
+    }
+
+    fn remove(&self, marker: &str) {
+        fs::remove_file(self.folder.join(marker)).expect("it exists");
+    }
+
+    fn run(&self, options: &[&str]) -> Outcome {
+        let program = ["--image", "python:3", "--", "python3", "train.py"];
+        let mut command = self.instance.command(&[&["run"], options, &program[..]].concat());
+        command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX").current_dir(&self.folder);
+        Outcome::of(command.output().expect("muster runs"))
+    }
+}
+
+#[test]
+fn a_corrected_program_continues_from_the_checkpoint_of_a_failed_run() {
+    let instance = Instance::up();
+    let project = Project::new(&instance, "bug");
+    contains(&project.run(&["--resume"]).stderr, "there is no run of train");
+    contains(&project.run(&[]).stderr, "train has a checkpoint of step 30");
+
+    // A run without the option leaves the earlier one in place.
+    let fresh = project.run(&[]);
+    contains(&fresh.stderr, "`--resume train` continues from it");
+    contains(&fresh.stderr, "this run is train-2");
+    contains(&fresh.stdout, "starts after 0.");
+    instance.muster(&["checkpoints", "rm", "train-2", "--all"]).ok();
+    contains(&project.run(&["--resume", "train-2"]).stderr, "train-2 has no checkpoint");
+
+    project.remove("bug");
+    let resumed = project.run(&["--resume", "--nproc-per-node", "2"]).ok();
+    for line in ["starts after 30.", "world size of 1", "rank 1 total 820"] {
+        contains(&resumed.stdout, line);
+    }
+}
+
+#[test]
+fn a_job_saves_at_its_time_limit_and_continues_later() {
+    let instance = Instance::up();
+    let project = Project::new(&instance, "stall");
+    project.run(&["-d", "--time", "1h"]).ok();
+    instance.wait_for_logs("train", "saved 30.", 1);
+    contains(&project.run(&["--resume"]).stderr, "train is still running");
+
+    let set_time_limit = |seconds: u64| {
+        let mut job = instance.object("train");
+        job["spec"]["runPolicy"]["activeDeadlineSeconds"] = seconds.into();
+        let file = instance.data().join("limit.json");
+        fs::write(&file, job.to_string()).expect("the file system is writable");
+        instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    };
+    set_time_limit(1);
+    instance.wait_for_phase("train", "Failed");
+    until("the gang has saved on its way out", || {
+        let listing = instance.muster(&["checkpoints", "ls", "train", "-o", "json"]).ok().json();
+        (listing["checkpoints"].as_array()?.last()?["step"].as_u64()? > 30).then_some(())
+    });
+    set_time_limit(3600);
+    project.remove("stall");
+    contains(&instance.muster(&["resume", "train"]).ok().stderr, "continues from step");
+    instance.wait_for_phase("train", "Succeeded");
+    instance.wait_for_logs("train", "total 820", 1);
+}
+
+#[test]
+fn nodes_that_share_nothing_resume_without_an_upload() {
+    let nodes = Nodes::start(2);
+    let instance = &nodes.instance;
+    until("both nodes have joined", || {
+        let listed = instance.muster(&["get", "nodes", "-o", "json"]).ok().json();
+        (listed["items"].as_array()?.len() == 2).then_some(())
+    });
+    let project = Project::new(instance, "bug");
+    let write_job = |workers| {
+        let job = Job::new(JOB, workers, &["python3", "train.py"])
+            .with("/metadata/annotations/muster.dev~1folder", json!("send"))
+            .with("/spec/runPolicy/backoffLimit", json!(0))
+            .each_template(|template| {
+                template["metadata"]["annotations"]["muster.dev/spread"] = "true".into();
+            });
+        job.write(&project.folder).to_string_lossy().into_owned()
+    };
+    let job = write_job(1);
+    assert_eq!(instance.muster(&["run", &job]).code, 1);
+    project.remove("bug");
+    let refused = instance.muster(&["apply", "-f", &job]);
+    contains(&refused.stderr, "continue it from its checkpoints with `muster run --resume`");
+
+    // Rank 1 reads the file that rank 0 wrote on the other node.
+    let resumed = instance.muster(&["run", "--resume", &job]).ok();
+    contains(&resumed.stdout, "rank 1 total 820");
+    assert!(!resumed.stdout.contains("starts after 0."), "{resumed:#?}");
+
+    let smaller = instance.muster(&["run", "--resume", &write_job(0)]).ok();
+    contains(&smaller.stdout, "starts after 30.");
+    contains(&smaller.stdout, "rank 0 total 820");
+}
+
+#[test]
+fn a_directory_for_fetching_is_checked_before_the_run() {
+    let instance = Instance::up();
+    let refused = Project::new(&instance, "bug").run(&["--fetch", "bug/results"]);
+    contains(&refused.stderr, "--fetch bug/results: cannot write to");
+    assert_ne!(instance.muster(&["describe", "train"]).code, 0);
+}
