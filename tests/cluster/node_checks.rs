@@ -1,5 +1,7 @@
 //! All-reduce checks of nodes, run manually or before a gang starts.
 
+mod nccl;
+
 use std::process::Command;
 
 use muster_tests::{Instance, Job, Machines, Role, is_long_run, skip, until};

@@ -237,6 +237,8 @@ int cuEventRecord(long event, void *stream) {
     return CUDA_SUCCESS;
 }
 
+int cuEventDestroy_v2(long event) { return CUDA_SUCCESS; }
+
 int cuMemGetInfo_v2(size_t *free_bytes, size_t *total_bytes) {
     *total_bytes = 141ULL << 30;
     *free_bytes = setting("full", current_card()) << 20 ?: *total_bytes;
@@ -248,6 +250,11 @@ int cuMemAllocAsync(uint64_t *pointer, size_t size, void *stream) {
     RULE(number <= MAX_BUFFERS && size > 0 && size <= UINT32_MAX);
     buffers[number - 1] = (struct buffer){current_card(), size};
     *pointer = number << 32;
+    return CUDA_SUCCESS;
+}
+
+int cuMemFreeAsync(uint64_t pointer, void *stream) {
+    buffer_at(pointer, 0)->size = 0;
     return CUDA_SUCCESS;
 }
 
@@ -336,6 +343,11 @@ int ncclCommInitRank(struct comm **created, int ranks, struct id id, int rank) {
 
 int ncclCommGetAsyncError(struct comm *comm, int *error) {
     *error = comm->error;
+    return NCCL_SUCCESS;
+}
+
+int ncclCommAbort(struct comm *comm) {
+    comm->card = WHOLE_NODE;
     return NCCL_SUCCESS;
 }
 
