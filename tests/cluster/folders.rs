@@ -88,7 +88,7 @@ fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
 }
 
 #[test]
-fn files_next_to_the_folder_are_saved_and_a_job_that_may_have_moved_is_kept() {
+fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replaced() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
     let job = project(instance.data(), "train").write(&folder).to_string_lossy().into_owned();
@@ -110,9 +110,9 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_may_have_moved_is_kept() {
     instance.wait_for_phase("train", "Suspended");
     instance.muster(&["resume", "train"]).ok();
     instance.wait_for_phase("train", "Succeeded");
-    let refused = instance.muster(&["run", &job]);
-    assert_eq!(refused.code, 3, "{refused:#?}");
-    assert!(refused.stderr.contains("placed more than once"), "{refused:#?}");
+    let third = instance.muster(&["run", "-d", &job]).ok();
+    assert!(third.stderr.contains("wrote are now in"), "{third:#?}");
+    instance.muster(&["delete", "train"]).ok();
 }
 
 #[test]

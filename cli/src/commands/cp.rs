@@ -133,7 +133,7 @@ pub(super) struct WrittenFiles<'a> {
     has_started: bool,
     /// Whether ranks may still be writing, for example a checkpoint while they stop.
     pub(super) is_active: bool,
-    /// Whether the job was placed more than once. Only the nodes of its last placement can be read.
+    /// Whether the job may have run on other nodes before. Only the nodes of its last placement can be read.
     pub(super) may_have_moved: bool,
 }
 
@@ -193,7 +193,7 @@ impl<'a> WrittenFiles<'a> {
             .filter(|replica| replica.node.is_empty() || nodes.insert(replica.node.clone()));
         let replicas = first_on_node.map(|replica| replica.name).chain(forgotten).collect();
         let is_active = matches!(&*summary.gang_phase, "Running" | "Draining" | "Stopping");
-        let may_have_moved = summary.attempt > 1;
+        let may_have_moved = summary.attempt > 1 && !summary.has_constant_nodes;
         Ok(Some(Self { client, job, replicas, has_started, is_active, may_have_moved }))
     }
 

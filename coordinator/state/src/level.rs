@@ -111,6 +111,8 @@ pub enum Feature {
     Metrics,
     /// The topology and the measured bandwidth of nodes.
     NodeHardware,
+    /// Whether a job has always run on the same nodes.
+    NodeHistory,
     /// The check of a gang's nodes before it starts.
     Preflight,
     /// Events of resources other than jobs.
@@ -143,6 +145,7 @@ impl Feature {
             | Self::ResourceStatus
             | Self::TerminationMessages => Level::V0_2,
             Self::CheckpointReplication
+            | Self::NodeHistory
             | Self::ExtendedCheckpoints
             | Self::StepOutputs
             | Self::TypedCauses => Level::V0_3,
@@ -181,6 +184,7 @@ impl fmt::Display for Feature {
             Self::LimitedParallelism => "jobs with more completions than parallelism",
             Self::Metrics => "metrics",
             Self::NodeHardware => "the topology and bandwidth of nodes",
+            Self::NodeHistory => "a history of its nodes",
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",

@@ -87,6 +87,9 @@ pub struct JobStatus {
     /// The program's latest progress report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
+    /// The nodes of a job with a sent folder, as long as all its generations have had the same ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub constant_nodes: Vec<NodeId>,
 }
 
 /// The state of a job's gang, from which the agents' orders are derived.

@@ -45,7 +45,7 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
     if written.may_have_moved {
         let (name, option) = (&job.name, namespace_option(job));
         let message = format!(
-            "{name} is not replaced, because it was placed more than once and its earlier nodes may have the only \
+            "{name} is not replaced, because it has moved and its earlier nodes may have the only \
              copy of files that it wrote. They are below `folders` in those agents' data directories. \
              `muster delete {option}{name}` deletes them"
         );

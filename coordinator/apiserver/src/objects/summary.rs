@@ -32,6 +32,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         phase: status.phase.as_str().into(),
         gang_phase: gang_phase(gang.phase).into(),
         attempt: gang.attempt.0,
+        has_constant_nodes: !status.constant_nodes.is_empty(),
         generation: gang.generation.0,
         restarts: status.restarts,
         roles: roles.collect(),

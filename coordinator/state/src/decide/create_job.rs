@@ -67,6 +67,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             program_streak: 0,
             failures: Vec::new(),
             progress: None,
+            constant_nodes: Vec::new(),
         }),
     );
     draft.set_gang(

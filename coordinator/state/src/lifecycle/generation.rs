@@ -5,6 +5,7 @@ use muster_model::{AfterStop, Content, Fence, GangPhase, JobId, MissingRef, Peer
 use super::{placement, replace, set_gang_phase, stop};
 use crate::contents;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::record::{
     Contents, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
 };
@@ -51,7 +52,29 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     }
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Preparing);
+    track_nodes(draft, job);
     training::on_generation_preparing(draft, job);
+}
+
+/// Notes whether a job with a sent folder has left a node, whose copy of the folder clients can then no longer read.
+fn track_nodes(draft: &mut Draft<'_>, job: JobId) {
+    let mut roles = draft.expect_job(job).gang.roles.iter();
+    if !roles.any(|role| role.pod.options().folder().is_some())
+        || !draft.supports(Feature::NodeHistory)
+    {
+        return;
+    }
+    let replicas = draft.replica_ids(job).into_iter();
+    let mut nodes: Vec<_> = replicas.filter_map(|id| Some(draft.replica(id)?.node)).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    let mut status = draft.expect_status(job).clone();
+    if draft.expect_gang(job).generation.0 == 1 {
+        status.constant_nodes = nodes;
+    } else if status.constant_nodes != nodes {
+        status.constant_nodes.clear();
+    }
+    draft.set_status(job, Some(status));
 }
 
 /// Opens the generation: the addresses are final and every replica starts.
