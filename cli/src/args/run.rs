@@ -32,7 +32,6 @@ pub(crate) struct Run {
     /// Continue an earlier run from its latest checkpoint, with the present files and options.
     /// [default: the run of this program with the newest checkpoint; the jobs of the manifests]
     #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
-    #[expect(clippy::option_option, reason = "clap's type for an option with an optional value")]
     pub(crate) resume: Option<Option<String>>,
     /// The working directory of ranks. [default: the current one; that of the manifest]
     #[arg(long, value_name = "DIR")]

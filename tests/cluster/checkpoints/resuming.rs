@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use muster_tests::{Instance, Job, Outcome, script_path, until};
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::storage::Nodes;
@@ -30,7 +31,7 @@ impl<'a> Project<'a> {
     }
 
     fn run(&self, options: &[&str]) -> Outcome {
-        let program = ["--image", "python:3", "--", "python3", "train.py"];
+        let program = ["--image", "busybox", "--", "python3", "train.py"];
         let mut command = self.instance.command(&[&["run"], options, &program[..]].concat());
         command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX").current_dir(&self.folder);
         Outcome::of(command.output().expect("muster runs"))
@@ -88,20 +89,34 @@ fn a_job_saves_at_its_time_limit_and_continues_later() {
 }
 
 #[test]
+fn the_module_handles_the_signal_before_the_time_limit() {
+    let instance = Instance::up();
+    let project = Project::new(&instance, "stall");
+    project.run(&["-d", "--time", "1h", "--signal", "USR1@60"]).ok();
+    instance.wait_for_logs("train", "saved 30.", 1);
+    let logs = instance.muster(&["logs", "train"]).ok().stdout;
+    let pid = logs.split_whitespace().skip_while(|word| *word != "pid").nth(1).expect("a pid");
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).expect("a mask");
+    let caught = u64::from_str_radix(caught.trim(), 16).expect("it is hexadecimal");
+    assert_ne!(caught & (1 << (Signal::USR1.as_raw() - 1)), 0);
+    project.remove("stall");
+    instance.wait_for_phase("train", "Succeeded");
+}
+
+#[test]
 fn nodes_that_share_nothing_resume_without_an_upload() {
     let nodes = Nodes::start(2);
     let instance = &nodes.instance;
-    until("both nodes have joined", || {
-        let listed = instance.muster(&["get", "nodes", "-o", "json"]).ok().json();
-        (listed["items"].as_array()?.len() == 2).then_some(())
-    });
+    // Each replica fills a node.
+    let cpus = std::thread::available_parallelism().expect("the CPU count is known").get();
     let project = Project::new(instance, "bug");
     let write_job = |workers| {
         let job = Job::new(JOB, workers, &["python3", "train.py"])
             .with("/metadata/annotations/muster.dev~1folder", json!("send"))
             .with("/spec/runPolicy/backoffLimit", json!(0))
             .each_template(|template| {
-                template["metadata"]["annotations"]["muster.dev/spread"] = "true".into();
+                template["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpus}});
             });
         job.write(&project.folder).to_string_lossy().into_owned()
     };
@@ -119,6 +134,8 @@ fn nodes_that_share_nothing_resume_without_an_upload() {
     let smaller = instance.muster(&["run", "--resume", &write_job(0)]).ok();
     contains(&smaller.stdout, "starts after 30.");
     contains(&smaller.stdout, "rank 0 total 820");
+    // The node that the job has left still has its copy of the folder.
+    contains(&instance.muster(&["run", &job]).stderr, "is not replaced, because it has moved");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Barriers of large gangs, and what follows from checkpoints.
 
 use muster_model::{
-    Ack, CheckpointId, ExitStatus, GangPhase, JobId, Millis, Rank, Reason, ReplicaId, Shards,
-    TrainingReport, TrainingSettings, TrainingStep,
+    Ack, CheckpointId, ExitStatus, GangPhase, JobId, JobPhase, Millis, Rank, Reason, ReplicaId,
+    Shards, TrainingReport, TrainingSettings, TrainingStep,
 };
-use muster_state::{Body, Goodput, ReplicaReport, ReportReplicas, Reported};
+use muster_state::{Apply, Body, Goodput, ReplicaReport, ReportReplicas, Reported};
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
@@ -118,4 +118,74 @@ fn nothing_is_written_that_a_member_of_the_first_version_cannot_read() {
     assert_eq!(ordered.training, None);
     let refused = world.command(Body::RequestCheckpoint(job)).into_result();
     assert!(matches!(refused, Err(Reason::MembersTooOld { .. })), "{refused:?}");
+}
+
+/// Starts a job with a time limit of 100 s and the signal USR1 after 40 s.
+fn running_with_signal() -> (World, JobId) {
+    let mut world = World::with_nodes(&[1]);
+    announce(&mut world, "0.3.0").expect("it may");
+    let Body::Apply(mut manifests) = world.create("ddp", &Shape::ddp(0)) else { unreachable!() };
+    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    create.gang.run_policy.active_deadline = Some(Millis::from_secs(100));
+    create.gang.roles[0].pod.annotations.insert("muster.dev/signal".into(), "USR1@60".into());
+    world.command(Body::Apply(manifests));
+    world.settle();
+    let job = world.state.job_id(&crate::world::key("ddp")).expect("it was created");
+    save(&mut world, job, 0..1, 1);
+    (world, job)
+}
+
+#[test]
+fn the_early_signal_and_the_time_limit_each_request_a_checkpoint() {
+    let (mut world, job) = running_with_signal();
+    let requests =
+        |world: &World| world.state.tables().trainings.get(&job).expect("it steps").requested.0;
+    for (seconds, expected) in [(39, 0), (2, 1), (30, 1), (30, 2)] {
+        world.advance(Millis::from_secs(seconds));
+        assert_eq!(requests(&world), expected);
+    }
+    assert_eq!(world.phase(job), Some(JobPhase::Failed));
+    save(&mut world, job, 0..1, 2);
+    assert_eq!(kept(&world, job), [1, 2]);
+}
+
+#[test]
+fn death_by_the_early_signal_is_no_reason_for_a_restart() {
+    for (seconds, phase) in [(10, JobPhase::Restarting), (41, JobPhase::Failed)] {
+        let (mut world, job) = running_with_signal();
+        world.advance(Millis::from_secs(seconds));
+        world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Signal(10));
+        assert_eq!(world.phase(job), Some(phase));
+    }
+}
+
+#[test]
+fn a_gang_returns_to_the_node_that_has_its_checkpoints() {
+    let mut world = World::with_nodes(&[1, 1]);
+    announce(&mut world, "0.3.0").expect("it may");
+    let node_of =
+        |world: &World, job| world.state.replicas_of(job).next().map(|(_, rank)| rank.node);
+    let job = world.submit("ddp", &Shape::ddp(0));
+    world.settle();
+    let holder = node_of(&world, job);
+    let generation = world.state.gang(job).expect("it is there").generation;
+    let checkpoint = CheckpointId::new(generation, TrainingStep(1));
+    let report = TrainingReport {
+        settings: TrainingSettings { replicate: true, ..TrainingSettings::default() },
+        saved: Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) }),
+        ..TrainingReport::default()
+    };
+    report_from(&mut world, job, 0..1, &Reported::Training(Box::new(report)));
+    world.suspend("ddp", true).expect("it may");
+    world.settle();
+    let other = world.submit("other", &Shape::ddp(0));
+    world.settle();
+    assert_eq!(node_of(&world, other), holder);
+
+    world.suspend("ddp", false).expect("it may");
+    world.settle();
+    assert_eq!(world.gang_phase(job), GangPhase::Waiting);
+    world.delete("other").expect("it may");
+    world.settle();
+    assert_eq!(node_of(&world, job), holder);
 }
