@@ -15,6 +15,7 @@ from ._copier import Copier, needs_replication
 from ._diagnosis import report, report_exceptions, serve_stacks
 from ._early_signal import survive_early_signal
 from ._folders import CheckpointId, Folders
+from ._mounts import is_deleted_with_replica
 from ._ranks import Ranks
 from ._saver import Saver
 from ._shards import Checkpoint, sync, verify
@@ -80,6 +81,12 @@ class Session:
         if reply["reply"] == "verify":
             self._wait_for_folder(self._folders.has_checkpoints, timeout)
         self._create_root(timeout)
+        if not self._upload and is_deleted_with_replica(self._folders.root):
+            self._warn(
+                f"{self._folders.root.parent} is deleted with this replica, so the job cannot "
+                "resume from it; give muster.init() a folder in the working directory or on a "
+                "volume, or `upload`"
+            )
         while reply["reply"] == "verify":
             reply = connection.call(self._verify(reply))
         latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None

@@ -1,5 +1,6 @@
 //! Programs that use the Python module while ranks, agents and leaders are killed.
 
+mod background;
 mod barriers;
 mod diagnosis;
 mod endings;
@@ -7,6 +8,7 @@ mod faults;
 mod folders;
 mod frameworks;
 mod module;
+mod pins;
 mod restarts;
 mod resuming;
 mod storage;
@@ -93,8 +95,12 @@ impl<'a> Training<'a> {
         pending
     }
 
+    /// Lists the job's folder, without the links that keep the paths of committed checkpoints valid.
     fn entries(self) -> Vec<String> {
-        names(&self.folder())
+        let folder = self.folder();
+        let mut entries = names(&folder);
+        entries.retain(|name| !(name.starts_with(".staging-") && folder.join(name).is_symlink()));
+        entries
     }
 
     /// Creates a marker file that makes the training script misbehave.

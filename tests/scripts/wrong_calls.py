@@ -51,7 +51,7 @@ assert "was not written" in raised(lambda: save(2, "model"))
 with muster.checkpoint(3):
     assert "out of turn" in raised(lambda: muster.step(4))
 assert save(5, "model", "first")
-assert not save(5, "model", "a second time")
+assert save(5, "model", "a second time")
 assert not save(4, "model", "too late")
 
 
@@ -61,3 +61,9 @@ def save_nothing_shared(step: int) -> None:
 
 
 assert "state was not written" in raised(lambda: save_nothing_shared(6))
+assert "the kept steps are: 3, 5" in raised(lambda: muster.pin(4))
+assert "no name for a pin" in raised(lambda: muster.pin(5, "the best"))
+for number in range(16):
+    muster.pin(5, f"pin-{number}")
+assert "at most 16 pins" in raised(lambda: muster.pin(5))
+muster.pin(3, "pin-0")

@@ -193,7 +193,7 @@ pub(crate) fn replica_exited(draft: &mut Draft<'_>, id: ReplicaId) {
         edit.training.joining = None;
         edit.training.hang.take_if(|_| edit.draft.expect_gang(id.job).all_exited());
         if !edit.training.barrier.as_ref().is_some_and(|open| open.arrived.contains(id.rank)) {
-            let reason = format!("{} has ended", edit.name(id.rank));
+            let reason = edit.describe_exit(id.rank);
             edit.abort(&reason);
             edit.complete_request(Err(reason));
         }

@@ -147,3 +147,15 @@ fn a_schedule_asks_for_checkpoints() {
         "is whole",
     );
 }
+
+#[test]
+fn no_rank_is_told_to_save_a_step_that_another_does_not_reach() {
+    let instance = Instance::up();
+    let training = Training::start(&instance, &json!({}));
+    training.set_marker("hold-step-1");
+    instance.wait_for_logs(JOB, "is held", 1);
+    let refused = instance.muster(&["checkpoint", JOB]).stderr;
+    contains(&refused, "worker-0 on");
+    contains(&refused, "has stopped making steps");
+    assert_eq!(training.entries(), [""; 0]);
+}

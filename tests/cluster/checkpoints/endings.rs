@@ -7,26 +7,26 @@ use serde_json::json;
 
 use super::{JOB, Training, contains};
 
-fn run(instance: &Instance, job: Job) -> Outcome {
+pub(super) fn run(instance: &Instance, job: Job) -> Outcome {
     instance.muster(&["run", &job.restart_policy("Never").write(instance.data()).to_string_lossy()])
 }
 
-fn python(workers: u32, script: &str) -> Job {
+pub(super) fn python(workers: u32, script: &str) -> Job {
     Job::new(JOB, workers, &["python3", "-c", script])
 }
 
 /// Runs two processes in one replica, as `--nproc-per-node 2` does.
-fn in_one_replica(job: Job) -> Job {
+pub(super) fn in_one_replica(job: Job) -> Job {
     job.with("/spec/nprocPerNode", "2".into())
         .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}))
 }
 
-fn read(instance: &Instance, path: &str) -> String {
+pub(super) fn read(instance: &Instance, path: &str) -> String {
     fs::read_to_string(Training(instance).folder().join(path)).expect("the file was kept")
 }
 
 #[test]
-fn a_second_block_at_a_committed_step_adds_its_files_and_overwrites_none() {
+fn a_second_block_at_a_committed_step_is_a_newer_checkpoint_with_the_files_of_both() {
     let script = "
 import os, muster
 def save(name, text):
@@ -36,20 +36,16 @@ def save(name, text):
 muster.init()
 assert save('state', 'to go on from')
 assert save('final/merged', 'the model to ship')
-assert save('state', 'to go on from')
-assert not save('state', 'another state')
+assert save('state', 'another state')
 ";
     let instance = Instance::up();
-    let outcome = run(&instance, python(1, script)).ok();
+    run(&instance, python(1, script)).ok();
     for rank in 0..2 {
         assert_eq!(read(&instance, &format!("latest/final/merged{rank}")), "the model to ship");
-        assert_eq!(read(&instance, &format!("latest/state{rank}")), "to go on from");
-        assert_eq!(
-            read(&instance, &format!(".unused-step-00000010-g1/state{rank}")),
-            "another state"
-        );
-        contains(&outcome.stdout, &format!("already has another version of state{rank}"));
+        assert_eq!(read(&instance, &format!("latest/state{rank}")), "another state");
+        assert_eq!(read(&instance, &format!("step-00000010-g1-r1/state{rank}")), "to go on from");
     }
+    assert_eq!(Training(&instance).committed_steps(), [10, 10, 10]);
     instance.muster(&["checkpoints", "verify", JOB]).ok();
 }
 
@@ -131,8 +127,25 @@ torch.distributed.destroy_process_group()
     let instance = Instance::up();
     let job = Job::new(JOB, 0, &["python", "-c", script]).image("pytorch/pytorch:latest");
     let outcome = run(&instance, job).ok();
-    let advice = "wait there for an asynchronous save";
+    let advice = "pass the future of an asynchronous save to ckpt.wait_for()";
     assert_eq!(outcome.stdout.matches(advice).count(), 2, "{outcome:#?}");
     assert_eq!(Training(&instance).committed_steps(), [3]);
     instance.muster(&["checkpoints", "verify", JOB]).ok();
+}
+
+#[test]
+fn an_error_at_the_end_of_a_block_is_located_in_the_script_and_named_as_the_cause() {
+    let script = "
+import os, muster
+muster.init()
+for step in [1, 2]:
+    with muster.checkpoint(step) as ckpt:
+        ckpt.shared('state')
+";
+    let instance = Instance::up();
+    let outcome = run(&instance, python(1, script));
+    let end = Training(&instance).listing()["generations"][0]["end"].to_string();
+    contains(&end, "ckpt.wait_for() at <module> (<string>:");
+    contains(&Training(&instance).listing()["lastAborted"].to_string(), "state was not written");
+    assert_eq!(outcome.code, 1, "{outcome:#?}");
 }

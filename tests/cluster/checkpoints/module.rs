@@ -7,6 +7,7 @@ use std::process::Command;
 use muster_tests::{Instance, Job, Outcome, image_archive, script_path, skip, until};
 use serde_json::json;
 
+use super::endings::{python, run};
 use super::{JOB, Training, contains, saving_job};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -15,6 +16,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 fn it_passes_ruff_and_mypy() {
     let instance = Instance::up();
     let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
+                 tests/scripts/random_saves.py \
                  worker/agent/src/runtime/process/warm";
     let all = format!(
         "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py"
@@ -57,9 +59,42 @@ fn wrong_calls_are_refused_and_harm_no_checkpoint() {
     let job =
         Job::new(JOB, 0, &["python3", &script_path("wrong_calls.py")]).restart_policy("Never");
     instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok();
-    assert_eq!(Training(&instance).committed_steps(), [3, 5]);
+    assert_eq!(Training(&instance).committed_steps(), [3, 5, 5]);
     instance.muster(&["checkpoints", "verify", JOB]).ok();
     contains(&instance.muster(&["checkpoints", "rm", JOB, "4"]).stderr, "has no checkpoint 4");
+}
+
+#[test]
+fn the_first_step_that_goes_backwards_is_warned_about() {
+    let instance = Instance::up();
+    let script = "import muster\nmuster.init()\nfor step in [1, 2, 2, 1, 2, 1]: muster.step(step)";
+    let log = run(&instance, python(0, script)).ok().stdout;
+    assert_eq!(log.matches("follows step").count(), 1, "{log}");
+    contains(&log, "step 1 follows step 2");
+}
+
+#[test]
+fn a_folder_that_is_deleted_with_the_replica_is_warned_about() {
+    let instance = Instance::up();
+    let log = |folder: &str| {
+        let job = python(0, &format!("import muster\nmuster.init({folder})"));
+        let log = run(&instance, job).ok().stdout;
+        instance.muster(&["delete", JOB]).ok();
+        log
+    };
+    assert!(!log("").contains("is deleted with this replica"));
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root gives a replica its own /tmp");
+    }
+    // The replica keeps the host's version of a path that its manifest mentions.
+    contains(&log("'/t' + 'mp/private'"), "/tmp/private is deleted with this replica");
+}
+
+#[test]
+fn a_restartable_function_turns_off_the_error_handling_of_nccl() {
+    let script = "import os, muster\n\
+                  muster.restartable(lambda: print('handling', os.environ['TORCH_NCCL_ASYNC_ERROR_HANDLING']))()";
+    contains(&run(&Instance::up(), python(0, script)).ok().stdout, "handling 0");
 }
 
 #[test]

@@ -385,8 +385,13 @@ impl Trainers {
             .find(|(rank, process)| process.state == State::Gone && !has_written(*rank));
         if let Some((&rank, _)) = exited {
             self.saving = Some(Round::new(checkpoint));
-            let advice = "every process has to call muster.checkpoint()";
-            self.fail_save(format!("rank {rank} has ended; {advice}"), now);
+            let why = match &self.report.fault {
+                Some(fault) => format!("rank {rank} has ended after {}", fault.description),
+                None => {
+                    format!("rank {rank} has ended; every process has to call muster.checkpoint()")
+                }
+            };
+            self.fail_save(why, now);
         }
     }
 

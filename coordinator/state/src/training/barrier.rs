@@ -39,7 +39,7 @@ impl Edit<'_, '_> {
         } else if open != Some(checkpoint)
             && let Some(exited_rank) = self.first_exited_rank()
         {
-            self.abort(&format!("{} has ended", self.name(exited_rank)));
+            self.abort(&self.describe_exit(exited_rank));
         }
     }
 
@@ -49,6 +49,14 @@ impl Edit<'_, '_> {
             let since = self.draft.now;
             self.training.deferred = checkpoint.map(|checkpoint| Deferred { checkpoint, since });
         }
+    }
+
+    /// Names an exited replica, and the error that has ended it.
+    pub(super) fn describe_exit(&self, rank: Rank) -> String {
+        let first =
+            timeline::first_fault(self.draft, self.job).filter(|first| first.rank == Some(rank));
+        let cause = first.map(|first| format!(" after {}", first.fault.description));
+        format!("{} has ended{}", self.name(rank), cause.unwrap_or_default())
     }
 
     /// Returns the rank of the first replica that has exited, if any.

@@ -150,3 +150,47 @@ fn steps_that_a_launchers_restart_loses_are_no_time_of_training() {
     assert_eq!(paused_at(&mut trainers, 1, 41_000), 40_000);
     assert_eq!(paused_at(&mut trainers, 2, 60_000), 40_000);
 }
+
+#[test]
+fn a_process_that_stops_making_steps_fails_a_request_before_any_other_saves() {
+    let mut trainers = two_processes();
+    let step = |trainers: &mut Trainers, rank, step| {
+        let call = Call::Step { step: TrainingStep(step), values: BTreeMap::new() };
+        trainers.call(ProcessRank(rank), call, NOW);
+        replies(trainers, NOW)
+    };
+    let request = |id, gathering| TrainingOrder {
+        request: Some(SaveRequest { id: SaveId(id), step: Some(TrainingStep(2)), gathering }),
+        ..TrainingOrder::default()
+    };
+    let arrival = |trainers: &mut Trainers, now| {
+        assert_eq!(replies(trainers, Millis(now)), []);
+        trainers.report.offer.unwrap().arrival.unwrap()
+    };
+    step(&mut trainers, 0, 1);
+    step(&mut trainers, 1, 1);
+    trainers.apply_order(request(1, Gathering::NotBegun));
+    assert_eq!(step(&mut trainers, 0, 2), []);
+    // The time before any process waits, such as an evaluation, does not count.
+    assert_eq!(arrival(&mut trainers, 20_000), Arrival::Partial);
+    trainers.apply_order(request(1, Gathering::Begun));
+    assert_eq!(arrival(&mut trainers, 20_000), Arrival::Partial);
+    assert_eq!(trainers.deadline(Millis(20_000)), Some(Millis(30_000)));
+    assert_eq!(arrival(&mut trainers, 30_000), Arrival::Stalled);
+    // Later requests fail at once, until it makes a step.
+    trainers.apply_order(request(2, Gathering::Begun));
+    assert_eq!(arrival(&mut trainers, 30_001), Arrival::Stalled);
+}
+
+#[test]
+fn a_process_without_a_background_connection_waits_for_a_deferred_checkpoint() {
+    let mut trainers = two_processes();
+    assert_eq!(trainers.connect_background(ProcessRank(0)), Reply::Ready);
+    trainers.call(ProcessRank(0), Call::Begin(TrainingStep(5)), NOW);
+    let reply = trainers.call(ProcessRank(0), Call::Defer {}, NOW);
+    assert_eq!(reply, Some(Reply::Pending { stop: false }));
+    save(&mut trainers, 1);
+    assert_eq!((replies(&mut trainers, NOW), acknowledged(&trainers)), (vec![], None));
+    trainers.background_call(ProcessRank(0), Call::Done(ONE_SHARD), NOW);
+    assert_eq!(acknowledged(&trainers), Some(Ok(ONE_SHARD.plus(ONE_SHARD))));
+}

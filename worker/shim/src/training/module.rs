@@ -20,7 +20,7 @@ macro_rules! sources {
     };
 }
 
-const MODULE_SOURCES: [(&str, &str); 13] = sources![
+const MODULE_SOURCES: [(&str, &str); 14] = sources![
     "__init__.py",
     "_background.py",
     "_connection.py",
@@ -28,6 +28,7 @@ const MODULE_SOURCES: [(&str, &str); 13] = sources![
     "_diagnosis.py",
     "_early_signal.py",
     "_folders.py",
+    "_mounts.py",
     "_new_checkpoint.py",
     "_process_groups.py",
     "_ranks.py",
