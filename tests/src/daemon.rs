@@ -223,6 +223,8 @@ impl Instance {
     fn daemon_command(&self, role: Role) -> Command {
         let mut command = self.program();
         command.env("MUSTER_DATA_DIR", &self.data).env("MUSTER_ENVIRONMENTS", environments());
+        // Otherwise the machine's load would decide whether a test's restart is warm.
+        command.env("MUSTER_STANDBY_AFTER", "never");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         let grpc = format!("127.0.0.1:{}", self.grpc);
         let http = format!("127.0.0.1:{}", self.http);

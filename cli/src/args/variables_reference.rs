@@ -35,6 +35,10 @@ const SECTIONS: [Section; 4] = [
                 "XIDs to add to or remove from those that [withdraw a GPU](gpus.md#broken-gpus), such as `109,-74`",
             ),
             (
+                "MUSTER_STANDBY_AFTER",
+                "The seconds after which the agent prepares a job's [standby](warm-starts.md), or `never`; 10 by default",
+            ),
+            (
                 "MUSTER_SYSFS",
                 "Where the agent reads the machine's [topology](gpus.md); `/sys` by default",
             ),

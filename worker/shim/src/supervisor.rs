@@ -333,7 +333,7 @@ impl Supervisor {
 
     /// Whether warm-start processes are left. They are not descendants of the shim.
     fn has_forks(&self) -> bool {
-        self.launch.spec.role.pod.options().warm_start().is_some() && !self.launch.groups.is_empty()
+        crate::warm::is_offered(&self.launch) && !self.launch.groups.is_empty()
     }
 
     fn handle_order(&mut self, order: Order) {

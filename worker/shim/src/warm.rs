@@ -14,6 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -22,11 +23,14 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, kill_process_group, setrlimit};
 use rustix::stdio;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::log_error;
 use crate::machine::socket;
-use crate::record::{self, SHIM_FILE, ShimProcess};
+use crate::record::{self, Launch, SHIM_FILE, ShimProcess};
+
+/// The folder of the `python` wrapper script, in the container's layer.
+pub const WRAPPER_DIR: &str = "warm";
 
 /// The configuration on the second line of the `python` wrapper script.
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,12 +39,72 @@ pub struct Plan {
     pub folder: PathBuf,
     /// The name of the server's socket.
     pub socket: String,
-    /// The container's layer over its environment.
-    pub layer: PathBuf,
+    /// The folder whose `bin` has the real Python.
+    #[serde(rename = "layer")]
+    pub prefix: PathBuf,
     /// The replica's directory.
     pub replica: PathBuf,
     /// The files by which a process joins the container's control groups.
     pub groups: Vec<PathBuf>,
+    /// How long to wait for the server before starting cold.
+    #[serde(default)]
+    pub timeout: Option<Duration>,
+}
+
+/// A call of Python that a fork can serve.
+#[derive(Debug)]
+pub struct Invocation {
+    arguments: Vec<String>,
+    /// The environment of the call.
+    pub variables: BTreeMap<String, String>,
+    /// The variables that stand for options, and that the program must not see.
+    implied: Vec<&'static str>,
+}
+
+impl Invocation {
+    /// Returns `None` if the arguments need a fresh Python.
+    #[must_use]
+    pub fn new(arguments: &[&str], mut variables: BTreeMap<String, String>) -> Option<Self> {
+        const UNBUFFERED: &str = "PYTHONUNBUFFERED";
+        let mut implied = Vec::new();
+        let arguments = match arguments {
+            ["-u", rest @ ..] => {
+                if variables.insert(UNBUFFERED.into(), "1".into()).is_none() {
+                    implied.push(UNBUFFERED);
+                }
+                rest
+            }
+            all => all,
+        };
+        let is_program = match arguments {
+            [] | ["-m", "pip" | "ensurepip" | "venv", ..] => false,
+            ["-m" | "-c", _, ..] => true,
+            [script, ..] => script.ends_with(".py"),
+        };
+        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        is_program.then_some(Self { arguments, variables, implied })
+    }
+
+    /// Returns the description of the call that a server expects.
+    #[must_use]
+    pub fn request(&self, pid: i32, python: &Path, directory: &Path) -> Value {
+        json!({
+            "pid": pid,
+            "python": python.to_string_lossy(),
+            "directory": directory.to_string_lossy(),
+            "arguments": self.arguments,
+            "variables": self.variables,
+            "implied": self.implied,
+        })
+    }
+}
+
+/// Whether the replica's main container has the wrapper in its `PATH`.
+#[must_use]
+pub fn is_offered(launch: &Launch) -> bool {
+    let mut first_folders =
+        launch.containers.iter().filter_map(|plan| plan.toolbox.path_prefix.first());
+    first_folders.any(|folder| Path::new(folder).ends_with(WRAPPER_DIR))
 }
 
 /// A message from the fork server.
@@ -72,8 +136,12 @@ fn start(words: &[OsString]) -> io::Result<ExitCode> {
     let (file, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let file = Path::new(file);
     let plan: Plan = serde_json::from_str(fs::read_to_string(file)?.lines().nth(1).unwrap_or(""))?;
-    let python = plan.layer.join("bin").join(file.file_name().unwrap_or_default());
-    if let Some(request) = request(&plan, &python, arguments)
+    let name = file.file_name().unwrap_or_default();
+    let python = plan.prefix.join("bin").join(name);
+    // The program does not see the wrapper, so the processes that it starts are cold.
+    let wrappers = format!("{}:", file.parent().unwrap_or(file).display());
+    let path = std::env::var("PATH").ok().map(|path| path.replace(&wrappers, ""));
+    if let Some(request) = request(&plan, &python, arguments, path.as_deref())
         && let Ok(stream) = send_request(&plan, &request)
     {
         match read_message(&stream) {
@@ -84,44 +152,49 @@ fn start(words: &[OsString]) -> io::Result<ExitCode> {
             Ok(ServerMessage::Ended { .. }) | Err(_) => {}
         }
     }
-    Err(Command::new(python).args(arguments).exec())
+    let mut command = Command::new(&python);
+    if let Some(path) = path {
+        // Python derives `sys.executable` from its name and `PATH`, as in any other cold start.
+        let found = std::env::split_paths(&path).map(|bin| bin.join(name)).find(|at| at.is_file());
+        if found == Some(python) {
+            command.arg0(name);
+        }
+        command.env("PATH", path);
+    }
+    Err(command.args(arguments).exec())
 }
 
 /// Builds the request for the server. Returns `None` if the call needs a fresh Python.
-fn request(plan: &Plan, python: &Path, arguments: &[OsString]) -> Option<String> {
+fn request(
+    plan: &Plan,
+    python: &Path,
+    arguments: &[OsString],
+    path: Option<&str>,
+) -> Option<String> {
     let to_utf8 =
         |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
     let mut variables: BTreeMap<_, _> = std::env::vars_os().map(to_utf8).collect::<Option<_>>()?;
-    let mut arguments: Vec<&str> =
+    variables.extend(path.map(|path| ("PATH".to_owned(), path.to_owned())));
+    let arguments: Vec<&str> =
         arguments.iter().map(|argument| argument.to_str()).collect::<Option<_>>()?;
-    if arguments.first() == Some(&"-u") {
-        arguments.remove(0);
-        variables.insert("PYTHONUNBUFFERED".into(), "1".into());
-    }
-    let is_program = match arguments[..] {
-        [] | ["-m", "pip" | "ensurepip" | "venv", ..] => false,
-        ["-m" | "-c", _, ..] => true,
-        [script, ..] => script.ends_with(".py") && Path::new(script).is_file(),
-    };
+    let invocation = Invocation::new(&arguments, variables)?;
+    let first = invocation.arguments[0].as_str();
+    let is_program = matches!(first, "-m" | "-c") || Path::new(first).is_file();
     // The three standard descriptors, plus the one used for this listing.
     let is_plain = fs::read_dir("/proc/self/fd").ok()?.count() == 4
         // The streams of a fork cannot seek.
         && !Path::new("/proc/self/fd/0").is_file()
         && !io::stdin().is_terminal()
         && !io::stdout().is_terminal();
-    let request = json!({
-        "pid": std::process::id(),
-        "python": python.to_str()?,
-        "directory": std::env::current_dir().ok()?.to_str()?,
-        "arguments": arguments,
-        "variables": variables,
-        "groups": plan.groups,
-    });
+    let directory = std::env::current_dir().ok().filter(|path| path.to_str().is_some())?;
+    let mut request = invocation.request(std::process::id().cast_signed(), python, &directory);
+    request["groups"] = json!(plan.groups);
     (is_program && is_plain).then(|| format!("{request}\n"))
 }
 
 fn send_request(plan: &Plan, request: &str) -> io::Result<UnixStream> {
     let mut stream = socket::connect(&plan.folder, &plan.socket)?;
+    stream.set_read_timeout(plan.timeout)?;
     let standard = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut files = SendAncillaryBuffer::new(&mut space);
@@ -145,6 +218,8 @@ fn read_message(mut stream: &UnixStream) -> io::Result<ServerMessage> {
 /// Starts the program and acts as its proxy until it exits.
 fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> {
     let pid = Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidData)?;
+    // The holder of orphans below waits on this connection without a limit.
+    stream.set_read_timeout(None)?;
     let mask = SigSet::all();
     mask.thread_block()?;
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;

@@ -127,7 +127,7 @@ keys! {
     WARM = "muster.dev/warm" {
         scopes: POD,
         value_type: ValueType::FlagOrModules,
-        default: "`false`",
+        default: "only restarts are warm",
         description: "[Start Python warm](warm-starts.md), with these modules imported. `true` stands for numpy, torch and \
             `torch._dynamo`.",
     }

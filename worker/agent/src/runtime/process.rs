@@ -14,6 +14,7 @@ mod replica;
 mod shared;
 mod shim_link;
 mod stacks;
+mod standby;
 mod sweep;
 mod usage;
 mod warm;
@@ -62,6 +63,7 @@ impl ProcessRuntime {
         let (shared, events) = Shared::open(config, images, tasks).await?;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
+        standby::spawn(&shared);
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
 }

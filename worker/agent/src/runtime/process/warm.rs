@@ -1,36 +1,45 @@
 //! Fork servers: Python processes with preloaded modules, for pods with the annotation
-//! `muster.dev/warm`.
+//! `muster.dev/warm` and for the restarts of other jobs ([`super::standby`]).
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
-use muster_model::Namespace;
 use muster_model::annotations::WarmStart;
+use muster_model::{JobId, Namespace};
 use muster_shim::BINARY_VARIABLE;
 use muster_shim::machine::{random, socket};
 use muster_shim::record::{LAYERS_DIR, Launch};
-use muster_shim::warm::Plan;
+use muster_shim::warm::{Plan, WRAPPER_DIR};
 use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
+use super::standby::{self, Standby};
 use crate::runtime::images::Source;
 
+/// The folder in the data directory with the servers' program and sockets.
+pub(super) const SERVERS_DIR: &str = "warm";
 /// The directory of the server's program. The coordinator recognizes a replica's process by this
 /// argument.
 const PROGRAM_DIRECTORY: &str = "muster-warm";
-const PROGRAM_FILES: [(&str, &str); 3] = [
+const PROGRAM_FILES: [(&str, &str); 7] = [
     ("__main__.py", include_str!("warm/__main__.py")),
+    ("_warm_hazards.py", include_str!("warm/_warm_hazards.py")),
+    ("_warm_importer.py", include_str!("warm/_warm_importer.py")),
     ("_warm_messages.py", include_str!("warm/_warm_messages.py")),
     ("_warm_process.py", include_str!("warm/_warm_process.py")),
+    ("_warm_program.py", include_str!("warm/_warm_program.py")),
+    ("_warm_standby.py", include_str!("warm/_warm_standby.py")),
 ];
 /// The modules that the value `true` preloads, if they are installed. DistributedDataParallel
 /// imports `_dynamo` on first use.
@@ -39,6 +48,8 @@ const DEFAULT_MODULES: &str = "numpy, torch, torch._dynamo";
 const MAX_SERVERS: usize = 8;
 /// Linux reads at most this many bytes of a script's `#!` line.
 const MAX_SHEBANG_BYTES: usize = 255;
+/// A ready standby answers within milliseconds, so this only ends the wait for one that hangs.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replicas with the same key share a server.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,38 +59,102 @@ struct Key {
     modules: String,
 }
 
+/// A server's process. It exits when its standard output is closed, and is killed on drop.
 #[derive(Debug)]
-struct Server {
-    /// The server exits when its standard output is closed, or after a few idle minutes.
+pub(super) struct Server {
     child: Child,
-    socket: String,
+    folder: PathBuf,
+    /// The name of its socket in `folder`.
+    pub(super) socket: String,
+}
+
+impl Server {
+    /// Returns the name of the file that a standby creates once its imports are done.
+    pub(super) fn ready_file(socket: &str) -> String {
+        format!("{socket}.ready")
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(super) fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if self.is_running() {
+            // The group includes the importers. Running programs have sessions of their own.
+            let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+            let _ = self.child.wait();
+        }
+        for name in [&self.socket, &Self::ready_file(&self.socket)] {
+            let _ = fs::remove_file(self.folder.join(name));
+        }
+    }
+}
+
+/// A server for the pods that name the same modules. It exits after a few idle minutes.
+#[derive(Debug)]
+struct SharedServer {
+    server: Server,
     _user: User,
 }
 
+/// What a replica's wrapper needs to know about its server.
+struct Offer {
+    socket: String,
+    /// The names by which the replica may call Python.
+    names: Vec<String>,
+    /// The folder whose `bin` has the real Python, if that is not the container's layer.
+    prefix: Option<PathBuf>,
+    timeout: Option<Duration>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct ForkServers(Mutex<BTreeMap<Key, Server>>);
+pub(super) struct ForkServers {
+    shared: Mutex<BTreeMap<Key, SharedServer>>,
+    pub(super) standbys: Mutex<BTreeMap<JobId, Standby>>,
+    /// Whether this agent has written the server's program.
+    is_installed: Mutex<bool>,
+}
+
+/// Returns the index of the main container's plan.
+pub(super) fn main_index(launch: &Launch) -> usize {
+    let pod = &launch.spec.role.pod;
+    pod.init_containers.len() + pod.main
+}
 
 impl ForkServers {
     /// Prepends a warm-starting `python` to the main container's `PATH`, if the pod requests a warm
-    /// start and runs in a shared environment.
+    /// start and runs in a shared environment, or if its job's standby is ready.
     pub(super) fn offer(
         &self,
         launch: &mut Launch,
         environments: &Environments,
         data: &DataDirectory,
     ) -> io::Result<()> {
+        let Some(binary) = value_of(&launch.node.agent, BINARY_VARIABLE) else { return Ok(()) };
         let pod = &launch.spec.role.pod;
-        let modules = match pod.options().warm_start() {
-            None => return Ok(()),
-            Some(WarmStart::DefaultModules) => DEFAULT_MODULES,
-            Some(WarmStart::Modules(modules)) => modules,
-        };
         let source = &environments[&pod.main_container().image].source;
-        let (Source::Shared(environment), Some(binary)) =
-            (source, value_of(&launch.node.agent, BINARY_VARIABLE))
-        else {
-            return Ok(());
+        let offer = match (pod.options().warm_start(), source) {
+            (Some(modules), Source::Shared(environment)) => {
+                let modules = match modules {
+                    WarmStart::DefaultModules => DEFAULT_MODULES,
+                    WarmStart::Modules(modules) => modules,
+                };
+                let key = Key {
+                    namespace: launch.spec.job.namespace.clone(),
+                    environment: environment.path.clone(),
+                    modules: modules.replace(',', " "),
+                };
+                self.shared_offer(key, environment, data)?
+            }
+            _ => self.standby_offer(launch),
         };
+        let Some(offer) = offer else { return Ok(()) };
         let shebang = format!("#!{binary} warm\n");
         if shebang.len() > MAX_SHEBANG_BYTES
             || binary.contains(char::is_whitespace)
@@ -87,68 +162,111 @@ impl ForkServers {
         {
             return Err(io::Error::other(format!("{binary:?} cannot be a script's interpreter")));
         }
-        let key = Key {
-            namespace: launch.spec.job.namespace.clone(),
-            environment: environment.path.clone(),
-            modules: modules.replace(',', " "),
-        };
-        let folder = data.path().join("warm");
-        let Some(socket) = self.socket(key, environment, &folder)? else { return Ok(()) };
-        let index = pod.init_containers.len() + pod.main;
+        let index = main_index(launch);
         let replica = data.replica(&directory::name(&launch.spec));
         let layer = replica.join(LAYERS_DIR).join(index.to_string());
         let join = launch.groups.join(index);
         let groups =
             join.unified.map(|group| group.join("cgroup.procs")).into_iter().chain(join.files);
-        let bin = layer.join("warm");
-        let plan = Plan { folder, socket, layer, replica, groups: groups.collect() };
-        fs::create_dir(&bin)?;
-        fs::write(bin.join("python"), shebang + &serde_json::to_string(&plan)?)?;
-        fs::set_permissions(bin.join("python"), Permissions::from_mode(0o755))?;
-        symlink("python", bin.join("python3"))?;
-        launch.containers[index].toolbox.path_prefix.insert(0, bin.display().to_string());
+        let bin = layer.join(WRAPPER_DIR);
+        let plan = Plan {
+            folder: data.path().join(SERVERS_DIR),
+            socket: offer.socket,
+            prefix: offer.prefix.unwrap_or(layer),
+            replica,
+            groups: groups.collect(),
+            timeout: offer.timeout,
+        };
+        let script = shebang + &serde_json::to_string(&plan)?;
+        fs::create_dir_all(&bin)?;
+        for name in offer.names {
+            fs::write(bin.join(&name), &script)?;
+            fs::set_permissions(bin.join(&name), Permissions::from_mode(0o755))?;
+        }
+        let toolbox = &mut launch.containers[index].toolbox;
+        if toolbox.path_prefix.is_empty() {
+            // Only a container without a prefix inherits these variables.
+            toolbox.variables = [launch.node.host.as_slice(), &toolbox.variables].concat();
+        }
+        toolbox.path_prefix.insert(0, bin.display().to_string());
         Ok(())
     }
 
-    /// Returns the socket of the server for `key`, and starts the server if necessary. Returns
-    /// `None` if there are too many servers.
-    fn socket(
+    fn standby_offer(&self, launch: &Launch) -> Option<Offer> {
+        let standbys = self.standbys.lock();
+        let standby = standbys.get(&launch.spec.id.job)?;
+        let server = &standby.server;
+        // Another role of the job may use another Python.
+        let is_same_python = standby.search_path == standby::search_path(launch);
+        let is_ready = server.folder.join(Server::ready_file(&server.socket)).exists();
+        (is_ready && is_same_python && standby::wants_standby(launch)).then(|| Offer {
+            socket: server.socket.clone(),
+            names: vec![standby.name.clone()],
+            prefix: standby.prefix.clone(),
+            timeout: Some(STANDBY_TIMEOUT),
+        })
+    }
+
+    /// Offers the server for `key`, and starts it if necessary. Returns `None` if there are too
+    /// many servers.
+    fn shared_offer(
         &self,
         key: Key,
         environment: &Environment,
-        folder: &Path,
-    ) -> io::Result<Option<String>> {
-        let mut servers = self.0.lock();
-        servers.retain(|_, server| {
-            let is_running = matches!(server.child.try_wait(), Ok(None));
-            if !is_running {
-                let _ = fs::remove_file(folder.join(&server.socket));
-            }
-            is_running
-        });
-        if servers.contains_key(&key) || servers.len() >= MAX_SERVERS {
-            return Ok(servers.get(&key).map(|server| server.socket.clone()));
-        }
-        if servers.is_empty() {
+        data: &DataDirectory,
+    ) -> io::Result<Option<Offer>> {
+        let mut servers = self.shared.lock();
+        servers.retain(|_, shared| shared.server.is_running());
+        let socket = if let Some(shared) = servers.get(&key) {
+            shared.server.socket.clone()
+        } else if servers.len() < MAX_SERVERS {
+            let server = self.start(&environment.bin.join("python"), data, |command, _| {
+                command.arg("serve").args(key.modules.split_whitespace());
+            })?;
+            let user = environment.users().register(server.pid()).map_err(io::Error::other)?;
+            let socket = server.socket.clone();
+            servers.insert(key, SharedServer { server, _user: user });
+            socket
+        } else {
+            return Ok(None);
+        };
+        let names = vec!["python".into(), "python3".into()];
+        Ok(Some(Offer { socket, names, prefix: None, timeout: None }))
+    }
+
+    /// Starts a server. `configure` gets the name of its socket, and adds the arguments.
+    pub(super) fn start(
+        &self,
+        python: &Path,
+        data: &DataDirectory,
+        configure: impl FnOnce(&mut Command, &str),
+    ) -> io::Result<Server> {
+        let folder = data.path().join(SERVERS_DIR);
+        self.install(&folder)?;
+        let socket = format!("{}.sock", random::hexadecimal()?);
+        let mut command = Command::new(python);
+        command
+            .arg(PROGRAM_DIRECTORY)
+            .current_dir(&folder)
+            .env_clear()
+            .process_group(0)
+            .stdin(OwnedFd::from(socket::listen(&folder, &socket)?))
+            .stdout(Stdio::piped());
+        configure(&mut command, &socket);
+        Ok(Server { child: command.spawn()?, folder, socket })
+    }
+
+    fn install(&self, folder: &Path) -> io::Result<()> {
+        let mut is_installed = self.is_installed.lock();
+        if !*is_installed {
             // Files left by an earlier agent may belong to another version.
             let _ = fs::remove_dir_all(folder);
             directory::create_private(&folder.join(PROGRAM_DIRECTORY))?;
             for (name, text) in PROGRAM_FILES {
                 fs::write(folder.join(PROGRAM_DIRECTORY).join(name), text)?;
             }
+            *is_installed = true;
         }
-        let socket = format!("{}.sock", random::hexadecimal()?);
-        let child = Command::new(environment.bin.join("python"))
-            .args([PROGRAM_DIRECTORY, "serve"])
-            .args(key.modules.split_whitespace())
-            .current_dir(folder)
-            .env_clear()
-            .process_group(0)
-            .stdin(OwnedFd::from(socket::listen(folder, &socket)?))
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let user = environment.users().register(child.id()).map_err(io::Error::other)?;
-        servers.insert(key, Server { child, socket: socket.clone(), _user: user });
-        Ok(Some(socket))
+        Ok(())
     }
 }

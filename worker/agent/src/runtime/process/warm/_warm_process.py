@@ -130,45 +130,66 @@ def adopt_client_context(request: Any) -> None:
             signal.signal(number, signal.default_int_handler if is_interrupt else signal.SIG_DFL)
 
 
-def reset_interpreter(request: Any, imported: set[str]) -> None:
-    """Updates the state that the interpreter and its modules computed when they were loaded."""
-    layer = os.path.dirname(os.path.dirname(request["python"]))
-    os.environ.clear()
-    os.environ.update(request["variables"])
-    os.environ["PATH"] = os.environ.get("PATH", os.defpath).replace(f"{layer}/warm:", "")
-    base_packages = site.getsitepackages()[0]
-    packages = base_packages.replace(sys.prefix, layer)
-    if any(name.endswith(("-info", ".egg-link")) for name in os.listdir(packages)):
+def search_path(request: Any) -> list[str]:
+    """Returns the folders that precede the standard library in `sys.path`."""
+    directory, first = request["directory"], request["arguments"][0]
+    script_folder = os.path.dirname(os.path.realpath(os.path.join(directory, first)))
+    folders = [{"-c": "", "-m": directory}.get(first, script_folder)]
+    if request["variables"].get("PYTHONSAFEPATH") and sys.version_info >= (3, 11):
+        folders = []
+    if python_path := request["variables"].get("PYTHONPATH"):
+        folders += [
+            os.path.normpath(os.path.join(directory, part)) for part in python_path.split(":")
+        ]
+    return folders[:1] + list(dict.fromkeys(folders[1:]))
+
+
+def layer_packages(request: Any) -> str | None:
+    """Returns the site-packages of the replica's layer, or None if it uses this Python directly."""
+    if os.path.dirname(request["python"]) == os.path.dirname(sys.executable):
+        return None
+    layer: str = os.path.dirname(os.path.dirname(request["python"]))
+    return site.getsitepackages()[0].replace(sys.prefix, layer)
+
+
+def check_imports_are_current(request: Any, imported: set[str], root: str = "") -> None:
+    """Raises an error if a fresh Python would find other modules than the `imported` ones."""
+    packages = layer_packages(request)
+    if packages and any(name.endswith(("-info", ".egg-link")) for name in os.listdir(packages)):
         raise RuntimeError(
             "the replica has installed packages; name them in muster.dev/packages instead"
         )
-    first = request["arguments"][0]
-    search_path = [
-        {"-c": "", "-m": os.getcwd()}.get(first, os.path.dirname(os.path.realpath(first)))
-    ]
-    if getattr(sys.flags, "safe_path", False):
-        search_path = []
-    if os.environ.get("PYTHONPATH"):
-        search_path += map(os.path.abspath, os.environ["PYTHONPATH"].split(":"))
-    for folder in filter(os.path.isdir, map(os.path.abspath, search_path)):
+    folders = [root + os.path.join(request["directory"], part) for part in search_path(request)]
+    for folder in filter(os.path.isdir, folders):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
             is_imported = module in imported or module == "sitecustomize"
             if is_imported and (
                 name.endswith((".py", ".so")) or os.path.exists(f"{path}/__init__.py")
             ):
+                path = path.removeprefix(root)
                 raise RuntimeError(f"{path} takes the place of a module that is imported already")
-    sys.path.insert(sys.path.index(base_packages), packages)
-    sys.path[:0] = search_path
-    sys.executable, sys.prefix, sys.exec_prefix = request["python"], layer, layer
-    site.PREFIXES[:] = [layer]
+
+
+def reset_interpreter(request: Any, imported: set[str]) -> None:
+    """Updates the state that the interpreter and its modules computed when they were loaded."""
+    check_imports_are_current(request, imported)
+    layer = os.path.dirname(os.path.dirname(request["python"]))
+    os.environ.clear()
+    os.environ.update(request["variables"])
+    if packages := layer_packages(request):
+        sys.path.insert(sys.path.index(site.getsitepackages()[0]), packages)
+        sys.prefix = sys.exec_prefix = layer
+        site.PREFIXES[:] = [layer]
+    sys.path[:0] = search_path(request)
+    sys.executable = request["python"]
     modules: dict[str, Any] = sys.modules
     if "multiprocessing.process" in modules:
         modules["multiprocessing.process"].ORIGINAL_DIR = os.getcwd()
         modules["multiprocessing.process"].current_process().authkey = os.urandom(32)
     if "multiprocessing.spawn" in modules:
         modules["multiprocessing.spawn"].set_executable(sys.executable)
-    if "sysconfig" in modules:
+    if packages and "sysconfig" in modules:
         importlib.reload(modules["sysconfig"])
     if "tempfile" in modules:
         modules["tempfile"].tempdir = None
@@ -179,15 +200,24 @@ def reset_interpreter(request: Any, imported: set[str]) -> None:
         modules["torch"].default_generator.seed()
 
 
-def run(arguments: list[str]) -> None:
-    """Does what `python ARGUMENT...` does."""
+def replace_main_module() -> None:
+    """Creates the program's `__main__`. This precedes the imports, which may keep a reference."""
     main = sys.modules["__main__"] = types.ModuleType("__main__")
     if "__mp_main__" in sys.modules:
         sys.modules["__mp_main__"] = main
     vars(main).update(__builtins__=builtins, __annotations__={})
+
+
+def argv_of(arguments: list[str]) -> list[str]:
+    return [arguments[0], *arguments[2:]] if arguments[0] in ("-c", "-m") else arguments
+
+
+def run(arguments: list[str]) -> None:
+    """Does what `python ARGUMENT...` does."""
+    main = sys.modules["__main__"]
     vars(sys)["orig_argv"] = [sys.executable, *arguments]
     first = arguments[0]
-    sys.argv[:] = [first, *arguments[2:]] if first in ("-c", "-m") else arguments
+    sys.argv[:] = argv_of(arguments)
     try:
         if first == "-m":
             vars(runpy)["_run_module_as_main"](arguments[1])
