@@ -1,6 +1,6 @@
 //! Checkpoints that are finished while the training continues.
 
-use muster_tests::{Instance, Job, skip};
+use muster_tests::{Instance, Job, is_long_run, until};
 
 use super::endings::{in_one_replica, python, read, run};
 use super::{JOB, Training, contains};
@@ -121,9 +121,9 @@ for step in itertools.count(1):
     let job = python(0, script)
         .each_template(|template| template["spec"]["terminationGracePeriodSeconds"] = 200.into());
     let training = Training::submit(&instance, job);
-    muster_tests::until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
+    until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
     instance.muster(&["suspend", JOB]).ok();
-    let ended = muster_tests::until("it has stopped", || {
+    let ended = until("it has stopped", || {
         Some(training.listing()["generations"][0].clone()).filter(|entry| !entry["end"].is_null())
     });
     assert!(ended["savedStep"].is_u64() && ended["savedStep"] == ended["lastStep"], "{ended}");
@@ -132,8 +132,8 @@ for step in itertools.count(1):
 
 #[test]
 fn the_futures_of_torch_commit_their_checkpoints() {
-    if std::env::var_os("MUSTER_TEST_LONG").is_none() {
-        return skip!(LongRun, "two ranks import torch");
+    if !is_long_run("two ranks import torch") {
+        return;
     }
     let script = "
 import torch, torch.distributed as dist, torch.distributed.checkpoint as dcp, muster
