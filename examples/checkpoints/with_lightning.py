@@ -1,4 +1,4 @@
-"""A callback that gives a Lightning training committed checkpoints.
+"""Committed checkpoints for Lightning. The callback also restores the loader's position.
 
 muster run --nproc-per-node 2 --packages lightning -- python with_lightning.py
 """
@@ -10,15 +10,7 @@ import torch
 from torch.utils.data import DataLoader
 
 import muster
-
-
-class Checkpoints(lightning.Callback):
-    def on_train_batch_end(self, trainer: lightning.Trainer, *_: object) -> None:
-        muster.step(trainer.global_step)
-        if muster.should_save():
-            with muster.checkpoint(trainer.global_step) as ckpt:
-                trainer.save_checkpoint(ckpt.shared("last.ckpt"))
-        trainer.should_stop |= muster.should_stop()
+from muster.lightning import MusterCallback
 
 
 class Sum(lightning.LightningModule):
@@ -36,16 +28,16 @@ class Sum(lightning.LightningModule):
         return torch.optim.Adam(self.parameters())
 
 
-resume = muster.init(every=300)
+# An epoch of this example is too short to save after each.
+callback = MusterCallback(muster.init(every=300), every_n_epochs=None)
 trainer = lightning.Trainer(
     strategy="ddp",
     num_nodes=int(os.environ.get("MUSTER_GANG_SIZE", "1")),
     devices=int(os.environ.get("LOCAL_WORLD_SIZE", "1")),
     max_steps=1_000_000,
-    callbacks=[Checkpoints()],
-    enable_checkpointing=False,
+    callbacks=[callback],
     enable_progress_bar=False,
     logger=False,
 )
-data = DataLoader(torch.randn(4096, 16), batch_size=64)
-trainer.fit(Sum(), data, ckpt_path=resume.path("last.ckpt") if resume else None)
+data = DataLoader(torch.randn(4096, 16), batch_size=64, shuffle=True)
+trainer.fit(Sum(), data, ckpt_path=callback.resume_path)

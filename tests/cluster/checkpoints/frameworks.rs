@@ -1,14 +1,23 @@
-//! The examples, with the real frameworks.
+//! The examples and the callbacks, with the real frameworks.
 
-use muster_tests::{Instance, Job, is_long_run, until};
+use std::process::Stdio;
+
+use muster_tests::{Instance, Job, is_long_run, script_path, until};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::storage::Nodes;
-use super::{JOB, Training, contains, send_signal};
+use super::{JOB, Training, contains, outcome, send_signal};
 
 pub(super) fn example(name: &str) -> String {
     format!("{}/../examples/checkpoints/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn with_frameworks(job: Job) -> Job {
+    job.each_template(|template| {
+        template["metadata"]["annotations"] =
+            json!({"muster.dev/packages": "lightning, torchdata, accelerate, transformers, keras"});
+    })
 }
 
 fn kill_second_rank(instance: &Instance) {
@@ -66,10 +75,7 @@ fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
     ] {
         let instance = Instance::up();
         let job = Job::new(JOB, 1, &[launcher, &example(script)]).image("pytorch/pytorch:latest");
-        let job = job.with("/spec/nprocPerNode", "1".into()).each_template(|template| {
-            template["metadata"]["annotations"] =
-                json!({"muster.dev/packages": "lightning, accelerate, transformers, keras"});
-        });
+        let job = with_frameworks(job.with("/spec/nprocPerNode", "1".into()));
         let training = Training::submit(&instance, job);
         until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
         let step = training.save();
@@ -104,4 +110,72 @@ fn torch_distributed_checkpoint_resumes_from_the_disks_of_two_nodes() {
     std::fs::rename(training.folder(), nodes.path("lost")).expect("it exists");
     kill_second_rank(&nodes.instance);
     nodes.instance.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);
+}
+
+/// Runs `callbacks.py`, which first resumes from each checkpoint of each save mode. Its training in
+/// the job then saves on request, loses a rank, is suspended, and loads its best model at the end.
+fn check_callback(framework: &str, ranks: usize) {
+    let instance = Instance::up();
+    let job = Job::new(JOB, 0, &["python", &script_path("callbacks.py"), framework])
+        .image("pytorch/pytorch:latest")
+        .with("/spec/nprocPerNode", ranks.to_string().into())
+        .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}))
+        .each_template(|template| template["spec"]["terminationGracePeriodSeconds"] = 200.into());
+    let training = Training::submit(&instance, with_frameworks(job));
+    let request_while_paused = |generation: usize, verb: &str| {
+        instance.wait_for_logs(JOB, &format!("pauses in generation {generation}"), ranks);
+        let requests = training.listing()["requested"].as_u64();
+        let mut command = instance.command(&[verb, JOB]);
+        let pending =
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
+        until("a checkpoint is requested", || {
+            (training.listing()["requested"].as_u64() > requests).then_some(())
+        });
+        training.set_marker(&format!("release-{generation}"));
+        outcome(pending).ok();
+        until("the generation has ended", || {
+            let entry = &training.listing()["generations"][generation - 1];
+            entry["savedStep"].as_u64().filter(|_| !entry["end"].is_null())
+        })
+    };
+
+    let requested = request_while_paused(1, "checkpoint");
+    assert!(requested >= 6, "step {requested} precedes the request");
+    instance.wait_for_logs(JOB, &format!("resumes from step {requested}."), ranks);
+    let suspended = request_while_paused(2, "suspend");
+    assert!(suspended >= 10, "step {suspended} precedes the suspension");
+    instance.wait_for_phase(JOB, "Suspended");
+    instance.muster(&["resume", JOB]).ok();
+    instance.wait_for_logs(JOB, &format!("resumes from step {suspended}."), ranks);
+    instance.wait_for_logs(JOB, "ends with the weights of an undisturbed run", ranks);
+    instance.wait_for_phase(JOB, "Succeeded");
+
+    let steps = training.committed_steps();
+    assert_eq!((steps.first(), steps.last()), (Some(&4), Some(&20)), "{steps:?}");
+    assert_eq!(training.listing()["checkpoints"][0]["pins"], json!(["best"]));
+    instance.muster(&["checkpoints", "verify", JOB]).ok();
+}
+
+#[test]
+fn the_transformers_callback_resumes_exactly_in_every_save_mode() {
+    if is_long_run("the callback for Hugging Face's Trainer") {
+        check_callback("transformers", 1);
+        check_callback("transformers", 2);
+    }
+}
+
+#[test]
+fn the_lightning_callback_resumes_exactly_in_every_save_mode() {
+    if is_long_run("the callback for Lightning") {
+        check_callback("lightning", 1);
+        check_callback("lightning", 2);
+    }
+}
+
+#[test]
+fn the_keras_callback_resumes_exactly_in_every_save_mode() {
+    if is_long_run("the callback for Keras") {
+        check_callback("keras", 1);
+        check_callback("keras", 2);
+    }
 }

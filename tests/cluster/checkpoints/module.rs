@@ -19,7 +19,7 @@ fn it_passes_ruff_and_mypy() {
                  tests/scripts/random_saves.py \
                  worker/agent/src/runtime/process/warm";
     let all = format!(
-        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py"
+        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py tests/scripts/callbacks.py"
     );
     let script = format!(
         "cd '{ROOT}' && python -m ruff check {all} && python -m ruff format --diff {all} && \

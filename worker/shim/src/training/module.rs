@@ -20,9 +20,10 @@ macro_rules! sources {
     };
 }
 
-const MODULE_SOURCES: [(&str, &str); 14] = sources![
+const MODULE_SOURCES: [(&str, &str); 18] = sources![
     "__init__.py",
     "_background.py",
+    "_callbacks.py",
     "_connection.py",
     "_copier.py",
     "_diagnosis.py",
@@ -34,7 +35,10 @@ const MODULE_SOURCES: [(&str, &str); 14] = sources![
     "_ranks.py",
     "_saver.py",
     "_session.py",
-    "_shards.py"
+    "_shards.py",
+    "keras.py",
+    "lightning.py",
+    "transformers.py"
 ];
 
 /// Creates the directory with the module and the socket. The replica's directory keeps other host

@@ -1,0 +1,155 @@
+"""What the callbacks for training frameworks have in common."""
+
+from __future__ import annotations
+
+import math
+import os
+import pickle
+import random
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from . import Checkpoint, NewCheckpoint, checkpoint, should_save, should_stop, step
+from ._ranks import Ranks
+
+BEST_PIN = "best"
+RandomState = dict[str, Any]
+
+
+def ranks() -> Ranks:
+    """Reads each variable on its own, because Lightning deletes WORLD_SIZE after a `fit`."""
+    rank = os.environ.get("RANK", os.environ.get("MUSTER_RANK", "0"))
+    return Ranks(rank=int(rank), local_rank=int(os.environ.get("LOCAL_RANK", "0")))
+
+
+def exit_if_stopping() -> None:
+    """Exits as on SIGTERM once the gang has saved for a suspension.
+
+    If the training loop returned instead, the script would treat the model as finished.
+    """
+    if should_stop():
+        raise SystemExit(128 + signal.SIGTERM)
+
+
+def capture_random_state() -> RandomState:
+    """Returns the states of the global generators of the libraries that are in use."""
+    state: RandomState = {"python": random.getstate()}
+    if numpy := sys.modules.get("numpy"):
+        state["numpy"] = numpy.random.get_state()
+    if torch := sys.modules.get("torch"):
+        state["torch"] = torch.get_rng_state()
+        if torch.cuda.is_initialized():
+            state["cuda"] = torch.cuda.get_rng_state()
+    return state
+
+
+def restore_random_state(state: RandomState) -> None:
+    if "python" in state:
+        random.setstate(state["python"])
+    if "numpy" in state and (numpy := sys.modules.get("numpy")):
+        numpy.random.set_state(state["numpy"])
+    if "torch" in state and (torch := sys.modules.get("torch")):
+        torch.set_rng_state(state["torch"])
+        if "cuda" in state and torch.cuda.is_available():
+            torch.cuda.set_rng_state(state["cuda"])
+
+
+@dataclass
+class Progress:
+    """The state of one rank that Lightning and Keras leave out of their own checkpoints."""
+
+    epochs: int = 0
+    """The number of finished epochs."""
+    batches: int = 0
+    """The number of finished batches of the current epoch."""
+    has_stopped_early: bool = False
+    best_score: float | None = None
+    best_path: str = ""
+    random_state: RandomState = field(default_factory=dict)
+    epoch_random_state: RandomState = field(default_factory=dict)
+    """The state at the start of the epoch, from which a loader derives its order."""
+    variables: list[Any] = field(default_factory=list)
+    """Values that differ between ranks, such as the seeds of Keras's dropout layers."""
+
+    @staticmethod
+    def file_name(rank: int) -> str:
+        return f"progress-{rank}.pickle"
+
+    @staticmethod
+    def load(resume: Checkpoint) -> Progress:
+        own = resume.path(Progress.file_name(ranks().rank))
+        source = own if own.exists() else resume.path(Progress.file_name(0))
+        progress = Progress(**pickle.loads(source.read_bytes()))
+        if source != own:
+            # The gang has grown, and a new rank must not repeat the random numbers of rank 0.
+            progress.random_state, progress.epoch_random_state, progress.variables = {}, {}, []
+        return progress
+
+
+class Schedule:
+    """Decides at which steps a callback saves, and tracks the best model."""
+
+    def __init__(
+        self,
+        resume: Checkpoint | None,
+        *,
+        every_n_steps: int | None,
+        every_n_epochs: int | None,
+        mode: str,
+    ) -> None:
+        for name, value in [("every_n_steps", every_n_steps), ("every_n_epochs", every_n_epochs)]:
+            if value is not None and value < 1:
+                raise ValueError(f"{name} is {value}; it has to be at least 1, or None")
+        if mode not in ("min", "max"):
+            raise ValueError(f"mode is {mode!r}; it has to be 'min' or 'max'")
+        self.step = resume.step if resume else 0
+        self.progress = Progress.load(resume) if resume else Progress()
+        self.is_due = False
+        self._every_n_steps, self._every_n_epochs = every_n_steps, every_n_epochs
+        self._sign = 1 if mode == "min" else -1
+        self._new_best_score: float | None = None
+
+    def finish_step(self, number: int, **values: float) -> None:
+        # A framework may advance by several steps at once.
+        if interval := self._every_n_steps:
+            self.is_due |= number // interval > self.step // interval
+        self.step = number
+        step(number, **values)
+        self.is_due |= should_save()
+
+    def finish_epoch(self, epochs: int, *, is_last: bool) -> None:
+        self.progress.epochs, self.progress.batches = epochs, 0
+        interval = self._every_n_epochs
+        self.is_due |= is_last or (interval is not None and epochs % interval == 0)
+
+    def record_score(self, score: float) -> None:
+        best = self.progress.best_score
+        if not math.isnan(score) and (best is None or self._sign * score < self._sign * best):
+            self._new_best_score, self.is_due = score, True
+
+    @contextmanager
+    def save(self, model_file: str) -> Iterator[NewCheckpoint]:
+        """Saves the progress. The caller writes `model_file` in the block."""
+        progress = self.progress
+        previous_best = progress.best_score, progress.best_path
+        new_best_score, self._new_best_score, self.is_due = self._new_best_score, None, False
+        with checkpoint(self.step) as ckpt:
+            path = ckpt.path(Progress.file_name(ranks().rank))
+            if new_best_score is not None:
+                progress.best_score = new_best_score
+                progress.best_path = str(path.with_name(model_file))
+                ckpt.pin(BEST_PIN)
+            progress.random_state = capture_random_state()
+            path.write_bytes(pickle.dumps(asdict(progress)))
+            yield ckpt
+        if new_best_score is not None and is_lost(ckpt):
+            progress.best_score, progress.best_path = previous_best
+
+
+def is_lost(ckpt: NewCheckpoint) -> bool:
+    """Whether a later checkpoint may delete these files. Outside Muster, none is deleted."""
+    return ckpt._id is not None and not ckpt.committed
