@@ -337,7 +337,8 @@ pub(crate) struct Node {
     #[arg(long)]
     pub(crate) no_cgroups: bool,
     /// Stop all ranks this long after the last contact to a leader, unless there is no leader: 60s, 5m, or never. The
-    /// coordinator then restarts them on other nodes. [default: 60s; never, if the coordinator is on this machine]
+    /// coordinator then restarts them on other nodes. Setting it turns off the faster detection by the other nodes of a gang.
+    /// [default: 60s; never, if the coordinator is on this machine]
     #[arg(long, value_parser = cut_off, value_name = "TIME")]
     pub(crate) cut_off_after: Option<CutOff>,
     /// The port on which other agents ask this agent whether it can reach a leader. [default: any]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use muster_tests::{Instance, Job, Machines, Outcome, script_path, until};
 use rustix::process::Signal;
@@ -234,4 +235,37 @@ fn torch_trains_across_machines_while_packets_are_lost_and_the_leader_dies() {
     machines.wait_for_phase("ddp", "Succeeded");
     let nodes = machines_of(&machines, "ddp");
     assert_eq!(nodes.len(), 4, "each rank on a machine of its own: {nodes:?}");
+}
+
+#[test]
+fn a_silent_machine_is_replaced_early_and_a_stopped_agent_is_not() {
+    let Some(machines) = Machines::start(1, 3) else { return };
+    let counting = CountingJob::submit(&machines, 1);
+    let placed = machines_of(&machines, "counting");
+    let lost = *placed.first().expect("one of two");
+    let watcher = *placed.last().expect("one of two");
+    counting.wait_for_ticks(40);
+
+    // Only the kernels answer, for longer than a silent machine is given.
+    machines.signal(lost, Signal::STOP);
+    machines.signal(watcher, Signal::STOP);
+    let stopped = Instant::now();
+    until("the timeout has passed", || (stopped.elapsed() > Duration::from_secs(11)).then_some(()));
+    machines.signal(watcher, Signal::CONT);
+    assert!(placed.iter().all(|machine| !machines.replica_processes(*machine).is_empty()));
+
+    // The agent stays stopped, so the shim has to notice the isolation by itself.
+    machines.net.partition(&[lost], &[watcher, 0]);
+    until("the gang starts elsewhere", || {
+        let job = machines.muster(&["explain", "counting", "-o", "json"]).ok().json();
+        let has_restarted = job["restarts"].as_u64().is_some_and(|restarts| restarts > 0);
+        if has_restarted {
+            assert_eq!(machines.replica_processes(lost), Vec::<i32>::new(), "two attempts at once");
+        }
+        (has_restarted && job["phase"] == "Running").then_some(())
+    });
+    assert!(machines.log(0).contains("its watcher"), "it was given up only after --cut-off-after");
+    machines.net.heal(&[lost], &[watcher, 0]);
+    machines.signal(lost, Signal::CONT);
+    assert_eq!(counting.end(&machines), 1);
 }

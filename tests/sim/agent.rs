@@ -80,6 +80,7 @@ pub(crate) struct Agent {
     /// The promise and member addresses that it has persisted.
     agreed: (FencingPromise, Vec<String>),
     standing: LeaseTracker,
+    watches: bool,
     sessions: u64,
     rng: Rng,
 }
@@ -110,6 +111,7 @@ impl Agent {
             next: index,
             leader: None,
             lease: plan.lease,
+            watches: plan.watches && plan.cut_off.is_some(),
             promise,
             clock,
             agreed: (FencingPromise::Unknown, Vec::new()),
@@ -154,7 +156,7 @@ impl Agent {
     }
 
     /// Returns the reading of its local clock.
-    fn clock(&self, now: SimTime) -> Millis {
+    pub(crate) fn clock(&self, now: SimTime) -> Millis {
         Millis(self.clock.0 + now.as_millis() * self.clock.1 / 1000)
     }
 
@@ -202,6 +204,9 @@ impl Agent {
         let due: Vec<_> = live.map(|(key, _)| (*key, self.standing.deadline(key.0.job))).collect();
         let mut effects = Vec::new();
         for (key, deadline) in due {
+            if let Some(shim) = self.processes.shims.get_mut(&key) {
+                shim.leader_contact = shim.leader_contact.max(self.standing.leader_contact());
+            }
             let deadline = match deadline {
                 Deadline::Unchanged => continue,
                 Deadline::Never => None,
@@ -231,7 +236,7 @@ impl Agent {
         match self.link {
             Link::Up { session, to, heard } if heard + self.lease >= now => {
                 let beat = self.standing.next_heartbeat(self.clock(now));
-                effects.push(AgentEffect::Tell(to, session, ToMember::Beat(beat)));
+                effects.push(AgentEffect::Tell(to, session, ToMember::Beat(beat, Vec::new())));
             }
             Link::Opening { since, .. } if since + CONNECT_TIMEOUT >= now => {}
             Link::Up { .. } | Link::Opening { .. } => self.disconnect(None, now),
@@ -264,6 +269,7 @@ impl Agent {
                 _ => None,
             },
             peer_address: format!("agent {}", self.index),
+            watch_address: self.watches.then(|| format!("agent {}", self.index)),
             members: self.agreed.1.clone(),
         };
         Some(AgentEffect::Tell(to, session, ToMember::Hello(Box::new(hello))))

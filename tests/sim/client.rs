@@ -254,7 +254,7 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
             Body::Apply(vec![Apply::Update(Box::new(update))])
         }
         Operation::AddMember(address) => {
-            Body::AddMember(AddMember { address, version: "0.2".into() })
+            Body::AddMember(AddMember { address, version: "0.3".into() })
         }
         Operation::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
         Operation::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),

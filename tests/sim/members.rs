@@ -191,7 +191,9 @@ impl World {
                     ToMember::Reports(reports) => {
                         member.services.reports(session, agent, reports, now)
                     }
-                    ToMember::Beat(beat) => member.services.beat(session, agent, beat, now),
+                    ToMember::Beat(beat, silent) => {
+                        member.services.beat(session, agent, beat, &silent, now)
+                    }
                     ToMember::Knows(members) => member.services.knows(session, members),
                 };
                 self.perform(alive, actions);
@@ -432,7 +434,7 @@ fn announce(id: u64) -> ServiceAction {
     let body = Body::AnnounceMember(AnnounceMember {
         id: MemberId(id),
         address: address(id),
-        version: "0.2".into(),
+        version: "0.3".into(),
     });
     ServiceAction::input(Input::Command(None, body, Reply::Announced))
 }

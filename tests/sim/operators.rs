@@ -11,7 +11,7 @@ use crate::processes::{Stage, Timer};
 use crate::time::Span;
 use crate::trace::TraceEvent;
 use crate::violation::Violation;
-use crate::wire::{Key, Packet, Payload};
+use crate::wire::{Key, Packet, Payload, ToMember};
 use crate::world::{Event, World};
 
 // === impl World: agents ===
@@ -55,7 +55,7 @@ impl World {
     }
 
     /// Resolves an address to a member or an agent.
-    fn at_address(&self, address: &str) -> Option<Address> {
+    pub(crate) fn at_address(&self, address: &str) -> Option<Address> {
         let agent = self.agents.iter().find(|agent| format!("agent {}", agent.index) == address);
         let member = self.named.get(address).map(|id| Address::Member(*id));
         agent.map(|agent| Address::Agent(agent.index)).or(member)
@@ -68,7 +68,10 @@ impl World {
     ) -> Result<(), Violation> {
         for effect in effects {
             match effect {
-                AgentEffect::Tell(to, session, message) => {
+                AgentEffect::Tell(to, session, mut message) => {
+                    if let ToMember::Beat(_, silent) = &mut message {
+                        *silent = self.poll_watcher(index);
+                    }
                     let (from, to) = (Address::Agent(index), Address::Member(to));
                     if let Some(at) = self.network.stream(from, to, session, self.now) {
                         let body = Payload::ToMember(session, message);

@@ -91,6 +91,8 @@ pub(crate) struct Plan {
     /// The agents' self-fencing timeout: they stop their replicas this long after the leader's last
     /// reply.
     pub(crate) cut_off: Option<Span>,
+    /// Whether agents watch the replicas of other nodes.
+    pub(crate) watches: bool,
     /// The chance in 10,000 that a member crash is a power cut, which leaves its connections open.
     pub(crate) power_cut: u64,
     /// Whether destroyed machines are removed only after the fault phase.
@@ -162,6 +164,7 @@ impl Plan {
                 let after = promise_rng.span(Span::seconds(4), Span::seconds(25));
                 (!promise_rng.hits(2000)).then_some(after)
             },
+            watches: Rng::new(seed, "watchers").hits(7000),
             power_cut: Rng::new(seed, "power cuts").between(0, 10_000),
             lazy_operator: Rng::new(seed, "operator").hits(5000),
             snapshot_every: rng.between(10, 150),
@@ -202,6 +205,7 @@ impl Plan {
             longest_cut: Span::seconds(15),
             resumes_partitioned: false,
             cut_off: Some(Span::seconds(10)),
+            watches: false,
             power_cut: 0,
             lazy_operator: true,
             snapshot_every: 50,

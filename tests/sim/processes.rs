@@ -67,6 +67,8 @@ pub(crate) struct Shim {
     instance: u64,
     /// When the shim kills the program, unless the deadline is extended.
     pub(crate) deadline: Option<SimTime>,
+    /// When its agent last had contact with a leader, by the machine's clock.
+    pub(crate) leader_contact: Option<Millis>,
     /// The generation that its program is in; none while it is paused.
     pub(crate) under: Option<Fence>,
     pub(crate) training: Option<Box<TrainingOrder>>,
@@ -132,6 +134,7 @@ impl Processes {
             stopping: false,
             instance,
             deadline: None,
+            leader_contact: None,
             training: None,
             under: Some(key.1),
         };

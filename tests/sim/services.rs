@@ -136,6 +136,7 @@ impl Services {
         id: SessionId,
         agent: usize,
         beat: muster_agent_core::Heartbeat,
+        silent: &[muster_coordinator_core::SilentReplica],
         now: SimTime,
     ) -> Vec<ServiceAction> {
         let Some(session) = self.sessions.get_mut(&id) else {
@@ -146,6 +147,7 @@ impl Services {
             let muster_agent_core::Heartbeat { number, hearing, lapses, heard } = beat;
             let beat = Heartbeat { number, hearing, lapses, heard };
             let link = Link { session: id, agent };
+            self.leader_services.silence_reported(node, beat, silent, millis(now));
             self.leader_services.heartbeat_received(node, beat, link, millis(now));
         }
         vec![ServiceAction::Tell(id, agent, ToAgent::Beat)]

@@ -65,7 +65,7 @@ pub(crate) enum Payload {
 pub(crate) enum ToMember {
     Hello(Box<RegisterNode>),
     Reports(Vec<ReplicaReport>),
-    Beat(muster_agent_core::Heartbeat),
+    Beat(muster_agent_core::Heartbeat, Vec<muster_coordinator_core::SilentReplica>),
     /// The member addresses that the agent knows.
     Knows(Vec<String>),
 }
@@ -133,7 +133,7 @@ impl Payload {
             Self::Closed => "closed connections",
             Self::ToMember(_, ToMember::Hello(_)) => "hello",
             Self::ToMember(_, ToMember::Reports(_)) => "reports",
-            Self::ToMember(_, ToMember::Beat(_)) | Self::ToAgent(_, ToAgent::Beat) => "beat",
+            Self::ToMember(_, ToMember::Beat(..)) | Self::ToAgent(_, ToAgent::Beat) => "beat",
             Self::ToMember(_, ToMember::Knows(_)) => "knows",
             Self::ToAgent(_, ToAgent::Members(_)) => "members",
             Self::ToAgent(_, ToAgent::Heard(_)) => "heard",

@@ -18,6 +18,7 @@ use crate::time::{SimTime, Span};
 use crate::trace::{Trace, TraceEvent};
 use crate::training::Trainings;
 use crate::violation::Violation;
+use crate::watchers::Watch;
 use crate::wire::{Key, Packet};
 
 /// The intervals at which agents and clients are polled and faults are injected.
@@ -49,6 +50,8 @@ pub(crate) enum Event {
     Deadline(usize, Key),
     ClientBeat(usize),
     Faults,
+    /// All shims check their connections to their watchers.
+    Pulse,
     Train,
 }
 
@@ -93,6 +96,7 @@ pub(crate) struct World {
     pub(crate) history: History,
     pub(crate) facts: Facts,
     pub(crate) trainings: Trainings,
+    pub(crate) watches: BTreeMap<Key, Watch>,
     pub(crate) counts: Counts,
     pub(crate) fault_rng: Rng,
     pub(crate) pace_rng: Rng,
@@ -127,6 +131,7 @@ impl World {
             operator_queue: VecDeque::new(),
             history: History::new(),
             facts: Facts::default(),
+            watches: BTreeMap::new(),
             trainings: Trainings::new(seed),
             counts: Counts::default(),
             fault_rng: Rng::new(seed, "faults"),
@@ -151,6 +156,9 @@ impl World {
         // Half of the clusters are complete before anything goes wrong.
         let calm = if world.fault_rng.hits(5000) { Span::seconds(4) } else { Span::default() };
         world.after(calm, Event::Faults);
+        if world.plan.watches {
+            world.at(SimTime::default(), Event::Pulse);
+        }
         if world.plan.trains {
             world.at(SimTime::default(), Event::Train);
         }
@@ -214,6 +222,7 @@ impl World {
                 self.beat_client(client)
             }
             Event::Train => self.train(),
+            Event::Pulse => self.pulse(),
             Event::Faults => {
                 if self.is_calm {
                     return Ok(());

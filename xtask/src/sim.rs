@@ -22,16 +22,17 @@ const SEEDS_TEST: &str =
 
 /// The scenarios that also run against each seeded bug, because random seeds rarely reach
 /// their situations.
-const RARE_SCENARIOS: [&str; 5] = [
+const RARE_SCENARIOS: [&str; 6] = [
     "scenarios::gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die",
     "scenarios::without_trouble_one_leader_leads_and_nobody_waits",
     "scenarios::gangs_of_cut_off_nodes_start_elsewhere_without_an_operator",
+    "silent_machines::the_gang_of_a_silent_machine_runs_again_within_20_seconds",
     "scenarios::a_leader_that_stood_still_answers_no_read_from_what_it_knew",
     "scenarios::a_member_that_is_wrong_about_the_leaders_death_deposes_nobody",
 ];
 
 /// Every seeded bug in the pure crates: its name in `muster_model::seeded_bug`, and a description.
-const MUTATIONS: [(&str, &str); 22] = [
+const MUTATIONS: [(&str, &str); 23] = [
     ("answer_before_commit", "the leader replies before the entry is committed"),
     ("persist_without_sync", "a member does not wait for its disk"),
     ("keep_lost_flight", "a leader that lost an entry keeps it in its state"),
@@ -48,6 +49,7 @@ const MUTATIONS: [(&str, &str); 22] = [
     ("adopt_nothing", "a restarted agent does not adopt running replicas"),
     ("give_up_early", "the leader gives a lost node up before its agent has stopped"),
     ("silence_is_an_answer", "an agent treats unresponsive members as reporting no leader"),
+    ("ignore_isolation", "a shim that reaches neither its watcher nor a leader keeps running"),
     ("report_stopped_early", "an agent reports an exit when it begins to stop the replica"),
     ("commit_checkpoint_early", "a checkpoint is committed by its first acknowledgement"),
     ("resume_unverified", "a gang resumes when one rank has verified its shard"),

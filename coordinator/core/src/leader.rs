@@ -7,15 +7,18 @@
 
 mod contacts;
 mod pace;
+mod silences;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{Millis, NodeId};
+use muster_model::{JobId, Millis, NodeId};
 use muster_state::{BlockedJobs, CutOff, State};
 
 use contacts::Contacts;
 pub use contacts::Heartbeat;
 use pace::PlanPacer;
+use silences::Silences;
+pub use silences::SilentReplica;
 
 /// Heartbeats are batched for this long, so that even a thousand agents cause only twenty quorum
 /// rounds per second.
@@ -82,6 +85,7 @@ struct PendingHeartbeat<A> {
 pub struct LeaderServices<A> {
     leads: bool,
     contacts: Contacts,
+    silences: Silences,
     /// When to check leases next. Set while any agent has no session.
     check_at: Option<Millis>,
     lookup_running: bool,
@@ -105,6 +109,7 @@ impl<A> LeaderServices<A> {
         Self {
             leads: false,
             contacts: Contacts::new(lease),
+            silences: Silences::default(),
             check_at: None,
             lookup_running: false,
             heartbeats: BTreeMap::new(),
@@ -130,6 +135,7 @@ impl<A> LeaderServices<A> {
             }
         }
         self.contacts.start_leading(nodes, now);
+        self.silences = Silences::new(now);
         self.schedule_lease_check(now);
         // The new leader plans all pending jobs.
         self.plan_at = Some(now);
@@ -143,6 +149,7 @@ impl<A> LeaderServices<A> {
     /// Records that a node's agent has opened a session.
     pub fn attached(&mut self, node: NodeId, now: Millis) {
         self.contacts.attached(node);
+        self.silences.record_contact(node, now);
         // Pending gangs may fit on this node.
         self.request_plan(now);
     }
@@ -162,8 +169,35 @@ impl<A> LeaderServices<A> {
     /// Records a heartbeat, to be acknowledged through `answer`.
     pub fn heartbeat_received(&mut self, node: NodeId, beat: Heartbeat, answer: A, now: Millis) {
         self.contacts.heartbeat_received(node, beat, now);
+        self.silences.record_contact(node, now);
         self.heartbeats.insert(node, PendingHeartbeat { number: beat.number, answer });
         self.confirm_at.get_or_insert(Millis(now.0 + HEARTBEAT_WINDOW.0));
+    }
+
+    /// Records the replicas that a heartbeat of `watcher` reports as silent. Returns the nodes that
+    /// are newly known to be silent.
+    pub fn silence_reported(
+        &mut self,
+        watcher: NodeId,
+        beat: Heartbeat,
+        silent: &[SilentReplica],
+        now: Millis,
+    ) -> Vec<NodeId> {
+        let mut newly_silent = Vec::new();
+        // A heartbeat may have been delayed, but it was sent after the acknowledgement that it names.
+        let Some(not_before) = self.contacts.acknowledged_at(watcher, beat) else {
+            return newly_silent;
+        };
+        for replica in silent {
+            let is_new = self.silences.nodes().all(|node| node != replica.node);
+            if self.contacts.is_absent(replica.node)
+                && self.silences.record_report(*replica, not_before)
+            {
+                self.check_at = Some(now);
+                newly_silent.extend(is_new.then_some(replica.node));
+            }
+        }
+        newly_silent
     }
 
     /// Requests a planning round.
@@ -192,6 +226,8 @@ impl<A> LeaderServices<A> {
         let is_due = |at: &mut Millis| *at <= now;
         if self.check_at.take_if(is_due).is_some() {
             tasks.extend(self.contacts.take_expired(now).into_iter().map(Task::DeclareUnreachable));
+            let silent = self.silences.nodes().filter(|node| self.contacts.expire(*node));
+            tasks.extend(silent.map(Task::DeclareUnreachable));
             let unreachable: Vec<NodeId> = self.contacts.declared().collect();
             if !unreachable.is_empty() && !std::mem::replace(&mut self.lookup_running, true) {
                 tasks.push(Task::FindBlockedJobs(unreachable));
@@ -266,12 +302,16 @@ impl<A> LeaderServices<A> {
         let UnreachableNode { node, is_known, blocked } = unreachable;
         if !is_known {
             self.contacts.removed(node);
+            self.silences.removed(node);
         }
-        let BlockedJobs { since, cut_off, jobs } = blocked?;
+        let BlockedJobs { since, cut_off, jobs, watched } = blocked?;
         let stopped = |witnesses: &[NodeId]| {
             self.contacts.stopped_at(node, cut_off, witnesses).is_some_and(|at| at <= now)
         };
-        let jobs = jobs.into_iter().filter(|(_, witnesses)| stopped(witnesses));
+        let killed = |job: &JobId| {
+            watched.get(job).is_some_and(|replicas| self.silences.are_killed(node, replicas))
+        };
+        let jobs = jobs.into_iter().filter(|(job, witnesses)| killed(job) || stopped(witnesses));
         let jobs: Vec<_> = jobs.map(|(job, _)| job).collect();
         (!jobs.is_empty()).then_some(CutOff { node, since, jobs })
     }

@@ -33,6 +33,6 @@ mod time;
 
 pub use batch::MAX_ENTRY_BYTES;
 pub use host::{Host, HostEvent};
-pub use leader::{Heartbeat, LeaderServices, Task, UnreachableNode};
+pub use leader::{Heartbeat, LeaderServices, SilentReplica, Task, UnreachableNode};
 pub use member::{Fatal, Member, Parts, RoleView};
 pub use refused::{NoRoom, Outcome, Refused};

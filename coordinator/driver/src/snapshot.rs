@@ -154,6 +154,7 @@ mod tests {
                 agent: String::new(),
                 cut_off: None,
                 peer_address: String::new(),
+                watch_address: None,
                 members: Vec::new(),
             });
             let command = Command { request: None, at: Timestamp(index), body };

@@ -5,11 +5,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
 use crate::gang::{RoleIndex, RoleNaming, RoleSpec};
-use crate::ids::{Fence, Generation, ReplicaId, Uid};
+use crate::ids::{Fence, Generation, NodeId, ReplicaId, Uid};
 use crate::metrics::MetricsSpec;
 use crate::names::JobKey;
 use crate::template::Peer;
-use crate::time::Timestamp;
+use crate::time::{Millis, Timestamp};
+
+/// A replica has been killed once neither its [`Watcher`] nor a leader has had contact with its node for this long.
+/// Shims of all versions rely on it, so it must never become shorter.
+pub const SILENCE_TIMEOUT: Millis = Millis(11_000);
+
+/// The agent on another node of the gang that tells the leader when a replica's machine is silent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Watcher {
+    /// The IP:PORT to which the replica's shim connects.
+    pub address: String,
+    /// The replica's own node.
+    pub watched_node: NodeId,
+}
 
 /// What an agent needs to prepare a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +61,9 @@ pub struct LaunchSpec {
     /// can reach a leader. An element is empty if that agent has no such address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub witnesses: Vec<String>,
+    /// The replica's watcher, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watcher: Option<Watcher>,
     /// The peer address of an agent that fetches the same image and folder earlier, and is asked first.
     #[serde(rename = "image_from", default, skip_serializing_if = "Option::is_none")]
     pub fetch_from: Option<String>,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::PendingReasons;
-use muster_coordinator_core::{Heartbeat, LeaderServices, Task, UnreachableNode};
+use muster_coordinator_core::{Heartbeat, LeaderServices, SilentReplica, Task, UnreachableNode};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{JobId, Millis, NodeId, Placement};
 use muster_proto::v1 as wire;
@@ -81,6 +81,19 @@ impl Leader {
     pub(crate) fn record_heartbeat(&self, node: NodeId, beat: Heartbeat, outbound: Outbound) {
         self.lock().heartbeat_received(node, beat, outbound, self.now());
         self.changed.notify_one();
+    }
+
+    /// Records the replicas that a heartbeat reports as silent.
+    pub(crate) fn record_silence(
+        &self,
+        watcher: NodeId,
+        beat: Heartbeat,
+        silent: &[SilentReplica],
+    ) {
+        let newly_silent = self.lock().silence_reported(watcher, beat, silent, self.now());
+        for node in newly_silent {
+            info!(muster.node.id = %node, %watcher, "the node does not answer its watcher either");
+        }
     }
 
     fn now(&self) -> Millis {
@@ -191,7 +204,7 @@ impl Leader {
                 return Ok(self.lock().found(found.unwrap_or_default(), self.now()));
             }
             Task::GiveUp(CutOff { node, since, jobs }) => {
-                info!(muster.node.id = %node, jobs = jobs.len(), "the node is past its self-fencing timeout, so its agent has stopped its replicas");
+                info!(muster.node.id = %node, jobs = jobs.len(), "the node has been cut off for so long that its replicas have stopped");
                 let body = Body::CutOff(CutOff { node, since, jobs });
                 ok_or_retry(self.driver.submit(None, body).await)?;
             }

@@ -483,7 +483,9 @@ async fn run_reader(
                 }
             }
             Some(FromAgent::Heartbeat(beat)) => {
-                context.leader.record_heartbeat(node, convert::heartbeat(&beat), outbound.clone());
+                let heartbeat = convert::heartbeat(&beat);
+                context.leader.record_silence(node, heartbeat, &convert::silent_replicas(&beat));
+                context.leader.record_heartbeat(node, heartbeat, outbound.clone());
                 if let Some(is_full) = beat.disk_full {
                     taint_full_disk(context, node, is_full).await;
                 }

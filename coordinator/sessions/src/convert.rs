@@ -1,10 +1,10 @@
 //! Conversions between the session protocol's wire types and the model.
 
-use muster_coordinator_core::Heartbeat;
+use muster_coordinator_core::{Heartbeat, SilentReplica};
 use muster_kinds::replica_labels;
 use muster_model::{
-    Attempt, Exit, ExitStatus, Fence, Generation, JobId, Metric, Millis, NodeName, Peer, Progress,
-    Rank, ReplicaId, ResourceName, Sample, StartFailure, StepOutputs, Timestamp,
+    Attempt, Exit, ExitStatus, Fence, Generation, JobId, Metric, Millis, NodeId, NodeName, Peer,
+    Progress, Rank, ReplicaId, ResourceName, Sample, StartFailure, StepOutputs, Timestamp,
 };
 use muster_proto::v1 as wire;
 use muster_state::{Order, RegisterNode, ReplicaOrder, ReplicaReport, Reported, State};
@@ -103,6 +103,7 @@ pub fn register(hello: &wire::Hello, name: NodeName) -> RegisterNode {
         agent: hello.agent.clone(),
         cut_off: hello.cut_off_ms.map(Millis),
         peer_address: hello.witness.clone(),
+        watch_address: hello.watch_address.clone(),
         members: hello.members.clone(),
     }
 }
@@ -114,8 +115,17 @@ fn peer_role(replicas: &[Peer]) -> wire::PeerRole {
 }
 
 pub fn heartbeat(wire: &wire::Heartbeat) -> Heartbeat {
-    let wire::Heartbeat { number, hearing, lapses, heard, disk_full: _ } = *wire;
+    let wire::Heartbeat { number, hearing, lapses, heard, .. } = *wire;
     Heartbeat { number, hearing, lapses, heard }
+}
+
+/// Returns the replicas that a heartbeat reports as silent.
+pub fn silent_replicas(wire: &wire::Heartbeat) -> Vec<SilentReplica> {
+    let convert = |silent: &wire::SilentReplica| {
+        let (id, fence) = replica(silent.replica)?;
+        Some(SilentReplica { node: NodeId(silent.node), id, fence })
+    };
+    wire.silent.iter().filter_map(convert).collect()
 }
 
 /// Converts an order for sending to its agent. The launch spec gets all labels of the replica's

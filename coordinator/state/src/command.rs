@@ -372,6 +372,8 @@ pub struct RegisterNode {
     pub cut_off: Option<Millis>,
     /// See [`crate::Node::peer_address`].
     pub peer_address: String,
+    /// See [`crate::Node::watch_address`].
+    pub watch_address: Option<String>,
     /// See [`crate::Node::members`].
     pub members: Vec<String>,
 }

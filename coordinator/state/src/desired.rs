@@ -1,9 +1,9 @@
 //! Computes the agents' orders from the state alone. Orders are level-triggered: an order may be
 //! repeated any number of times, and a new leader recomputes them after a failover.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{AfterStop, Fence, GangSpec, Rank, Recovery};
+use muster_model::{AfterStop, Fence, GangSpec, Rank, Recovery, Watcher};
 use muster_model::{
     GangPhase, GenerationContext, JobId, LaunchSpec, Millis, NodeId, ReplicaId, ReplicaPhase,
     Timestamp, TrainingOrder,
@@ -52,6 +52,8 @@ pub struct BlockedJobs {
     pub cut_off: Millis,
     /// The jobs that may still have replicas on the node, each with the node's witnesses.
     pub jobs: Vec<(JobId, Vec<NodeId>)>,
+    /// The live replicas of those jobs that their watchers' reports are enough to give up.
+    pub watched: BTreeMap<JobId, Vec<(ReplicaId, Fence)>>,
 }
 
 /// The maximum number of a node's witnesses (see [`State::witnesses`]). A partitioned agent must
@@ -127,6 +129,15 @@ impl State {
         witnesses
     }
 
+    /// Returns the watcher of a node's replicas: the first of its witnesses that can watch. Replicas
+    /// that run independently have none, because they are healthy without the other nodes.
+    fn watcher(&self, id: JobId, job: &Job, node: NodeId) -> Option<Watcher> {
+        let address_of = |node| self.node(node)?.watch_address.clone();
+        address_of(node).filter(|_| job.gang.parallelism.is_none())?;
+        let address = self.witnesses(id, node).into_iter().find_map(address_of)?;
+        Some(Watcher { address, watched_node: node })
+    }
+
     /// Returns the node from which a replica's node fetches the image: that of an earlier replica
     /// of the role. `None` means that the node pulls the image itself.
     fn fetch_from(&self, job: JobId, replica: &Replica, spec: &GangSpec) -> Option<NodeId> {
@@ -151,8 +162,20 @@ impl State {
         let mut jobs: Vec<JobId> =
             self.replicas_on(id).filter(live).map(|replica| replica.job).collect();
         jobs.dedup();
+        let watched_replicas = |job: &JobId| {
+            let attempt = self.gang(*job)?.attempt;
+            let replicas =
+                self.replicas_on(id).filter(|replica| replica.job == *job && live(replica));
+            // A survivor leaves its watcher when the gang changes nodes.
+            let with_fence = |replica| {
+                let fence = self.replica(replica)?.fence;
+                (fence.attempt == attempt).then_some((replica, fence))
+            };
+            Some((*job, replicas.map(with_fence).collect::<Option<Vec<_>>>()?))
+        };
+        let watched = jobs.iter().filter_map(watched_replicas).collect();
         let jobs = jobs.into_iter().map(|job| (job, self.witnesses(job, id))).collect();
-        Some(BlockedJobs { since, cut_off, jobs })
+        Some(BlockedJobs { since, cut_off, jobs, watched })
     }
 
     /// Returns when a node became unreachable, and its self-fencing timeout. Returns `None` in the
@@ -237,6 +260,7 @@ impl State {
                 && spec.rendezvous == muster_model::Rendezvous::TorchStore,
             reserves_port: spec.reserves_ports(replica.role),
             witnesses: witness_nodes.map(peer_address).collect(),
+            watcher: self.watcher(id.job, job, replica.node),
             fetch_from: self
                 .fetch_from(id.job, replica, spec)
                 .map(peer_address)

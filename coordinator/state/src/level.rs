@@ -125,6 +125,8 @@ pub enum Feature {
     TerminationMessages,
     /// The cause of a failed start and the rank behind an event, as data beside their messages.
     TypedCauses,
+    /// The address at which an agent watches the replicas of other nodes.
+    Watchers,
 }
 
 impl Feature {
@@ -148,7 +150,8 @@ impl Feature {
             | Self::NodeHistory
             | Self::ExtendedCheckpoints
             | Self::StepOutputs
-            | Self::TypedCauses => Level::V0_3,
+            | Self::TypedCauses
+            | Self::Watchers => Level::V0_3,
         }
     }
 
@@ -191,6 +194,7 @@ impl fmt::Display for Feature {
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
             Self::TypedCauses => "typed causes",
+            Self::Watchers => "the fast replacement of silent machines",
         })
     }
 }

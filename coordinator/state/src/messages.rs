@@ -121,8 +121,8 @@ pub(crate) fn node_unreachable(
              will not come back, remove it with `muster nodes remove {node}`."
         ),
         Some(cut_off) => format!(
-            "Node {node} cannot be reached. Its ranks may still run, so the gang is not started elsewhere before its \
-             agent must have stopped them, {} s after it last heard of a leader; if the node will not come back, \
+            "Node {node} cannot be reached. Its ranks may still run, so the gang is not started elsewhere before they \
+             must have stopped, at most {} s after the node last heard of a leader; if the node will not come back, \
              `muster nodes remove {node}` is quicker.",
             cut_off.0.div_ceil(1000)
         ),

@@ -26,6 +26,7 @@ mod logs;
 mod port;
 mod sent_folders;
 mod usage;
+mod watcher;
 mod witness;
 
 pub use caches::NodeCaches;

@@ -240,6 +240,12 @@ impl LeaseTracker {
 // Derived state.
 
 impl LeaseTracker {
+    /// Returns when the newest message that a leader has answered was sent.
+    #[must_use]
+    pub fn leader_contact(&self) -> Option<Millis> {
+        self.alive_at
+    }
+
     /// Returns when the lease expires. Until then, this agent reports to other agents that there is
     /// a leader.
     #[must_use]

@@ -102,13 +102,21 @@ mod tests {
         assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
         let now = since_boot().0;
         let stop = Millis(now + 30);
-        lease.set(Some(LeaseDeadline { stop, kill: Millis(now + 600_000) })).unwrap();
+        lease
+            .set(Some(LeaseDeadline { stop, kill: Millis(now + 600_000), leader_contact: None }))
+            .unwrap();
         assert!(wait_for(&lease));
         assert!(
             matches!(lease.due().unwrap(), LeaseAction::Terminate(left) if left.0 <= 600_000 - 30)
         );
         assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
-        lease.set(Some(LeaseDeadline { stop, kill: Millis(since_boot().0 + 30) })).unwrap();
+        lease
+            .set(Some(LeaseDeadline {
+                stop,
+                kill: Millis(since_boot().0 + 30),
+                leader_contact: None,
+            }))
+            .unwrap();
         assert!(wait_for(&lease));
         assert_eq!(lease.due().unwrap(), LeaseAction::Kill);
         assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
@@ -118,11 +126,23 @@ mod tests {
     fn a_lease_is_extended_and_removed() {
         let mut lease = Lease::new().unwrap();
         let now = since_boot().0;
-        lease.set(Some(LeaseDeadline { stop: Millis(now), kill: Millis(now + 600_000) })).unwrap();
-        let far = LeaseDeadline { stop: Millis(now + 600_000), kill: Millis(now + 700_000) };
+        lease
+            .set(Some(LeaseDeadline {
+                stop: Millis(now),
+                kill: Millis(now + 600_000),
+                leader_contact: None,
+            }))
+            .unwrap();
+        let far = LeaseDeadline {
+            stop: Millis(now + 600_000),
+            kill: Millis(now + 700_000),
+            leader_contact: None,
+        };
         lease.set(Some(far)).unwrap();
         assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
-        lease.set(Some(LeaseDeadline { stop: Millis(0), kill: Millis(0) })).unwrap();
+        lease
+            .set(Some(LeaseDeadline { stop: Millis(0), kill: Millis(0), leader_contact: None }))
+            .unwrap();
         lease.set(None).unwrap();
         assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
     }

@@ -40,6 +40,7 @@ mod termination_log;
 mod terminations;
 mod training;
 pub mod warm;
+pub mod watch;
 
 pub use failure::Failure;
 pub use image::names_file_in;

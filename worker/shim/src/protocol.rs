@@ -47,6 +47,10 @@ pub struct LeaseDeadline {
     pub stop: Millis,
     /// When the remaining processes get SIGKILL.
     pub kill: Millis,
+    /// When the agent last had contact with a leader. A watched replica is not isolated while this
+    /// is recent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_contact: Option<Millis>,
 }
 
 /// A message from the shim.
@@ -131,7 +135,11 @@ mod tests {
         });
         assert_eq!(read::<Order>(&line(&start)), Some(start));
 
-        let lease = Order::Lease(Some(LeaseDeadline { stop: Millis(7), kill: Millis(9) }));
+        let lease = Order::Lease(Some(LeaseDeadline {
+            stop: Millis(7),
+            kill: Millis(9),
+            leader_contact: None,
+        }));
         assert_eq!(line(&lease), b"{\"v\":1,\"lease\":{\"stop\":7,\"kill\":9}}\n");
         assert_eq!(read::<Order>(&line(&lease)), Some(lease));
         assert_eq!(read::<Order>(&line(&Order::Lease(None))), Some(Order::Lease(None)));

@@ -32,7 +32,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use muster_environments::User;
-use muster_model::{ExitStatus, GenerationContext, Millis};
+use muster_model::{ExitStatus, GenerationContext, Millis, Recovery};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -55,6 +55,7 @@ use crate::record::Launch;
 use crate::signals::{Received, Signals};
 use crate::store::Store;
 use crate::training::Training;
+use crate::watch::Watch;
 use containers::Monitor;
 use early_signal::EarlySignal;
 use probing::Probing;
@@ -89,6 +90,7 @@ pub(super) struct Supervisor {
     control: Control,
     signals: Signals,
     lease: Lease,
+    watch: Option<Watch>,
     output: Output,
     events: Events,
     probing: Probing,
@@ -148,6 +150,7 @@ impl Supervisor {
         Self {
             training: Training::new(&parts.launch.spec, &parts.launch.node.address),
             terminate_at: None,
+            watch: Watch::new(&parts.launch.spec),
             directory: parts.directory,
             launch: parts.launch,
             control: parts.control,
@@ -200,6 +203,7 @@ impl Supervisor {
             self.execs.poll();
             self.start_execs();
             self.check_lease()?;
+            self.check_isolation();
             self.send_early_signal();
             self.check_deadlines();
         }
@@ -229,6 +233,7 @@ impl Supervisor {
             self.deadline,
             self.early_signal.as_ref().map(|signal| signal.at),
             self.children.deadline(),
+            self.watch.as_ref().map(Watch::deadline),
             self.output.deadline(),
             self.progress.deadline(),
             self.training.deadline(),
@@ -282,6 +287,22 @@ impl Supervisor {
             }
         }
         Ok(())
+    }
+
+    /// Kills a replica that reaches neither its watcher nor a leader. It gets no grace period,
+    /// because it may be started elsewhere within seconds.
+    fn check_isolation(&mut self) {
+        if self.watch.as_mut().is_some_and(Watch::is_isolated) {
+            if !self.killed {
+                self.control.notice(format!(
+                    "{} is killed: its node reaches neither the coordinator nor the next node of its gang",
+                    self.launch.spec.name
+                ));
+            }
+            self.stop(Millis(0));
+            self.killed = true;
+            self.kill();
+        }
     }
 
     fn check_deadlines(&mut self) {
@@ -349,8 +370,18 @@ impl Supervisor {
                 self.reap();
                 self.save_and_stop(grace);
             }
-            Order::Training(order) => self.training.trainers.apply_order(*order),
+            Order::Training(order) => {
+                // The watcher's node may have left the gang. The leader ignores its reports from now on.
+                if matches!(order.recovery, Some(Recovery::Adopt { attempt, .. }) if attempt != self.launch.spec.fence.attempt)
+                {
+                    self.watch = None;
+                }
+                self.training.trainers.apply_order(*order);
+            }
             Order::Lease(until) => {
+                if let Some(watch) = &mut self.watch {
+                    watch.set_lease(until);
+                }
                 if let Err(error) = self.lease.set(until) {
                     // Without its timer the lease would not be enforced.
                     log_error(format_args!(

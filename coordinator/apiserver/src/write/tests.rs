@@ -353,6 +353,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         agent: "a".into(),
         cut_off: None,
         peer_address: String::new(),
+        watch_address: None,
         members: Vec::new(),
     }));
     let messages = warnings(&member, without.clone());

@@ -36,6 +36,7 @@ impl Node {
             agent: "a".into(),
             cut_off: None,
             peer_address: String::new(),
+            watch_address: None,
             members: Vec::new(),
         };
         let registered = member.command(Body::RegisterNode(register)).into_result();

@@ -160,6 +160,12 @@ impl Contacts {
         }
     }
 
+    /// Ends the lease of an absent node early. Returns whether it must be declared unreachable.
+    pub(super) fn expire(&mut self, node: NodeId) -> bool {
+        let absent = self.absent.get_mut(&node);
+        absent.is_some_and(|absent| !std::mem::replace(&mut absent.declared, true))
+    }
+
     /// Records that declaring a node unreachable failed, so that it is retried.
     pub(super) fn declaration_failed(&mut self, node: NodeId) {
         if let Some(absent) = self.absent.get_mut(&node) {
@@ -175,6 +181,19 @@ impl Contacts {
     #[must_use]
     pub(super) fn is_present(&self, node: NodeId) -> bool {
         self.present.contains_key(&node)
+    }
+
+    /// Whether a node is known and has no session.
+    #[must_use]
+    pub(super) fn is_absent(&self, node: NodeId) -> bool {
+        self.absent.contains_key(&node)
+    }
+
+    /// Returns when the acknowledgement that a heartbeat names was sent, if it is the newest.
+    #[must_use]
+    pub(super) fn acknowledged_at(&self, node: NodeId, beat: Heartbeat) -> Option<Millis> {
+        let (number, at) = self.present.get(&node)?.last_ack?;
+        (beat.heard == Some(number)).then_some(at)
     }
 
     /// Returns the nodes that have a session.

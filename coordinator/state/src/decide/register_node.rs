@@ -8,6 +8,7 @@ use muster_model::Reason;
 
 use crate::command::{Accepted, RegisterNode};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::record::{Node, NodePhase};
 
 pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<Accepted, Reason> {
@@ -41,6 +42,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         agent: register.agent.clone(),
         cut_off: register.cut_off,
         peer_address: register.peer_address.clone(),
+        watch_address: register.watch_address.clone().filter(|_| draft.supports(Feature::Watchers)),
         members: sorted(&register.members),
         created: old.map_or(now, |node| node.created),
         phase,

@@ -355,6 +355,7 @@ fn labels_and_taints_of_operators_survive_the_agent() {
             agent,
             cut_off,
             peer_address,
+            watch_address: old.watch_address,
             members,
         };
         world.command(Body::RegisterNode(hello)).into_result().unwrap();

@@ -213,6 +213,7 @@ impl World {
             agent: agent.into(),
             cut_off: Some(CUT_OFF),
             peer_address: format!("{name}:1"),
+            watch_address: Some(format!("{name}:2")),
             members: Vec::new(),
         }));
         let Accepted::Registered(id) = reply.into_result()? else { panic!("registered otherwise") };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
 use muster_agent_core::{
-    Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, Replicas, Update,
+    Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, PULSE_INTERVAL, Replicas, Update,
 };
 use muster_blobs::BlobService;
 use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
@@ -29,7 +29,7 @@ use super::all_reduce::AllReduces;
 use super::blobs::local_images;
 use super::caches::NodeCaches;
 use super::calls::{Calls, Rpc};
-use super::config::{Config, Error as ConfigError};
+use super::config::{Config, CutOff, Error as ConfigError};
 use super::containers::{Containers, NO_CONTAINERS};
 use super::convert;
 use super::enrol;
@@ -43,6 +43,7 @@ use super::lighthouse;
 use super::link::{InvalidAddress, Link, LinkEvent};
 use super::sent_folders::SentFolders;
 use super::usage::NodeInspector;
+use super::watcher::Watcher;
 use super::witness::{PeerListener, SharedStanding};
 use crate::machine::{self, FatalXids, GpuOffer, Machine};
 use crate::runtime::{
@@ -127,6 +128,7 @@ pub struct Agent {
     /// The self-fencing promise that applies once a session is open.
     promise: FencingPromise,
     standing: SharedStanding,
+    watcher: Option<Watcher>,
     /// The lease deadline that was last sent to each replica's shim.
     leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,
     probe_replies: (mpsc::Sender<ProbeReply>, mpsc::Receiver<ProbeReply>),
@@ -242,6 +244,19 @@ impl Agent {
                 listener.open(&standing, blobs, &tasks);
             }
         }
+        // An explicit `--cut-off-after` is the only timeout of the node's replicas.
+        let mut watcher = None;
+        if config.cut_off == CutOff::ByAddress
+            && let Ok(peer) = peer_address.parse::<std::net::SocketAddr>()
+        {
+            match Watcher::bind(peer.ip(), identity.watch_port()) {
+                Ok(bound) => {
+                    identity.set_watch_port(bound.address.port()).map_err(Error::Identity)?;
+                    watcher = Some(bound);
+                }
+                Err(error) => warn!(%error, "no listener for watching other nodes"),
+            }
+        }
         exec::listen_for_ranks(&config.data, &link, &tasks);
         lighthouse::listen_for_shims(&config.data, &link, &tasks);
         if let Some(certificate) = certificate {
@@ -259,6 +274,7 @@ impl Agent {
                 FencingPromise::Nothing | FencingPromise::Unknown => None,
             },
             witness: peer_address,
+            watch_address: watcher.as_ref().map(|watcher| watcher.address.to_string()),
             ..hello(&config, address, &machine)
         };
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
@@ -301,6 +317,7 @@ impl Agent {
             disk_full: false,
             promise,
             standing,
+            watcher,
             leases: BTreeMap::new(),
             probe_replies: mpsc::channel(EVENT_CHANNEL_CAPACITY),
         })
@@ -313,8 +330,10 @@ impl Agent {
     pub async fn run(mut self) -> Result<Infallible, Error> {
         let (link_sender, mut link_events) = mpsc::channel(EVENT_CHANNEL_CAPACITY);
         self.connect(link_sender);
-        let mut heartbeat = tokio::time::interval(self.lease / HEARTBEATS_PER_LEASE);
+        let mut heartbeat = tokio::time::interval(self.heartbeat_interval());
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pulse = tokio::time::interval(Duration::from_millis(PULSE_INTERVAL.0));
+        pulse.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 event = self.events.next() => {
@@ -326,7 +345,7 @@ impl Agent {
                         let lease = self.lease;
                         self.handle_link_event(event).await;
                         if self.lease != lease {
-                            heartbeat = tokio::time::interval_at(Instant::now(), self.lease / HEARTBEATS_PER_LEASE);
+                            heartbeat = tokio::time::interval_at(Instant::now(), self.heartbeat_interval());
                             heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
                         }
                     }
@@ -340,6 +359,11 @@ impl Agent {
                 Ok(()) = self.gpus.machine.changed() => self.offer_gpus(),
                 Ok(()) = self.gpus.lost.changed() => self.withdraw_gpus(),
                 _ = heartbeat.tick() => self.send_heartbeat().await,
+                _ = pulse.tick(), if self.watcher.is_some() => {
+                    if !self.silent_replicas().is_empty() {
+                        self.send_heartbeat().await;
+                    }
+                }
             }
             self.update_leases();
         }
@@ -444,6 +468,22 @@ impl Agent {
         self.standing.lock()
     }
 
+    /// A long lease does not slow down heartbeats, because their answers keep watched replicas alive.
+    fn heartbeat_interval(&self) -> Duration {
+        self.lease.min(INITIAL_LEASE) / HEARTBEATS_PER_LEASE
+    }
+
+    /// Serves the watched replicas, and returns those that are silent.
+    fn silent_replicas(&mut self) -> Vec<wire::SilentReplica> {
+        let Some(watcher) = &mut self.watcher else { return Vec::new() };
+        let has_job = |uid: &Uid| self.replicas.live().any(|(_, _, spec)| spec.job_uid == *uid);
+        let silent = watcher.poll(has_job).into_iter().map(|request| wire::SilentReplica {
+            replica: Some(convert::reference(request.id, request.fence)),
+            node: request.node.0,
+        });
+        silent.collect()
+    }
+
     async fn send_heartbeat(&mut self) {
         if self.session.is_none() {
             return;
@@ -455,7 +495,8 @@ impl Agent {
             warn!(data = %self.data.display(), "the disk is almost full; this node takes no new jobs until there is room");
         }
         self.disk_full = is_full.unwrap_or(self.disk_full);
-        let beat = wire::Heartbeat { number, hearing, lapses, heard, disk_full: is_full };
+        let silent = self.silent_replicas();
+        let beat = wire::Heartbeat { number, hearing, lapses, heard, disk_full: is_full, silent };
         self.send(ToCoordinator::Heartbeat(beat)).await;
     }
 
@@ -500,7 +541,7 @@ impl Agent {
                 },
                 Deadline::Never => None,
                 Deadline::At(at) => {
-                    Some(shim_deadlines(at, standing.promise(), spec.role.pod.termination_grace))
+                    Some(shim_deadlines(at, &standing, spec.role.pod.termination_grace))
                 }
             };
             if previous != Some(until) {
@@ -638,6 +679,7 @@ fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
         agent: String::new(),
         cut_off_ms: None,
         witness: String::new(),
+        watch_address: None,
         members: Vec::new(),
         serves_calls: true,
     }
@@ -648,8 +690,8 @@ const KILL_MARGIN: Millis = Millis(2000);
 
 /// Converts a self-fencing deadline to the times at which a shim stops and kills its replica. The
 /// stop precedes the kill by the grace period, capped at half of the self-fencing timeout.
-fn shim_deadlines(at: Millis, promise: FencingPromise, grace: Millis) -> LeaseDeadline {
-    let fencing_timeout = match promise {
+fn shim_deadlines(at: Millis, standing: &LeaseTracker, grace: Millis) -> LeaseDeadline {
+    let fencing_timeout = match standing.promise() {
         FencingPromise::StopAfter(after) => after.0,
         FencingPromise::Nothing | FencingPromise::Unknown => 0,
     };
@@ -657,6 +699,7 @@ fn shim_deadlines(at: Millis, promise: FencingPromise, grace: Millis) -> LeaseDe
     LeaseDeadline {
         stop: Millis(kill.saturating_sub(grace.0.min(fencing_timeout / 2))),
         kill: Millis(kill),
+        leader_contact: standing.leader_contact(),
     }
 }
 

@@ -26,6 +26,9 @@ struct IdentityFile {
     /// The port on which the agent last served other agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     witness_port: Option<u16>,
+    /// The port on which the agent last watched replicas of other nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    watch_port: Option<u16>,
 }
 
 /// The self-fencing terms agreed with the cluster. They are stored because an agent that restarts
@@ -142,6 +145,16 @@ impl Identity {
         }
         self.stored.witness_port = Some(port);
         self.store()
+    }
+
+    /// Returns the port on which the agent last watched replicas of other nodes.
+    pub(super) fn watch_port(&self) -> Option<u16> {
+        self.stored.watch_port
+    }
+
+    /// Stores the port on which the agent watches replicas of other nodes.
+    pub(super) fn set_watch_port(&mut self, port: u16) -> io::Result<()> {
+        if self.stored.watch_port.replace(port) == Some(port) { Ok(()) } else { self.store() }
     }
 
     fn store(&self) -> io::Result<()> {

@@ -352,7 +352,8 @@ async fn a_lease_is_kept_without_an_engine_and_without_an_agent() {
     let clock = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let now = u64::try_from(clock.tv_sec).expect("it counts up") * 1000;
     // The replica ignores the immediate stop signal, and is killed within ten seconds.
-    let lease = LeaseDeadline { stop: Millis(now), kill: Millis(now + 10_000) };
+    let lease =
+        LeaseDeadline { stop: Millis(now), kill: Millis(now + 10_000), leader_contact: None };
     node.runtime.lease(spec.id, spec.fence, Some(lease));
     let notice = node.notice(&spec).await;
     assert!(notice.contains("cut off"), "{notice}");

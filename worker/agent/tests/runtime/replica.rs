@@ -83,6 +83,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         holds_store: false,
         reserves_port: false,
         witnesses: Vec::new(),
+        watcher: None,
         fetch_from: None,
         only_node: false,
         metrics: None,

@@ -49,6 +49,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         holds_store: true,
         reserves_port: false,
         witnesses: Vec::new(),
+        watcher: None,
         fetch_from: None,
         only_node: false,
         metrics: None,

@@ -45,6 +45,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         holds_store: false,
         reserves_port: false,
         witnesses: Vec::new(),
+        watcher: None,
         fetch_from: None,
         only_node: false,
         metrics: None,
