@@ -27,7 +27,7 @@ pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCo
 pub(crate) use pipeline::{
     Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
 };
-pub(crate) use run::{Program, Run};
+pub(crate) use run::{Export, Program, Run};
 pub(crate) use trust::{Kubeconfig, Login, Token, TokenCommand, TokenCreate};
 pub(crate) use web::Web;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::Output;
 
@@ -25,6 +25,9 @@ pub(crate) struct Run {
     /// Delete the jobs when they have ended.
     #[arg(long)]
     pub(crate) rm: bool,
+    /// If a program fails, exit with its exit code instead of 1; 128 + N after signal N.
+    #[arg(long, conflicts_with = "detach")]
+    pub(crate) exit_code: bool,
     /// When the jobs have ended, copy the files that the ranks wrote into this directory. Applies
     /// if the jobs' folder was sent to the nodes.
     #[arg(long, value_name = "DIR", conflicts_with = "detach")]
@@ -40,6 +43,18 @@ pub(crate) struct Run {
     pub(crate) output: Output,
     #[command(flatten)]
     pub(crate) program: Program,
+}
+
+/// The variables of the shell that a program gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub(crate) enum Export {
+    /// The settings of training libraries, such as NCCL_*, TORCH_*, HF_* and WANDB_*.
+    #[default]
+    Training,
+    /// All but those of the login session.
+    All,
+    /// Only those that --env and --secret name.
+    None,
 }
 
 /// The help heading of the options that do not apply to manifests.
@@ -73,6 +88,15 @@ pub(crate) struct Program {
     /// Memory on each node, such as 16G. Processes that use more are killed.
     #[arg(long, visible_alias = "mem", value_name = "SIZE")]
     pub(crate) memory: Option<String>,
+    /// Use only nodes with this GPU, such as H100, or with one of several: A100,H100.
+    #[arg(long, value_name = "MODEL", value_delimiter = ',')]
+    pub(crate) gpu_model: Vec<String>,
+    /// Use only nodes with this label.
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
+    pub(crate) node_selector: Vec<String>,
+    /// Mount a path of the nodes, or a claim, which is created if it is missing: /mnt/sets:/data:ro, results:/out.
+    #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
+    pub(crate) volume: Vec<String>,
     /// The job's name. [default: that of the script]
     #[arg(long)]
     pub(crate) name: Option<String>,
@@ -82,6 +106,13 @@ pub(crate) struct Program {
     /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
+    /// Which variables of this shell the program gets. Secrets, and variables that describe this machine, stay behind.
+    #[arg(long, value_enum, default_value_t, ignore_case = true, value_name = "WHICH")]
+    pub(crate) export: Export,
+    /// A variable of this shell, such as HF_TOKEN, to pass on in a Secret that is deleted with the job. A lower-case
+    /// name is an existing Secret, whose keys become variables.
+    #[arg(long, value_name = "VARIABLE|SECRET")]
+    pub(crate) secret: Vec<String>,
     /// The image to run in. [default: your virtual environment or uv project, or else one with PyTorch and your
     /// requirements.txt]
     #[arg(long)]

@@ -20,6 +20,7 @@ mod explain;
 mod folder;
 mod follow;
 mod get;
+mod git;
 mod images;
 mod interrupts;
 mod kubeconfig;

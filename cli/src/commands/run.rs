@@ -1,8 +1,10 @@
 //! `muster run`: submits jobs, follows them, and exits with their result.
 
+mod attachments;
 mod environment;
 mod experiment;
 mod frozen;
+mod hints;
 mod history;
 mod limits;
 mod manifest;
@@ -14,7 +16,10 @@ mod record;
 mod refusals;
 mod rerun;
 mod resume;
+mod sbatch;
 mod script;
+mod selection;
+mod shell_variables;
 mod size;
 mod uv;
 mod variables;
@@ -108,10 +113,17 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return pty::run(&client, global, training, name).await;
     }
     let submit = async {
-        match &args.resume {
-            Some(run) => resume::program(&client, global, training, run.as_deref().or(name)).await,
-            None => rerun::create(&client, global, training, name).await.map(|job| vec![job]),
+        let attachments = training.attachments.clone();
+        let Some(run) = &args.resume else {
+            let job = rerun::create(&client, global, training, name).await?;
+            attachments.create_or_delete_job(&client, &job).await?;
+            return Ok(vec![job]);
+        };
+        let jobs = resume::program(&client, global, training, run.as_deref().or(name)).await?;
+        for job in &jobs {
+            attachments.create(&client, job).await?;
         }
+        Ok(jobs)
     };
     Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
 }
@@ -222,7 +234,7 @@ async fn submit_and_follow(
         }
     }
     report(&jobs, &ended, &aborted, args.output.output)?;
-    let worst = ended.iter().map(Ended::exit_code).max().unwrap_or(0);
+    let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
     Ok(ExitCode::from(worst))
 }
 
@@ -444,8 +456,11 @@ fn report(
 }
 
 impl Ended {
-    fn exit_code(&self) -> u8 {
+    fn exit_code(&self, is_that_of_program: bool) -> u8 {
         match self {
+            Self::Failed(summary) if is_that_of_program && summary.exit_code > 0 => {
+                u8::try_from(summary.exit_code).unwrap_or(EXIT_JOB_FAILED)
+            }
             Self::Succeeded(_) => 0,
             Self::Failed(_) | Self::Gone => EXIT_JOB_FAILED,
             Self::Interrupted => EXIT_INTERRUPTED,

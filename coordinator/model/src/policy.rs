@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::exit::ExitStatus;
+use crate::origin::JobOrigin;
 use crate::time::Millis;
 
 /// What a failed replica means for its job. Names and meaning follow the v1 training operator
@@ -38,6 +39,19 @@ impl RestartPolicy {
             Self::OnFailure | Self::Always => Verdict::Restart,
             Self::ExitCode if status.code() >= 128 => Verdict::Restart,
             Self::ExitCode => Verdict::Fail,
+        }
+    }
+
+    /// Like [`Self::verdict`], for a job with this origin. `muster run -- PROGRAM` promises not to repeat a program that
+    /// exits with an error of its own, such as 255.
+    #[must_use]
+    pub fn verdict_for(self, origin: JobOrigin, status: &ExitStatus) -> Verdict {
+        match (self, origin, status) {
+            // A shell reports signal n of its child as 128 + n, and the standard signals end at 31.
+            (Self::ExitCode, JobOrigin::CommandLine, ExitStatus::Code(128 | 160..)) => {
+                Verdict::Fail
+            }
+            _ => self.verdict(status),
         }
     }
 

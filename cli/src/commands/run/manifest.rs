@@ -5,7 +5,9 @@ use muster_model::JobOrigin;
 use muster_model::annotations::{FOLDER, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR};
 use serde_json::{Map, Value, json};
 
+use super::attachments::Attachments;
 use super::limits::Limits;
+use super::selection::Selection;
 
 /// The image and annotations that select the program's environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub(super) struct TrainingSpec {
     pub(super) env: Vec<(String, String)>,
     pub(super) environment: Environment,
     pub(super) limits: Limits,
+    pub(super) selection: Selection,
+    pub(super) attachments: Attachments,
     pub(super) origin: JobOrigin,
 }
 
@@ -135,6 +139,8 @@ impl TrainingSpec {
             template["metadata"]["annotations"][SPREAD] = "true".into();
         }
         template["spec"] = json!({"containers": [container]});
+        self.selection.add_to(&mut template["spec"]);
+        self.attachments.add_to(&mut template["spec"]);
         template
     }
 }

@@ -26,6 +26,7 @@ pub(super) async fn run(
     explicit_name: Option<&str>,
 ) -> Result<ExitCode, Failure> {
     let command = training.command.clone();
+    let attachments = training.attachments.clone();
     let placeholder = TrainingSpec {
         command: PLACEHOLDER_COMMAND.map(str::to_owned).into(),
         processes: 1,
@@ -34,6 +35,7 @@ pub(super) async fn run(
     // Before the program starts, Ctrl-C deletes the job to release its resources.
     let interrupts = Interrupts::listen()?;
     let job = rerun::create(client, global, placeholder, explicit_name).await?;
+    attachments.create_or_delete_job(client, &job).await?;
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
     let program = Exec {
         job: format!("{}/{}", job.kind, job.name),

@@ -8,11 +8,13 @@ use crate::commands::submit::code_of;
 const CONTAINER: &str = "spec.pytorchReplicaSpecs.Worker.template.spec.containers[0]";
 
 /// The flags behind the fields of [`CONTAINER`].
-const CONTAINER_FLAGS: [(&str, &str); 4] = [
+const CONTAINER_FLAGS: [(&str, &str); 6] = [
     (".image", "--image"),
     (".resources.limits.memory", "--memory"),
     (".resources.limits.cpu", "--cpus"),
     (".env", "--env"),
+    (".envFrom", "--secret"),
+    (".volumeMounts", "--volume"),
 ];
 
 /// The flags behind other fields.
@@ -47,12 +49,13 @@ fn describe(field: &api::FieldProblem) -> String {
 
 /// The flag that sets a field, or the list that the field is in.
 fn flag_of(path: &str) -> Option<&'static str> {
-    let (path, flags) =
-        path.strip_prefix(CONTAINER).map_or((path, JOB_FLAGS), |rest| (rest, CONTAINER_FLAGS));
+    let (path, flags) = path
+        .strip_prefix(CONTAINER)
+        .map_or((path, &JOB_FLAGS[..]), |rest| (rest, &CONTAINER_FLAGS[..]));
     let is_within = |field| {
         path.strip_prefix(field).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('['))
     };
-    flags.into_iter().find(|(field, _)| is_within(*field)).map(|(_, flag)| flag)
+    flags.iter().find(|(field, _)| is_within(*field)).map(|(_, flag)| *flag)
 }
 
 #[cfg(test)]

@@ -7,18 +7,22 @@ use muster_model::{JobOrigin, NameError, is_dns1035_label};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
+use super::attachments::Attachments;
 use super::environment;
 use super::frozen;
+use super::hints;
 use super::limits::Limits;
 use super::manifest::TrainingSpec;
-use super::nodes::{self, Node};
+use super::nodes::{self, LabelledNode};
 use super::program::Program;
 use super::refusals::with_flags;
+use super::selection::Selection;
+use super::shell_variables::{self, Rules};
 use super::size::Size;
 use super::variables;
 use crate::args::{Format, Global, Run};
-use crate::commands::folder;
 use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use crate::commands::{folder, git};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -77,7 +81,7 @@ fn make_relative(word: &str, directory: &str) -> String {
 /// nodes share this machine's files.
 pub(super) fn training(
     args: &Run,
-    cluster_nodes: &[Node],
+    cluster_nodes: &[LabelledNode],
     is_shared: bool,
 ) -> Result<TrainingSpec, Failure> {
     let flags = &args.program;
@@ -89,8 +93,8 @@ pub(super) fn training(
     });
     let mut program = Program::new(&flags.command, flags.module.as_deref());
     // With an image, the script may be one of the image's files.
-    let is_local = flags.image.is_none() && directory.is_dir();
-    let script = program.script(&directory).filter(|script| is_local && !script.exists());
+    let has_no_image = flags.image.is_none() && directory.is_dir();
+    let script = program.script(&directory).filter(|script| has_no_image && !script.exists());
     if let Some(script) = script {
         problems.push(format!(
             "{} does not exist; --workdir names another directory",
@@ -119,9 +123,11 @@ pub(super) fn training(
         ));
     }
     let per_gpu = program.python().is_some() && !is_launcher;
+    let selection = Selection::read(flags, cluster_nodes, &mut problems);
     let Size { nodes, min_nodes, processes, gpus, cpus, memory } =
-        Size::read(flags, cluster_nodes, per_gpu, &mut problems);
-    let env = variables::read(&flags.env, &flags.env_file, &mut problems);
+        Size::read(flags, &selection.sizes(cluster_nodes), per_gpu, &mut problems);
+    let given = variables::read(&flags.env, &flags.env_file, &mut problems);
+    let attachments = Attachments::read(flags, &mut problems);
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
         problems.push(format!("--name: {}", NameError::Label(name.clone())));
     }
@@ -131,6 +137,12 @@ pub(super) fn training(
     if !problems.is_empty() {
         return Err(Failure::usage(problems.join("\n")));
     }
+    hints::print(flags, &directory);
+    let is_local = is_shared
+        && !cluster_nodes.is_empty()
+        && cluster_nodes.iter().all(LabelledNode::is_this_machine);
+    let rules = Rules { export: flags.export, directory: &directory, is_local };
+    let env = all_variables(given, &attachments, rules);
     match &resolved.project {
         Some(project) if !flags.dry_run => project.sync()?,
         Some(project) if !project.is_installed() => print_message("`uv sync` installs it"),
@@ -163,10 +175,36 @@ pub(super) fn training(
         env,
         environment: resolved.environment,
         limits,
+        selection,
+        attachments,
         // A user who saves the printed manifest works with its fields from then on, and not with
         // flags.
         origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
     })
+}
+
+/// Returns the job's variables: those of the shell, the commit, and the `given` ones, which take precedence.
+fn all_variables(
+    given: Vec<(String, String)>,
+    attachments: &Attachments,
+    rules: Rules<'_>,
+) -> Vec<(String, String)> {
+    for (name, _) in
+        given.iter().filter(|(name, value)| shell_variables::may_be_secret(name, value))
+    {
+        print_message(format!(
+            "warning: everyone who may read the job sees {name}; if it is secret, export it and use --secret {name}"
+        ));
+    }
+    let is_given = |name: &str| {
+        attachments.secret_variables.contains(name) || given.iter().any(|(other, _)| other == name)
+    };
+    let mut env = rules.select(is_given);
+    env.extend(
+        git::commit_variables(rules.directory).into_iter().filter(|(name, _)| !is_given(name)),
+    );
+    env.extend(given);
+    env
 }
 
 /// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.
@@ -176,7 +214,14 @@ pub(super) async fn print(global: &Global, args: &Run) -> Result<(), Failure> {
         Some(client) => nodes::of(client).await?,
         None => nodes::this_machine(),
     };
-    let manifest = training(args, &cluster_nodes, true)?.manifest();
+    let training = training(args, &cluster_nodes, true)?;
+    if !training.attachments.secret_variables.is_empty() {
+        let name = &training.attachments.own_secret;
+        print_message(format!(
+            "the manifest needs the Secret {name}, which is not created or printed"
+        ));
+    }
+    let manifest = training.manifest();
     if let Some(client) = client {
         check(&client, global, &manifest).await?;
     }

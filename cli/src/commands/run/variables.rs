@@ -80,7 +80,7 @@ fn unquote(value: &str) -> Option<&str> {
     commented.map(|(value, _)| value).or_else(|| value[1..].strip_suffix(mark))
 }
 
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     !name.is_empty() && !name.as_bytes()[0].is_ascii_digit() && name.bytes().all(is_allowed)
 }

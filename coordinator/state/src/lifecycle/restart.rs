@@ -67,7 +67,8 @@ fn fatal_message(
     {
         return Some(messages::ended_by_early_signal(draft, job, signal));
     }
-    if spec.role(role).restart.verdict(&failure.status) == Verdict::Fail {
+    let origin = spec.role(role).pod.options().origin();
+    if spec.role(role).restart.verdict_for(origin, &failure.status) == Verdict::Fail {
         return Some(messages::failure_is_final(draft, job));
     }
     if training::repeats_fault(draft, job) {
