@@ -1,5 +1,6 @@
 //! Uploads a job's working directory if the nodes do not share it.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,13 +8,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use muster_client::{Client, Error as ClientError, api};
-use muster_folders::{Digest, Error, Limits, Scan};
+use muster_folders::{Additions, Digest, Error, Limits, Scan};
 use muster_model::ErrorCode;
 use muster_model::annotations::{Folder, JobOptions, PACKAGES};
 use muster_shim::names_file_in;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use super::git;
 use super::run::nodes;
 use crate::args::Global;
 use crate::connect::data_dir;
@@ -136,6 +138,16 @@ pub(super) async fn send(
     global: &Global,
     directory: &Path,
 ) -> Result<String, Failure> {
+    send_with(client, global, directory, BTreeMap::new()).await
+}
+
+/// Like [`send`], with [further files](Additions::files).
+pub(super) async fn send_with(
+    client: &Client,
+    global: &Global,
+    directory: &Path,
+    files: BTreeMap<PathBuf, PathBuf>,
+) -> Result<String, Failure> {
     if contains_home(directory) {
         let reason = format!(
             "the nodes do not see {}, and it is not sent, because it may contain keys and passwords; put the program into a folder of \
@@ -146,9 +158,10 @@ pub(super) async fn send(
     }
     let scan_cache = Digest::of(directory.as_os_str().as_encoded_bytes());
     let scan_cache = data_dir(global)?.join("folders").join(scan_cache.digits());
+    let additions = Additions { tracked: git::tracked_files(directory), files };
     let mut attempts = 0;
     loop {
-        let scan = scan_folder(directory, &scan_cache).await?;
+        let scan = scan_folder(directory, additions.clone(), &scan_cache).await?;
         attempts += 1;
         let reason = match upload_missing(client, global, &scan, directory).await {
             Ok(sent_bytes) => {
@@ -170,10 +183,14 @@ pub(super) async fn send(
     }
 }
 
-async fn scan_folder(directory: &Path, scan_cache: &Path) -> Result<Arc<Scan>, Failure> {
+async fn scan_folder(
+    directory: &Path,
+    additions: Additions,
+    scan_cache: &Path,
+) -> Result<Arc<Scan>, Failure> {
     let (from, scan_cache) = (directory.to_owned(), scan_cache.to_owned());
     let reading = tokio::task::spawn_blocking(move || {
-        Scan::read(&from, &scan_cache, FOLDER_LIMITS).map(Arc::new)
+        Scan::read_with(&from, &additions, &scan_cache, FOLDER_LIMITS).map(Arc::new)
     });
     let read = Spinner::show_during(&format!("reading {}", directory.display()), reading).await;
     let read = read.map_err(std::io::Error::other)?;
@@ -264,6 +281,13 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
         text.push_str(&format!("; without {}{more}", names.join(", ")));
     }
     print_message(text);
+    if !scan.credentials.is_empty() {
+        print_message(format!(
+            "warning: files that may hold secrets are sent, and stay in the caches of the cluster: {}; add them to \
+             .musterignore, and use --secret",
+            scan.credentials[..scan.credentials.len().min(MAX_NAMES_SHOWN)].join(", ")
+        ));
+    }
     for link in scan.links_out.iter().take(MAX_NAMES_SHOWN) {
         print_message(format!(
             "warning: {link} links out of the folder; the link is sent, but not its target"

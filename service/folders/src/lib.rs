@@ -25,7 +25,7 @@ pub use fetch::{FetchError, fetch, receive};
 pub use list::{Entry, EntryKind, List};
 pub use muster_blobs::Digest;
 pub use parts::PartReceiver;
-pub use scan::{Limits, Scan};
+pub use scan::{Additions, Limits, Scan};
 pub use serve::FolderSource;
 pub use store::{Lease, Store};
 

@@ -27,6 +27,19 @@ const ALWAYS_EXCLUDED: [&str; 5] =
     [".git", "__pycache__", ".ipynb_checkpoints", ".pytest_cache", ".mypy_cache"];
 /// The file that marks a Python virtual environment, which works only on its own machine.
 const VENV_MARKER: &str = "pyvenv.cfg";
+/// The names of files that usually hold credentials.
+const CREDENTIAL_FILES: [&str; 10] = [
+    ".env",
+    ".envrc",
+    ".netrc",
+    ".pypirc",
+    ".git-credentials",
+    "credentials",
+    "credentials.json",
+    "kaggle.json",
+    "id_rsa",
+    "id_ed25519",
+];
 /// The maximum number of threads that hash files.
 const MAX_HASH_THREADS: usize = 4;
 
@@ -37,6 +50,15 @@ pub struct Limits {
     pub bytes: u64,
     /// The maximum number of files, directories and links.
     pub entries: usize,
+}
+
+/// What is sent besides the files that no ignore file excludes.
+#[derive(Debug, Clone, Default)]
+pub struct Additions {
+    /// The relative paths that git tracks. As for git, `.gitignore` does not apply to them.
+    pub tracked: Vec<PathBuf>,
+    /// Files from elsewhere: the absolute path of each, by its path in the folder.
+    pub files: BTreeMap<PathBuf, PathBuf>,
 }
 
 /// The result of scanning a folder.
@@ -54,6 +76,8 @@ pub struct Scan {
     pub left_out: Vec<String>,
     /// Links that point outside the folder. They are sent unchanged.
     pub links_out: Vec<String>,
+    /// The files that are sent although their names suggest that they hold credentials.
+    pub credentials: Vec<String>,
     /// The location of each part.
     locations: HashMap<Digest, PartLocation>,
 }
@@ -67,7 +91,10 @@ struct PartLocation {
 
 /// A file that is to be hashed.
 struct File {
+    /// Its path in the folder.
     path: PathBuf,
+    /// Its path on this machine.
+    source: PathBuf,
     metadata: Metadata,
 }
 
@@ -77,21 +104,40 @@ impl Scan {
     /// # Errors
     /// If a file cannot be read, or the folder exceeds `limits`.
     pub fn read(root: &Path, cache_file: &Path, limits: Limits) -> Result<Self, Error> {
+        Self::read_with(root, &Additions::default(), cache_file, limits)
+    }
+
+    /// Like [`Self::read`], with further files.
+    ///
+    /// # Errors
+    /// See [`Self::read`].
+    pub fn read_with(
+        root: &Path,
+        additions: &Additions,
+        cache_file: &Path,
+        limits: Limits,
+    ) -> Result<Self, Error> {
         let since = SystemTime::now();
-        let walked = Walked::new(root, limits)?;
+        let walked = Walked::new(root, additions, limits)?;
         let Walked { mut entries, files, bytes, left_out, links_out } = walked;
         let cache = DigestCache::read(cache_file);
-        let contents = hash(root, &files, &cache)?;
+        let contents = hash(&files, &cache)?;
+        let paths = files.iter().map(|file| &file.path);
+        let mut credentials: Vec<String> = paths
+            .filter(|path| may_hold_credentials(path))
+            .map(|path| path.display().to_string())
+            .collect();
+        credentials.sort();
         let (mut new_cache, mut locations) = (DigestCache::default(), HashMap::new());
         let mut has_new_files = false;
         let count = files.len();
-        for (File { path, metadata }, content) in files.into_iter().zip(contents) {
+        for (File { path, source, metadata }, content) in files.into_iter().zip(contents) {
             has_new_files |= cache.content(&path, &metadata).is_none();
             // A file that is being written is not cached, so the next scan hashes it again.
             if content.size() == metadata.len() {
                 new_cache.insert(&path, &metadata, since, &content);
             }
-            let location = |part| PartLocation { path: root.join(&path), part };
+            let location = |part| PartLocation { path: source.clone(), part };
             locations.extend(content.parts().map(|part| (part.digest, location(part))));
             let mode = metadata.permissions().mode() & 0o777;
             entries.push(Entry { path, kind: EntryKind::File { content, mode } });
@@ -101,7 +147,7 @@ impl Scan {
         }
         let list: Arc<[u8]> = List::new(entries)?.encode().into();
         let digest = Digest::of(&list);
-        Ok(Self { digest, list, bytes, files: count, left_out, links_out, locations })
+        Ok(Self { digest, list, bytes, files: count, left_out, links_out, credentials, locations })
     }
 
     /// Sends parts, and calls `on_progress` with the size of each message. Blocks. The receiver
@@ -150,7 +196,7 @@ struct Walked {
 }
 
 impl Walked {
-    fn new(root: &Path, limits: Limits) -> Result<Self, Error> {
+    fn new(root: &Path, additions: &Additions, limits: Limits) -> Result<Self, Error> {
         let mut walked = Self {
             entries: Vec::new(),
             files: Vec::new(),
@@ -161,7 +207,11 @@ impl Walked {
         let real = fs::canonicalize(root).map_err(Error::io(root))?;
         let mut errors = Vec::new();
         let mut sizes: BTreeMap<PathBuf, u64> = BTreeMap::new();
-        for entry in walk(root) {
+        let mut seen = HashSet::new();
+        // An earlier copy of the additions, for example in fetched results, must not get mixed with them.
+        let reserved: HashSet<&Path> =
+            additions.files.keys().filter_map(|path| path.iter().next()).map(Path::new).collect();
+        for entry in walker(root).build().chain(walk_tracked(root, &additions.tracked)) {
             let entry = match entry {
                 Ok(entry) => entry,
                 Err(error) => {
@@ -173,6 +223,9 @@ impl Walked {
             let Some(kind) = entry.file_type().filter(|_| !path.as_os_str().is_empty()) else {
                 continue;
             };
+            if reserved.iter().any(|top| path.starts_with(top)) || !seen.insert(path.clone()) {
+                continue;
+            }
             if kind.is_symlink() {
                 let to = fs::read_link(entry.path()).map_err(Error::io(entry.path()))?;
                 let parent = path.parent().unwrap_or(Path::new(""));
@@ -199,7 +252,7 @@ impl Walked {
                 let top =
                     path.components().next().map(|component| PathBuf::from(component.as_os_str()));
                 *sizes.entry(top.unwrap_or_default()).or_default() += metadata.size();
-                walked.files.push(File { path, metadata });
+                walked.files.push(File { path, source: entry.into_path(), metadata });
             }
             if walked.files.len() + walked.entries.len() > limits.entries {
                 let limit = limits.entries;
@@ -210,12 +263,24 @@ impl Walked {
             }
         }
         if !errors.is_empty() {
+            errors.sort();
+            errors.dedup();
             return Err(Error::Unreadable(errors));
+        }
+        walked.left_out = left_out(root, &walked);
+        for (path, source) in &additions.files {
+            let parents = path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty());
+            for parent in parents.filter(|parent| seen.insert(parent.to_path_buf())) {
+                walked.entries.push(Entry { path: parent.to_owned(), kind: EntryKind::Directory });
+            }
+            let metadata = fs::metadata(source).map_err(Error::io(source))?;
+            walked.bytes += metadata.size();
+            *sizes.entry(path.iter().take(1).collect()).or_default() += metadata.size();
+            walked.files.push(File { path: path.clone(), source: source.clone(), metadata });
         }
         if walked.bytes > limits.bytes {
             return Err(Error::TooLarge(too_large(root, walked.bytes, limits.bytes, sizes)));
         }
-        walked.left_out = left_out(root, &walked);
         Ok(walked)
     }
 }
@@ -238,13 +303,31 @@ fn resolve_link(to: &Path, directory: &Path, roots: &[&Path]) -> Option<PathBuf>
     Some(resolved)
 }
 
-/// Walks the entries to send. `.gitignore` files apply even outside a git repository.
-fn walk(root: &Path) -> ignore::Walk {
+/// Returns a walker over the entries to send. `.gitignore` files apply even outside a git repository.
+fn walker(root: &Path) -> WalkBuilder {
     let mut builder = WalkBuilder::new(root);
     builder.hidden(false).ignore(false).require_git(false).follow_links(false);
     builder.add_custom_ignore_filename(IGNORE_FILE);
     builder.filter_entry(|entry| !is_always_excluded(entry));
+    builder
+}
+
+/// Walks the tracked files and their directories. Only [`IGNORE_FILE`] applies to them.
+fn walk_tracked(root: &Path, tracked: &[PathBuf]) -> ignore::Walk {
+    let paths = tracked.iter().flat_map(|path| path.ancestors());
+    let wanted: HashSet<PathBuf> = paths.map(|path| root.join(path)).collect();
+    let mut builder = walker(root);
+    builder.git_ignore(false).git_global(false).git_exclude(false);
+    builder.filter_entry(move |entry| wanted.contains(entry.path()) && !is_always_excluded(entry));
     builder.build()
+}
+
+fn may_hold_credentials(path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let is_template = [".example", ".sample", ".template"].iter().any(|end| name.ends_with(end));
+    CREDENTIAL_FILES.contains(&name)
+        || name.starts_with(".env.") && !is_template
+        || [".env", ".key"].iter().any(|end| name.ends_with(end))
 }
 
 fn is_always_excluded(entry: &DirEntry) -> bool {
@@ -295,7 +378,7 @@ fn too_large(root: &Path, bytes: u64, limit: u64, sizes: BTreeMap<PathBuf, u64>)
         .collect();
     format!(
         "{} has {} MB, and at most {} MB are sent. Most of it: {}. Name what the program does not need in {IGNORE_FILE}, and \
-         give it large data as a volume or by download",
+         give it large data as a volume (--volume) or by download",
         root.display(),
         megabytes(bytes),
         megabytes(limit),
@@ -304,16 +387,16 @@ fn too_large(root: &Path, bytes: u64, limit: u64, sizes: BTreeMap<PathBuf, u64>)
 }
 
 /// Hashes files in parallel, and returns their contents in the same order.
-fn hash(root: &Path, files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
+fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
     let next = AtomicUsize::new(0);
     let work = || {
         let mut hashed = Vec::new();
         while let index = next.fetch_add(1, Ordering::Relaxed)
-            && let Some(File { path, metadata }) = files.get(index)
+            && let Some(File { path, source, metadata }) = files.get(index)
         {
             let content = match cache.content(path, metadata) {
                 Some(content) => Ok(content),
-                None => Content::of_file(&root.join(path)),
+                None => Content::of_file(source),
             };
             hashed.push((index, content));
         }

@@ -10,7 +10,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
@@ -124,7 +124,9 @@ impl Store {
     /// Creates a temporary file for an incoming part.
     pub(crate) fn create_temp_file(&self) -> Result<(PathBuf, File), Error> {
         let path = self.temp_path();
-        let file = File::create(&path).map_err(Error::io(&path))?;
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let file = file.map_err(Error::io(&path))?;
         Ok((path, file))
     }
 

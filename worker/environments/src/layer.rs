@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use crate::environment::Environment;
 use crate::error::Error;
+use crate::local_packages;
 use crate::scripts;
 use crate::version::PythonMinor;
 
@@ -25,6 +26,7 @@ pub struct Layer {
     pub bin: Vec<PathBuf>,
     /// Variables for its processes, instead of [`Environment::variables`].
     pub variables: BTreeMap<String, String>,
+    site_packages: PathBuf,
 }
 
 impl Layer {
@@ -61,7 +63,13 @@ impl Layer {
         variables.insert(scripts::LAYER_VARIABLE.to_owned(), layer_path.clone());
         variables.insert("VIRTUAL_ENV".to_owned(), layer_path);
         let bin = vec![bin, scripts::ensure_copies(base)?, base.bin.clone()];
-        Ok(Self { path: folder.to_owned(), bin, variables })
+        Ok(Self { path: folder.to_owned(), bin, variables, site_packages: packages })
+    }
+
+    /// Installs the packages that were sent with a job's folder, if there are any.
+    pub fn add_local_packages(&self, folder: &Path) -> Result<(), Error> {
+        local_packages::install(folder, &self.site_packages, &self.path.join("bin"))
+            .map_err(Error::io("install the packages of", folder))
     }
 }
 

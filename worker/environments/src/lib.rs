@@ -13,6 +13,7 @@ mod image;
 mod interpreter;
 mod inventory;
 mod layer;
+mod local_packages;
 mod lock;
 mod machine;
 mod map;
@@ -43,6 +44,7 @@ pub use image::ImageReference;
 pub use interpreter::Interpreter;
 pub use inventory::{PruneRule, Pruned, StoredEnvironment};
 pub use layer::Layer;
+pub use local_packages::LOCAL_PACKAGES_FOLDER;
 pub use machine::{Machine, Variables};
 pub use map::{
     AnnotationError, EnvironmentRequest, Error as MapError, ImageMap, Mistake, Mistakes, Position,

@@ -122,7 +122,8 @@ impl Children {
         let (started, signals) = (&self.started, &self.stop_signals);
         self.terminations.send(|process| {
             let (_, container) = started.get(&process.group).filter(|(role, _)| wanted(*role))?;
-            Some(signals.get(container).copied().unwrap_or(Signal::TERM))
+            let signal = signals.get(container).copied().unwrap_or(Signal::TERM);
+            (!processes::is_data_loader_worker(process)).then_some(signal)
         });
     }
 
@@ -161,7 +162,7 @@ impl Children {
     pub(super) fn signal(&self, container: usize, signal: impl Fn(i32) -> Option<Signal>) {
         for (pid, _) in self.started.iter().filter(|(_, (_, index))| *index == container) {
             if let (Some(group), Some(signal)) = (Pid::from_raw(*pid), signal(*pid)) {
-                let _ = kill_process_group(group, signal);
+                processes::signal_program(group, signal);
             }
         }
     }

@@ -7,6 +7,7 @@ use std::process::Command;
 use muster_environments::{PythonMinor, Requirement};
 use muster_model::annotations::{ENVIRONMENT, IMAGE, PACKAGES, VIRTUAL_ENVIRONMENT};
 
+use super::frozen::LocalPackages;
 use super::manifest::Environment;
 use super::uv;
 use crate::args;
@@ -37,6 +38,7 @@ pub(super) struct ResolvedEnvironment {
     pub(super) project: Option<uv::Project>,
     /// The environment's directory, if it is on this machine and is not the system's Python.
     pub(super) prefix: Option<PathBuf>,
+    pub(super) local_packages: LocalPackages,
 }
 
 /// Chooses an environment from the flags, or else from the shell and the directory. `python` is the
@@ -238,6 +240,7 @@ fn host(prefix: &Path, label: &str) -> ResolvedEnvironment {
         description: format!("{label}, {text}"),
         project: None,
         prefix,
+        local_packages: LocalPackages::default(),
     }
 }
 
@@ -250,5 +253,11 @@ pub(super) fn from_image(image: &str, packages: &str) -> ResolvedEnvironment {
         description = format!("{description} with {packages}");
     }
     let environment = Environment { image: image.to_owned(), annotations };
-    ResolvedEnvironment { environment, description, project: None, prefix: None }
+    ResolvedEnvironment {
+        environment,
+        description,
+        project: None,
+        prefix: None,
+        local_packages: LocalPackages::default(),
+    }
 }

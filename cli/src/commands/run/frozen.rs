@@ -1,38 +1,67 @@
-//! Freezes an environment of this machine into a list of packages, so that nodes that do not share
-//! it can build the same one.
+//! Freezes an environment of this machine, so that nodes that do not share it can build the same one.
+//!
+//! Packages from an index or from conda are installed there by name and version. All others are sent as they are
+//! installed here, so the nodes need neither their sources nor a build.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use muster_environments::LOCAL_PACKAGES_FOLDER;
 use muster_model::ErrorCode;
+use serde::Deserialize;
 
 use super::environment::{ResolvedEnvironment, from_image};
 use crate::exit::Failure;
+use crate::output::print_message;
 
-/// A script that prints the Python version, and all packages with their versions. It skips packages
-/// that every environment has, that torch pulls in as the node needs them, or that were installed
-/// from a local folder.
-const LIST_PACKAGES_SCRIPT: &str = r#"
-import importlib.metadata as m, json, re, sys
-print("%d.%d" % sys.version_info[:2])
-skipped = re.compile(r"(pip|setuptools|wheel|uv|distribute|pkg[-_.]resources|triton|pytorch[-_.]triton.*|nvidia[-_.].*)$", re.I)
-lines = set()
-for package in m.distributions():
-    name, version = package.metadata["Name"], package.version
-    origin = json.loads(package.read_text("direct_url.json") or "{}")
-    if not name or skipped.match(name) or origin.get("url", "").startswith("file:"):
-        continue
-    if "vcs_info" in origin:
-        vcs = origin["vcs_info"]
-        lines.add("%s @ %s+%s@%s" % (name, vcs["vcs"], origin["url"], vcs["commit_id"]))
-    else:
-        lines.add("%s==%s" % (name, version.split("+")[0]))
-print(*sorted(lines, key=str.lower), sep="\n")
-"#;
+const LIST_PACKAGES_SCRIPT: &str = include_str!("list_packages.py");
 
-/// Returns an environment that the nodes build with the same packages as `environment`.
+/// The output of [`LIST_PACKAGES_SCRIPT`].
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listing {
+    /// The minor version, such as 3.12.
+    python: String,
+    requirements: Vec<String>,
+    /// The names of the packages that are sent.
+    local: Vec<String>,
+    /// The packages that the nodes do not get, each with the reason.
+    left_behind: Vec<String>,
+    #[serde(flatten)]
+    packages: LocalPackages,
+}
+
+/// The files of the packages that are sent with the folder, by their paths below [`LOCAL_PACKAGES_FOLDER`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+pub(super) struct LocalPackages {
+    /// Files of this machine.
+    files: BTreeMap<PathBuf, PathBuf>,
+    /// The contents of files that were adapted for the nodes.
+    texts: BTreeMap<PathBuf, String>,
+}
+
+impl LocalPackages {
+    /// Writes the adapted files to `scratch`. Returns the source of each file by its path in the sent folder.
+    pub(super) fn stage(&self, scratch: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+        let mut sources = self.files.clone();
+        for (index, (path, text)) in self.texts.iter().enumerate() {
+            let source = scratch.join(index.to_string());
+            fs::write(&source, text)?;
+            sources.insert(path.clone(), source);
+        }
+        let root = Path::new(LOCAL_PACKAGES_FOLDER);
+        Ok(sources.into_iter().map(|(path, source)| (root.join(path), source)).collect())
+    }
+}
+
+/// Returns an environment that the nodes build with the same packages as `environment`. `directory` is the folder that
+/// they get.
 pub(super) fn freeze(
     environment: &Path,
+    directory: &Path,
     description: &str,
 ) -> Result<ResolvedEnvironment, Failure> {
     let python = environment.join("bin/python");
@@ -47,18 +76,24 @@ pub(super) fn freeze(
     };
     // `-I` keeps the working directory off the path, because its modules are not installed
     // packages.
-    let output = Command::new(&python).args(["-I", "-c", LIST_PACKAGES_SCRIPT]).output();
+    let output =
+        Command::new(&python).args(["-I", "-c", LIST_PACKAGES_SCRIPT]).arg(directory).output();
     let output = output.map_err(|error| failed(error.to_string()))?;
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
     let text = String::from_utf8_lossy(&output.stdout);
-    let mut lines = text.lines().filter(|line| !line.is_empty());
-    let version = lines.next().unwrap_or("3");
-    let packages: Vec<&str> = lines.collect();
-    let resolved = from_image(&format!("python:{version}"), &packages.join(", "));
-    let count = packages.len();
-    let description =
+    let listing: Listing = serde_json::from_str(text.lines().last().unwrap_or_default())
+        .map_err(|error| failed(error.to_string()))?;
+    for package in &listing.left_behind {
+        print_message(format!("warning: the nodes do not get {package}"));
+    }
+    let (version, count) = (&listing.python, listing.requirements.len());
+    let resolved = from_image(&format!("python:{version}"), &listing.requirements.join(", "));
+    let mut description =
         format!("{description}, whose {count} packages for Python {version} the nodes install");
-    Ok(ResolvedEnvironment { description, ..resolved })
+    if !listing.local.is_empty() {
+        description.push_str(&format!("; sent with the folder: {}", listing.local.join(", ")));
+    }
+    Ok(ResolvedEnvironment { description, local_packages: listing.packages, ..resolved })
 }

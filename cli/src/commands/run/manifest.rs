@@ -6,6 +6,7 @@ use muster_model::annotations::{FOLDER, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, S
 use serde_json::{Map, Value, json};
 
 use super::attachments::Attachments;
+use super::frozen::LocalPackages;
 use super::limits::Limits;
 use super::selection::Selection;
 
@@ -40,6 +41,7 @@ pub(super) struct TrainingSpec {
     pub(super) memory: Option<String>,
     pub(super) env: Vec<(String, String)>,
     pub(super) environment: Environment,
+    pub(super) local_packages: LocalPackages,
     pub(super) limits: Limits,
     pub(super) selection: Selection,
     pub(super) attachments: Attachments,

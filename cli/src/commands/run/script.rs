@@ -58,7 +58,9 @@ pub(super) async fn send(
         print_message("the program starts in an empty directory: a home directory is not sent");
         return Ok(training);
     }
-    training.folder = Some(folder::send(client, global, directory).await?);
+    let scratch = tempfile::tempdir()?;
+    let packages = training.local_packages.stage(scratch.path())?;
+    training.folder = Some(folder::send_with(client, global, directory, packages).await?);
     Ok(training)
 }
 
@@ -149,7 +151,7 @@ pub(super) fn training(
         _ => {}
     }
     let resolved = match resolved.prefix.as_deref().filter(|_| !is_shared) {
-        Some(prefix) => frozen::freeze(prefix, &resolved.description)?,
+        Some(prefix) => frozen::freeze(prefix, &directory, &resolved.description)?,
         None => resolved,
     };
     print_message(format!("environment: {}", resolved.description));
@@ -174,6 +176,7 @@ pub(super) fn training(
         memory,
         env,
         environment: resolved.environment,
+        local_packages: resolved.local_packages,
         limits,
         selection,
         attachments,

@@ -166,8 +166,12 @@ pub struct ImageError {
 
 impl Source {
     /// Returns the search path and variables for a container. If the container needs its own layer,
-    /// this creates it at `layer`, which must not exist yet.
-    pub(crate) fn toolbox(&self, layer: &Path) -> Result<Toolbox, muster_environments::Error> {
+    /// this creates it at `layer`, which must not exist yet, with the packages of `sent_folder`.
+    pub(crate) fn toolbox(
+        &self,
+        layer: &Path,
+        sent_folder: Option<&Path>,
+    ) -> Result<Toolbox, muster_environments::Error> {
         let text = |path: &PathBuf| path.to_string_lossy().into_owned();
         Ok(match self {
             Self::Machine { path_prefix, variables } => Toolbox {
@@ -187,6 +191,9 @@ impl Source {
             }
             Self::Shared(environment) => {
                 let layer = environment.layer(layer)?;
+                if let Some(folder) = sent_folder {
+                    layer.add_local_packages(folder)?;
+                }
                 Toolbox {
                     path_prefix: layer.bin.iter().map(text).collect(),
                     variables: layer.variables.into_iter().collect(),

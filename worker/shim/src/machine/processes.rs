@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use muster_agent_core::launch::MARKER_VARIABLE;
 use rustix::param::{clock_ticks_per_second, page_size};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open, pidfd_send_signal,
+};
 
 /// The relevant fields of `/proc/PID/stat`.
 struct Stat {
@@ -85,6 +87,29 @@ pub fn descendants(ancestor: i32) -> Vec<Process> {
         }
     }
     found
+}
+
+/// Whether a process is a worker of a PyTorch `DataLoader`, which names itself. Its death makes the training fail, so
+/// a signal that asks the training to save must not reach it. It exits with its parent.
+#[must_use]
+pub fn is_data_loader_worker(process: &Process) -> bool {
+    let name = fs::read(format!("/proc/{}/comm", process.pid.as_raw_pid()));
+    name.is_ok_and(|name| name == b"pt_data_worker\n")
+}
+
+/// Sends a signal to a process group, except to [workers of data loaders](is_data_loader_worker).
+pub fn signal_program(group: Pid, signal: Signal) {
+    let leader = group.as_raw_pid();
+    let mut members = descendants(leader);
+    members.retain(|process| process.group == leader);
+    if !members.iter().any(is_data_loader_worker) {
+        let _ = kill_process_group(group, signal);
+        return;
+    }
+    let others = members.iter().filter(|process| !is_data_loader_worker(process));
+    for pid in others.map(|process| process.pid).chain([group]) {
+        let _ = kill_process(pid, signal);
+    }
 }
 
 /// The combined resource usage of several processes.

@@ -200,7 +200,8 @@ fn plans(
             indices.iter().skip(offset).take(gpus_of(container, resource))
         });
         let environment = &environments[&container.image];
-        let toolbox = environment.source.toolbox(&layers.join(index.to_string()));
+        let sent_folder = pod.options().folder().and(submit_dir).map(Path::new);
+        let toolbox = environment.source.toolbox(&layers.join(index.to_string()), sent_folder);
         Ok(ContainerPlan {
             toolbox: toolbox.map_err(|error| Failure::transient(error.to_string()))?,
             described: environment.description.clone(),

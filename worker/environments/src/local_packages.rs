@@ -1,0 +1,58 @@
+//! Installs the packages that were sent with a job's folder into a layer.
+//!
+//! ```text
+//! .muster-packages/site-packages/  installed files, as they are
+//! .muster-packages/editable/       the files that point Python to projects in the folder
+//! .muster-packages/bin/            programs
+//! ```
+//!
+//! Nothing is built or downloaded, so this adds little to the start of a replica.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// The directory in a sent folder that holds its packages.
+pub const LOCAL_PACKAGES_FOLDER: &str = ".muster-packages";
+/// Stands for the path of the folder in the files of `editable`.
+const FOLDER_PLACEHOLDER: &str = "@MUSTER-FOLDER@";
+
+/// Installs the packages of `folder`, if it has any, into the directories of a layer.
+pub(crate) fn install(folder: &Path, site_packages: &Path, bin: &Path) -> io::Result<()> {
+    let sent = folder.join(LOCAL_PACKAGES_FOLDER);
+    copy_tree(&sent.join("site-packages"), site_packages, &|from, to| {
+        fs::hard_link(from, to).or_else(|_| fs::copy(from, to).map(drop))
+    })?;
+    copy_tree(&sent.join("editable"), site_packages, &|from, to| {
+        let text = fs::read_to_string(from)?;
+        fs::write(to, text.replace(FOLDER_PLACEHOLDER, &folder.to_string_lossy()))
+    })?;
+    copy_tree(&sent.join("bin"), bin, &|from, to| {
+        fs::copy(from, to)?;
+        fs::set_permissions(to, Permissions::from_mode(0o755))
+    })
+}
+
+/// Calls `copy` for each regular file below `from`. The layer's own files stay, because some are links to shared ones.
+fn copy_tree(
+    from: &Path,
+    to: &Path,
+    copy: &dyn Fn(&Path, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let entries = match fs::read_dir(from) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    fs::create_dir_all(to)?;
+    for entry in entries {
+        let entry = entry?;
+        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_tree(&entry.path(), &target, copy)?;
+        } else if kind.is_file() && target.symlink_metadata().is_err() {
+            copy(&entry.path(), &target)?;
+        }
+    }
+    Ok(())
+}
