@@ -36,6 +36,7 @@ mod resources;
 mod running;
 mod same_objects;
 mod shared_images;
+mod submitting;
 mod telemetry;
 mod torchft;
 mod training;

@@ -97,3 +97,40 @@ pub(super) fn freeze(
     }
     Ok(ResolvedEnvironment { description, local_packages: listing.packages, ..resolved })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conda_packages_are_pinned_and_only_the_gpu_libraries_of_torch_are_left_to_the_node() {
+        let folder = tempfile::tempdir().unwrap();
+        let prefix = folder.path().join("environment");
+        let mut create = Command::new("python3");
+        assert!(
+            create.args(["-m", "venv", "--without-pip"]).arg(&prefix).status().unwrap().success()
+        );
+        let library = fs::read_dir(prefix.join("lib")).unwrap().next().unwrap().unwrap().path();
+        let install = |name: &str, more: &str| {
+            let info = library.join(format!("site-packages/{name}-1.dist-info"));
+            fs::create_dir(&info).unwrap();
+            fs::write(info.join("METADATA"), format!("Name: {name}\nVersion: 1\n{more}")).unwrap();
+            info
+        };
+        install("torch", "Requires-Dist: cuda-toolkit[cublas]==1\n");
+        install("cuda_toolkit", "Requires-Dist: nvidia-cublas; extra == 'cublas'\n");
+        for name in ["nvidia_cublas", "nvidia_ml_py", "setuptools", "pip"] {
+            install(name, "");
+        }
+        // conda's packages name the folder in which they were built.
+        let origin = r#"{"dir_info": {}, "url": "file:///build/work"}"#;
+        fs::write(install("six", "").join("direct_url.json"), origin).unwrap();
+        let record = r#"{"name": "six", "version": "1", "files": ["site-packages/six-1.dist-info/METADATA"]}"#;
+        fs::create_dir(prefix.join("conda-meta")).unwrap();
+        fs::write(prefix.join("conda-meta/six.json"), record).unwrap();
+
+        let frozen = freeze(&prefix, folder.path(), "").unwrap();
+        let packages = &frozen.environment.annotations[0].1;
+        assert_eq!(packages, "nvidia-ml-py==1, setuptools==1, six==1, torch==1");
+    }
+}
