@@ -168,6 +168,8 @@ pub(crate) enum Command {
     Env(Env),
     /// Show the caches on this machine, their sizes and their budgets.
     Disk(Output),
+    /// Check this machine's GPUs, networks and limits, and say what to fix.
+    Doctor(Output),
     /// Show the coordinator's status.
     Status(Output),
     /// Collect logs and state for a bug report, without secrets.

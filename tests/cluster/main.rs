@@ -9,6 +9,7 @@ mod command_line;
 mod connections;
 mod containers;
 mod corpus;
+mod doctor;
 mod experiments;
 mod failover;
 mod folders;

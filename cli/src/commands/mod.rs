@@ -10,6 +10,7 @@ mod debug;
 mod delete;
 mod describe;
 mod disk;
+mod doctor;
 mod down;
 mod edit;
 mod env;
@@ -66,6 +67,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Agent(args) => agent::run(&global, args),
         Command::Env(args) => env::run(&global, args.command),
         Command::Disk(output) => disk::run(&global, output.output),
+        Command::Doctor(output) => doctor::run(&global, output.output),
         Command::Examples(args) => examples::run(&args),
         Command::Version(output) => version::run(output.output),
         Command::Completions { shell } => {

@@ -1,6 +1,7 @@
 //! The agent's machine: its resources, and how much of them jobs may use.
 
 mod capacity;
+pub mod doctor;
 mod gpu;
 mod gpu_health;
 mod gpu_offer;

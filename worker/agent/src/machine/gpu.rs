@@ -135,13 +135,13 @@ pub(super) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
 }
 
 /// The GPUs of one card, or why it cannot be used.
-type CardGpus = Result<Vec<Gpu>, Fault>;
+pub(super) type CardGpus = Result<Vec<Gpu>, Fault>;
 
-fn read_cards(library: &Nvml) -> Result<Vec<CardGpus>, NvmlError> {
+pub(super) fn read_cards(library: &Nvml) -> Result<Vec<CardGpus>, NvmlError> {
     Ok((0..library.device_count()?).map(|card| read_card(library, card)).collect())
 }
 
-fn init_nvml() -> Result<Nvml, NvmlError> {
+pub(super) fn init_nvml() -> Result<Nvml, NvmlError> {
     let init = |name: &str| Nvml::builder().lib_path(name.as_ref()).init();
     match init(NVML_LIBRARIES[0]) {
         Err(NvmlError::LibloadingError(_)) => init(NVML_LIBRARIES[1]),

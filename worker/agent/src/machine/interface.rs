@@ -15,9 +15,9 @@ const INTERFACE_VARIABLES: [&str; 4] =
 
 /// An IP address of a network interface.
 #[derive(Debug)]
-struct Assignment {
-    interface: String,
-    address: IpAddr,
+pub(super) struct Assignment {
+    pub(super) interface: String,
+    pub(super) address: IpAddr,
     /// Whether the interface is a network card, bond or VLAN, and not a bridge or tunnel.
     is_physical: bool,
 }
@@ -36,7 +36,7 @@ impl Assignment {
     }
 
     /// Whether other nodes may be able to reach the address.
-    fn is_routable(&self) -> bool {
+    pub(super) fn is_routable(&self) -> bool {
         match self.address {
             IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
             IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
@@ -44,11 +44,15 @@ impl Assignment {
     }
 }
 
+/// Returns the addresses of all interfaces.
+pub(super) fn assignments() -> Vec<Assignment> {
+    getifaddrs().into_iter().flatten().filter_map(Assignment::new).collect()
+}
+
 /// The variables that tell ranks which networks to use, on the node with this address.
 pub(crate) fn network_variables(address: &str, topology: &Topology) -> Vec<(&'static str, String)> {
-    let assignments = getifaddrs().into_iter().flatten().filter_map(Assignment::new);
     let has_rdma = topology.nics.iter().any(|nic| nic.transport != Transport::Socket);
-    let mut variables = socket_variables(address, &assignments.collect::<Vec<_>>(), has_rdma);
+    let mut variables = socket_variables(address, &assignments(), has_rdma);
     variables.extend(topology.nccl_ib_hca().map(|ports| ("NCCL_IB_HCA", ports)));
     variables
 }

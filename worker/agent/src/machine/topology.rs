@@ -86,15 +86,15 @@ fn pci_place(link: &Path) -> Option<PciPlace> {
     })
 }
 
-fn entries(folder: &Path) -> BTreeSet<PathBuf> {
+pub(super) fn entries(folder: &Path) -> BTreeSet<PathBuf> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-fn file_name(path: &Path) -> String {
+pub(super) fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn read_text(folder: &Path, file: &str) -> Option<String> {
+pub(super) fn read_text(folder: &Path, file: &str) -> Option<String> {
     Some(fs::read_to_string(folder.join(file)).ok()?.trim().to_owned())
 }
 

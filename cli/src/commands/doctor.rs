@@ -1,0 +1,34 @@
+//! `muster doctor`: checks this machine and says what to fix.
+
+use std::process::ExitCode;
+
+use muster_agent::machine::doctor::{Finding, Status, diagnose};
+use serde_json::json;
+
+use super::node_options::environments_root;
+use crate::args::{Format, Global};
+use crate::connect::data_dir;
+use crate::exit::Failure;
+use crate::output::{TextTable, line, print_rows, print_value};
+
+pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
+    let findings = diagnose(&environments_root(&data_dir(global)?));
+    match format {
+        Format::Json | Format::Yaml => print_value(&json!(findings), format)?,
+        Format::Name => findings.iter().for_each(|finding| line(finding.check)),
+        Format::Table | Format::Wide => {
+            let header = vec!["CHECK", "STATUS", "MESSAGE"];
+            print_rows(&TextTable { header, rows: findings.iter().flat_map(to_rows).collect() });
+        }
+    }
+    let has_problem = findings.iter().any(|finding| finding.status == Status::Problem);
+    Ok(if has_problem { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// One row for the finding, followed by one for its fix.
+fn to_rows(finding: &Finding) -> Vec<Vec<String>> {
+    let Finding { check, status, message, fix } = finding;
+    let fix = fix.map(|fix| vec![String::new(), String::new(), format!("Fix: {fix}")]);
+    let row = vec![(*check).to_owned(), format!("{status:?}"), message.clone()];
+    std::iter::once(row).chain(fix).collect()
+}
