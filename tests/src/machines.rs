@@ -140,7 +140,8 @@ impl Machines {
     pub fn launch_with(&mut self, machine: usize, environment: &[(&str, &str)]) {
         let token = self.token_file(machine).to_string_lossy().into_owned();
         let mut command = self.base_command(machine);
-        command.envs(environment.iter().copied());
+        // Otherwise the machine's load would decide whether a test's restart is warm.
+        command.env("MUSTER_STANDBY_AFTER", "never").envs(environment.iter().copied());
         if machine < self.coordinators {
             command.args(["coordinator", "--listen", &Self::address(machine)]);
             command.args(&self.coordinator_flags);
