@@ -1,6 +1,9 @@
 //! Measures the cost of a step and of a barrier; the time from `kill -9` of a rank to the next step
 //! of all ranks, compared with `torchrun --max-restarts`; and the goodput of a training that loses
 //! a rank every 15 s for ten minutes.
+//!
+//! Arguments select parts: `barriers`, `restarts`, `goodput-default` and `goodput-survivors`.
+//! Without any, all parts run. `SAVE_EVERY` sets the seconds between checkpoints, 2 by default.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,6 +17,7 @@ use serde_json::Value;
 const BENCHES: &str = env!("CARGO_MANIFEST_DIR");
 const RANK_COUNT: usize = 4;
 const FAULT_EVERY: Duration = Duration::from_secs(15);
+const PARTS: [&str; 4] = ["barriers", "restarts", "goodput-default", "goodput-survivors"];
 
 fn barriers(cluster: &Cluster) {
     let command = ["python3", &format!("{BENCHES}/scripts/barriers.py"), &rounds(500).to_string()];
@@ -82,45 +86,88 @@ fn torchrun(bin: &Path, script: &str) -> Samples {
     samples
 }
 
-/// Submits the training in the variant that `name` describes. Returns its folder.
+/// Submits the training in the variant that `name` describes: `warm` and `cold` set the annotation,
+/// and the script looks for `survivors`. Returns its folder.
 fn submit(cluster: &Cluster, name: &str, script: &str) -> PathBuf {
     let folder = cluster.path().join(name);
     fs::create_dir(&folder).expect("room");
-    let job =
+    let mut job =
         Job::new(name, RANK_COUNT as u32 - 1, &["python", script]).image("pytorch/pytorch:latest");
-    let job = job.each_template(|template| {
-        template["metadata"]["annotations"]["muster.dev/warm"] =
-            name.starts_with("warm").to_string().into();
-    });
-    timed(&mut cluster.muster(&["apply", "-f", &job.write(&folder).to_string_lossy()]));
+    if let Ok(seconds) = std::env::var("SAVE_EVERY") {
+        job = job.env("SAVE_EVERY", &seconds);
+    }
+    if name.starts_with("warm") || name.starts_with("cold") {
+        job = job.each_template(|template| {
+            template["metadata"]["annotations"]["muster.dev/warm"] =
+                name.starts_with("warm").to_string().into();
+        });
+    }
+    let file = job.write(&folder);
+    timed(cluster.muster(&["apply", "-f", &file.to_string_lossy()]).current_dir(&folder));
     folder
 }
 
+fn restarts(cluster: &Cluster, script: &str) {
+    let unmodified = format!("{BENCHES}/scripts/recovery_unmodified.py");
+    let (mut ours, mut torch) = (Samples::default(), PathBuf::new());
+    // Without checkpoints, consecutive restarts are delayed on purpose, so each job is killed once.
+    for round in 0..5 {
+        let name = format!("unmodified-{round}");
+        let folder = submit(cluster, &name, &unmodified);
+        ours.add(Duration::from_secs_f64(kills(&folder, 1, FAULT_EVERY).median()));
+        torch = stepped(&folder, 0).torch;
+        timed(&mut cluster.muster(&["delete", &name]));
+    }
+    // ENVIRONMENT/lib/pythonX.Y/site-packages/torch/__init__.py
+    let bin = torch.ancestors().nth(5).expect("an environment").join("bin");
+    let theirs = torchrun(&bin, &unmodified);
+    compare("kill -9 to the next step, unmodified", &ours, "torchrun", &theirs);
+    for name in ["default", "default-survivors", "warm", "cold"] {
+        let ours = kills(&submit(cluster, name, script), 5, FAULT_EVERY);
+        timed(&mut cluster.muster(&["delete", name]));
+        compare(&format!("kill -9 to the next step, {name}"), &ours, "torchrun", &theirs);
+    }
+}
+
+fn goodput(cluster: &Cluster, name: &str, script: &str) {
+    let every = if is_measurement() { FAULT_EVERY } else { Duration::ZERO };
+    let submitted = Instant::now();
+    let folder = submit(cluster, name, script);
+    stepped(&folder, 0);
+    let start = submitted.elapsed().as_secs_f64();
+    let recoveries = kills(&folder, rounds(40), every);
+    let (_, listing) = timed(&mut cluster.muster(&["checkpoints", "ls", name, "-o", "json"]));
+    timed(&mut cluster.muster(&["delete", name]));
+    let listing: Value = serde_json::from_slice(&listing.stdout).expect("JSON");
+    let [productive, held] =
+        ["productiveSeconds", "heldSeconds"].map(|key| listing[key].as_f64().expect("seconds"));
+    let recovering = recoveries.total();
+    println!(
+        "| goodput, {name} | {:.1} % ({productive} s of {held} s) | first start {start:.1} s, \
+         recoveries {recovering:.1} s, checkpoints and repeated steps {:.1} s |",
+        100.0 * productive / held,
+        held - productive - start - recovering,
+    );
+    println!("| kill -9 to the next step, {name} | {recoveries} | |");
+}
+
 fn main() {
+    let selected: Vec<String> =
+        std::env::args().skip(1).filter(|argument| PARTS.contains(&argument.as_str())).collect();
+    let is_selected = |part: &str| selected.is_empty() || selected.iter().any(|name| name == part);
     println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
-    barriers(&cluster);
     let script = format!("{BENCHES}/scripts/recovery.py");
-    let every = if is_measurement() { FAULT_EVERY } else { Duration::ZERO };
-    let campaign = "warm-survivors";
-    let folder = submit(&cluster, campaign, &script);
-    let best = kills(&folder, rounds(40), every);
-    let (_, listing) = timed(&mut cluster.muster(&["checkpoints", "ls", campaign, "-o", "json"]));
-    let listing: Value = serde_json::from_slice(&listing.stdout).expect("JSON");
-    println!(
-        "| goodput, {campaign} | {} s of {} s | |",
-        listing["productiveSeconds"], listing["heldSeconds"]
-    );
-    timed(&mut cluster.muster(&["delete", campaign]));
-    if is_measurement() {
-        // ENVIRONMENT/lib/pythonX.Y/site-packages/torch/__init__.py
-        let bin = stepped(&folder, 0).torch.ancestors().nth(5).expect("an environment").join("bin");
-        let theirs = torchrun(&bin, &script);
-        compare(&format!("kill -9 to the next step, {campaign}"), &best, "torchrun", &theirs);
-        for name in ["warm", "cold-survivors", "cold"] {
-            let ours = kills(&submit(&cluster, name, &script), 5, every);
-            timed(&mut cluster.muster(&["delete", name]));
-            compare(&format!("kill -9 to the next step, {name}"), &ours, "torchrun", &theirs);
-        }
+    if is_selected("barriers") {
+        barriers(&cluster);
+    }
+    if is_selected("goodput-survivors") {
+        goodput(&cluster, "warm-survivors", &script);
+    }
+    if is_measurement() && is_selected("goodput-default") {
+        goodput(&cluster, "no-annotation", &script);
+    }
+    if is_measurement() && is_selected("restarts") {
+        restarts(&cluster, &script);
     }
 }

@@ -13,7 +13,7 @@ def train() -> None:
     dist.init_process_group("gloo")
     model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(256, 256))
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-    resume = muster.init(every=2)
+    resume = muster.init(every=float(os.environ.get("SAVE_EVERY", "2")))
     if resume:
         model.load_state_dict(torch.load(resume.path("model.pt")))
     first = resume.step + 1 if resume else 1

@@ -57,6 +57,12 @@ impl Samples {
         sorted[index]
     }
 
+    /// The sum in seconds.
+    #[must_use]
+    pub fn total(&self) -> f64 {
+        self.seconds.iter().sum()
+    }
+
     /// The median in seconds.
     #[must_use]
     pub fn median(&self) -> f64 {
