@@ -19,7 +19,7 @@ fn with_limits(job: Job, limits: &Value) -> Job {
 }
 
 fn apply(instance: &Instance, job: &Job) {
-    instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+    instance.muster(&["apply", "-f", &job.clone().write(instance.data()).to_string_lossy()]).ok();
 }
 
 /// Runs a job with these limits, and returns its `CUDA_VISIBLE_DEVICES`.
@@ -141,22 +141,28 @@ fn slices_beside_whole_cards_are_offered_under_their_profile() {
 }
 
 #[test]
-fn equal_slices_are_gpus_and_each_process_gets_one() {
-    let gpus = Gpus::new(2);
-    gpus.set("mig.0", 2);
-    gpus.set("mig.1", -1);
-    let instance = start(gpus.instance());
-    let labels = wait_for_capacity(&instance, GPU, 2)["metadata"]["labels"].take();
-    assert_eq!(labels["nvidia.com/gpu.product"], "NVIDIA-H200-MIG-1g.18gb");
-    assert_eq!(labels["nvidia.com/gpu.memory"], "16384");
-    let job = Job::shell("pair", 0, "echo gpus=$LOCAL_RANK:$CUDA_VISIBLE_DEVICES.")
-        .with("/spec/nprocPerNode", json!("gpu"))
-        .each_template(|template| {
-            template["metadata"]["annotations"] = json!({"muster.dev/launcher": "agent"});
-        });
-    apply(&instance, &with_limits(job, &json!({GPU: 2})));
-    let logs = instance.wait_for_logs("pair", "gpus=", 2);
-    assert!(logs.contains("gpus=0:MIG-0-0.") && logs.contains("gpus=1:MIG-0-2."), "{logs}");
+fn equal_slices_are_gpus_and_each_process_can_use_its_own() {
+    for (driver, expected) in [
+        (550, ["gpus=0:MIG-0-0.", "gpus=1:MIG-0-2."]),
+        (570, ["gpus=0:MIG-0-0,MIG-0-2.", "gpus=1:MIG-0-0,MIG-0-2."]),
+    ] {
+        let gpus = Gpus::new(2);
+        gpus.set("driver-major", driver);
+        gpus.set("mig.0", 2);
+        gpus.set("mig.1", -1);
+        let instance = start(gpus.instance());
+        let labels = wait_for_capacity(&instance, GPU, 2)["metadata"]["labels"].take();
+        assert_eq!(labels["nvidia.com/gpu.product"], "NVIDIA-H200-MIG-1g.18gb");
+        assert_eq!(labels["nvidia.com/gpu.memory"], "16384");
+        let job = Job::shell("pair", 0, "echo gpus=$LOCAL_RANK:$CUDA_VISIBLE_DEVICES.")
+            .with("/spec/nprocPerNode", json!("gpu"))
+            .each_template(|template| {
+                template["metadata"]["annotations"] = json!({"muster.dev/launcher": "agent"});
+            });
+        apply(&instance, &with_limits(job, &json!({GPU: 2})));
+        let logs = instance.wait_for_logs("pair", "gpus=", 2);
+        assert!(expected.iter().all(|line| logs.contains(line)), "{logs}");
+    }
 }
 
 #[test]

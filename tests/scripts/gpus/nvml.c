@@ -5,6 +5,7 @@
      init           the error of nvmlInit, such as 9 for a driver that is not loaded
      count          the error of nvmlDeviceGetCount
      driver         the error of nvmlSystemGetDriverVersion
+     driver-major   the driver's major version; the default is 580
    Settings of a card:
      lost           the card is off its bus, and every call for it fails with this error, usually 15
      nvml           the card has a handle, but queries of its state fail with this error, such as 16
@@ -122,7 +123,7 @@ const char *nvmlErrorString(int error) { return "an error"; }
 
 int nvmlSystemGetDriverVersion(char *version, unsigned size) {
     RULE(initializations > 0 && size >= 80);
-    strcpy(version, "580.65.06");
+    sprintf(version, "%ld.65.06", setting("driver-major", WHOLE_NODE) ?: 580);
     return setting("driver", WHOLE_NODE);
 }
 

@@ -8,6 +8,9 @@ use muster_shim::record::Card;
 use super::capacity::Machine;
 use super::gpu::{self, Gpu};
 
+/// The first driver whose CUDA shows a process several MIG slices.
+const FIRST_MULTI_SLICE_DRIVER: u32 = 570;
+
 /// The GPUs that a runtime may allocate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GpuOffer {
@@ -17,6 +20,8 @@ pub struct GpuOffer {
     pub uuids: BTreeMap<u32, String>,
     /// Whether CUDA may number the cards differently than NVML, so that only UUIDs are reliable.
     pub needs_uuids: bool,
+    /// Whether the driver shows a process only the first of its MIG slices.
+    pub shows_single_slice: bool,
     /// How the GPUs and network cards are connected.
     pub topology: Topology,
     /// The card of each GPU. Empty unless replicas are isolated from the GPUs of other jobs.
@@ -25,10 +30,12 @@ pub struct GpuOffer {
 
 impl GpuOffer {
     pub(crate) fn new(machine: &Machine, topology: Topology, is_isolated: bool) -> Self {
+        let major = machine.driver.as_deref().and_then(|text| text.split('.').next()?.parse().ok());
         Self {
             indices: machine.offered_gpus(),
             uuids: machine.gpus.iter().map(|gpu| (gpu.index, gpu.uuid.clone())).collect(),
             needs_uuids: machine.needs_gpu_uuids,
+            shows_single_slice: major.is_some_and(|major: u32| major < FIRST_MULTI_SLICE_DRIVER),
             topology,
             cards: if is_isolated { gpu::cards(&machine.gpus) } else { BTreeMap::new() },
         }

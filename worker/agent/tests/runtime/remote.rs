@@ -47,6 +47,7 @@ impl Options {
                 address: "127.0.0.1".into(),
                 capacity: Resources::new().with("cpu", 2000),
                 has_gpus: false,
+                shows_single_slice: false,
                 slices: BTreeMap::new(),
                 path: std::env::var("PATH").ok(),
                 portable: vec![("HOME".into(), "/tmp".into())],

@@ -47,6 +47,9 @@ pub struct NodeFacts {
     /// count differently than NVML, and the numbers of cards beside hidden ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub slices: BTreeMap<u32, String>,
+    /// Whether the driver shows a process only the first of its MIG slices.
+    #[serde(default)]
+    pub shows_single_slice: bool,
     /// The agent's `PATH`.
     pub path: Option<String>,
     /// The agent's variables for every container ([`super::portable_variables`]).
@@ -332,8 +335,8 @@ fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     let role = &inputs.spec.role;
     let is_main = role.pod.main_container().name == inputs.container.name;
     let are_slices = !names.is_empty() && names.iter().all(|name| name.starts_with("MIG-"));
-    if is_main && role.processes > 1 && are_slices {
-        // CUDA shows a process only the first slice in the list, so each process gets its own.
+    if is_main && role.processes > 1 && are_slices && inputs.node.shows_single_slice {
+        // Otherwise all processes would share the first slice.
         names = vec![names[inputs.local_rank as usize % names.len()].clone()];
     }
     layers.set("CUDA_VISIBLE_DEVICES", &names.join(","));

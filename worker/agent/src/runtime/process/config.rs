@@ -81,6 +81,7 @@ impl Config {
                 address: address.to_owned(),
                 capacity: machine.capacity.clone(),
                 has_gpus: false,
+                shows_single_slice: false,
                 slices: BTreeMap::new(),
                 path: path.map(|(_, value)| value.clone()),
                 portable: portable_variables(environment),

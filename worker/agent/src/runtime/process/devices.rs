@@ -79,6 +79,7 @@ impl Devices {
             // Withdrawn GPUs count, because they must stay hidden from replicas.
             has_gpus: !offer.indices.is_empty(),
             slices: if offer.needs_uuids { offer.uuids.clone() } else { BTreeMap::new() },
+            shows_single_slice: offer.shows_single_slice,
             ..node.clone()
         }
     }

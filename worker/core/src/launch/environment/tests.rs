@@ -61,6 +61,7 @@ fn node() -> NodeFacts {
         address: "10.0.0.7".into(),
         capacity: Resources::new().with("cpu", 8000).with("memory", 16 << 30),
         has_gpus: false,
+        shows_single_slice: false,
         slices: BTreeMap::from([(501, "MIG-5".into())]),
         path: Some("/usr/bin:/bin".into()),
         portable: vec![("HOME".into(), "/root".into())],
