@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::log_error;
-use crate::machine::socket;
+use crate::machine::{processes, socket};
 use crate::record::{self, Launch, SHIM_FILE, ShimProcess};
 
 /// The folder of the `python` wrapper script, in the container's layer.
@@ -237,10 +237,10 @@ fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> 
             };
             let shim = record::read::<ShimProcess>(&plan.replica, SHIM_FILE).ok().flatten();
             // A signal from the shim is meant for the whole process group.
-            let _ = match shim.is_some_and(|shim| shim.pid == info.ssi_pid.cast_signed()) {
-                true => kill_process_group(pid, signal),
-                false => kill_process(pid, signal),
-            };
+            match shim.is_some_and(|shim| shim.pid == info.ssi_pid.cast_signed()) {
+                true => processes::signal_program(pid, signal),
+                false => _ = kill_process(pid, signal),
+            }
         }
     }
     // If the process that reports the exit status has died, the program must die too.
