@@ -133,6 +133,8 @@ pub struct Agent {
     leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,
     probe_replies: (mpsc::Sender<ProbeReply>, mpsc::Receiver<ProbeReply>),
     gpus: GpuWatch,
+    /// When GPUs were last added or withdrawn.
+    capacity_changed_at: Millis,
     /// Whether replicas are isolated from the GPUs of other jobs.
     isolates_gpus: bool,
     sysfs: PathBuf,
@@ -298,6 +300,7 @@ impl Agent {
             calls: Calls::new(Arc::clone(&runtime), folders, link.clone(), tasks.clone()),
             inspector: NodeInspector::new(Arc::clone(&gpus.monitor), Arc::clone(&runtime)),
             gpus,
+            capacity_changed_at: Millis(0),
             isolates_gpus,
             sysfs,
             images,
@@ -416,7 +419,8 @@ impl Agent {
     async fn handle_link_event(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Up(session, sent) => {
-                self.session = Some((session, sent));
+                // A session that began with an outdated capacity is ended at once.
+                self.session = (sent > self.capacity_changed_at).then_some((session, sent));
                 self.accepts_outputs = false;
             }
             LinkEvent::Down => {
@@ -513,6 +517,7 @@ impl Agent {
         }
         // End the session, so that the next one announces the GPUs.
         self.session = None;
+        self.capacity_changed_at = since_boot();
     }
 
     /// Removes lost GPUs from the node's capacity.
@@ -523,6 +528,7 @@ impl Agent {
         }
         // End the session, so that the next one announces the new capacity.
         self.session = None;
+        self.capacity_changed_at = since_boot();
     }
 
     /// Probes for a leader if none is reachable, and sends changed lease deadlines to the shims.
