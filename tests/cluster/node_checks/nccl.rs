@@ -56,7 +56,12 @@ impl Cluster {
                 instance.start(Role::Agent);
             }
         }
-        until("all are connected", || nodes[0].instance.sessions().filter(|n| *n == N as u64));
+        let main = &nodes[0].instance;
+        until("all are connected", || main.sessions().filter(|count| *count == N as u64));
+        until("all are ready", || {
+            let listed = main.muster(&["nodes"]).stdout;
+            (listed.split_whitespace().filter(|word| *word == "Ready").count() == N).then_some(())
+        });
         Self { nodes: nodes.into() }
     }
 
@@ -71,10 +76,12 @@ impl Cluster {
         let outcome = self.main().muster(&[&command[..], nodes].concat());
         let report = outcome.json();
         let logs = || self.nodes.iter().map(|node| node.instance.logs()).collect::<String>();
+        let mut blamed: Vec<String> = serde_json::from_value(report["bad"].clone()).expect("names");
+        blamed.sort();
         let text = report["findings"].to_string();
         assert!(
             (outcome.code == 0) == passes
-                && report["bad"] == json!(bad)
+                && blamed == bad
                 && findings.iter().all(|finding| text.contains(finding)),
             "expected {findings:?} in {report:#}\n{}",
             logs()
@@ -102,7 +109,7 @@ impl Cluster {
 
 /// Returns a job with a preflight that takes one GPU on each of `nodes` nodes.
 fn gpu_job(name: &str, nodes: u32, script: &str) -> Job {
-    Job::shell(name, nodes - 1, script).each_template(|template| {
+    Job::shell(name, nodes, script).without_master().each_template(|template| {
         template["metadata"]["annotations"] =
             json!({"muster.dev/preflight": "true", "muster.dev/spread": "true"});
         template["spec"]["containers"][0]["resources"] = json!({"limits": {"nvidia.com/gpu": 1}});

@@ -14,6 +14,7 @@ use cudarc::driver::sys::{CUresult, cuStreamQuery};
 use cudarc::driver::{CudaContext, CudaSlice, CudaStream, DevicePtr as _, DevicePtrMut as _};
 use cudarc::nccl::result::{self as nccl, NcclError};
 use cudarc::nccl::sys::{self, ncclComm_t, ncclDataType_t, ncclRedOp_t, ncclResult_t};
+use muster_model::all_reduce::NcclPlan;
 
 use crate::error::Error;
 
@@ -48,7 +49,7 @@ pub(crate) struct Gpu {
 pub(crate) struct Rank<'a> {
     gpu: &'a mut Gpu,
     comm: ncclComm_t,
-    ranks: u32,
+    plan: &'a NcclPlan,
 }
 
 pub(crate) fn start_driver() -> Result<(), Error> {
@@ -76,12 +77,17 @@ impl Gpu {
 
     /// Joins a communicator and checks one all-reduce, which also sets up the connections. Blocks
     /// until all ranks have joined.
-    pub(crate) fn join(&mut self, id: &[u8], rank: u32, ranks: u32) -> Result<Rank<'_>, Error> {
-        let id = <[u8; 128]>::try_from(id).map_err(|_| Error::InvalidUniqueId)?;
+    pub(crate) fn join<'a>(
+        &'a mut self,
+        plan: &'a NcclPlan,
+        position: u32,
+    ) -> Result<Rank<'a>, Error> {
+        let (rank, ranks) = (plan.first_rank + position, plan.ranks);
+        let id = <[u8; 128]>::try_from(&plan.id[..]).map_err(|_| Error::InvalidUniqueId)?;
         let id = sys::ncclUniqueId { internal: id.map(|byte| c_char::from_ne_bytes([byte])) };
         // NCCL takes the device from the thread's context.
         self.stream.context().bind_to_thread()?;
-        let chunk = vec![input_of(rank); CHUNK_LEN];
+        let chunk = vec![input_of(plan, rank); CHUNK_LEN];
         for start in (0..PAYLOAD_LEN).step_by(CHUNK_LEN) {
             self.stream.memcpy_htod(&chunk, &mut self.input.slice_mut(start..start + CHUNK_LEN))?;
         }
@@ -89,7 +95,7 @@ impl Gpu {
         // SAFETY: `comm` is valid for writing.
         unsafe { nccl::comm_init_rank(&raw mut comm, ranks as c_int, id, rank as c_int) }
             .map_err(|error| explain(&self.stream, error))?;
-        let mut rank = Rank { gpu: self, comm, ranks };
+        let mut rank = Rank { gpu: self, comm, plan };
         rank.time_batch(1)?;
         rank.verify()?;
         Ok(rank)
@@ -97,15 +103,15 @@ impl Gpu {
 }
 
 impl Rank<'_> {
-    /// Returns the time of one iteration. With `repeat`, that is the best of several batches, so
-    /// that a thread which loses its core for a moment does not make the node look slow.
-    pub(crate) fn measure(&mut self, repeat: bool) -> Result<Duration, Error> {
+    /// Returns the time of one iteration. With [`NcclPlan::repeat`], that is the best of several
+    /// batches, so that a thread which loses its core for a moment does not make the node look slow.
+    pub(crate) fn measure(&mut self) -> Result<Duration, Error> {
         let (started, mut best) = (Instant::now(), Duration::MAX);
         for batches in 1_u32.. {
             best = best.min(self.time_batch(BATCH_ITERATIONS)?);
             let limit = if batches < MIN_BATCHES { MAX_MEASURING_TIME } else { MIN_MEASURING_TIME };
             // All ranks must make the same calls, whatever their own clocks say.
-            if !repeat || !self.vote(started.elapsed() < limit)? {
+            if !self.plan.repeat || !self.vote(started.elapsed() < limit)? {
                 break;
             }
         }
@@ -130,11 +136,12 @@ impl Rank<'_> {
         enqueue_sum(self.comm, &self.gpu.vote, &mut self.gpu.votes)?;
         self.wait()?;
         let votes = self.gpu.stream.clone_dtoh(&self.gpu.votes)?[0];
-        if votes > self.ranks { Err(Error::WrongSums) } else { Ok(votes > 0) }
+        if votes > self.plan.ranks { Err(Error::WrongSums) } else { Ok(votes > 0) }
     }
 
     fn verify(&self) -> Result<(), Error> {
-        let expected = vec![(0..self.ranks).map(input_of).fold(0, u32::wrapping_add); CHUNK_LEN];
+        let inputs = (0..self.plan.ranks).map(|rank| input_of(self.plan, rank));
+        let expected = vec![inputs.fold(0, u32::wrapping_add); CHUNK_LEN];
         let mut chunk = vec![0_u32; CHUNK_LEN];
         for start in (0..PAYLOAD_LEN).step_by(CHUNK_LEN) {
             // A copy into pageable memory is complete when the call returns.
@@ -173,8 +180,9 @@ impl From<NcclError> for Error {
     }
 }
 
-fn input_of(rank: u32) -> u32 {
-    (rank + 1).wrapping_mul(INPUT_FACTOR)
+/// A plan that does not repeat may include ranks of 0.2, which use no factor.
+fn input_of(plan: &NcclPlan, rank: u32) -> u32 {
+    (rank + 1).wrapping_mul(if plan.repeat { INPUT_FACTOR } else { 1 })
 }
 
 fn enqueue_sum(

@@ -42,7 +42,8 @@ impl Gpus {
         let nccl = libraries.nccl?;
         symlink(nccl.path, setup.links.join("libnccl.so")).map_err(Error::Link)?;
         let (id, ranks) = (cuda::unique_id()?, members.len() as u32);
-        let checked = on_each(members, move |gpu, rank| gpu.join(&id, rank, ranks).map(drop))?;
+        let alone = NcclPlan { id, first_rank: 0, ranks, repeat: true };
+        let checked = on_each(members, move |gpu, position| gpu.join(&alone, position).map(drop))?;
         let members = checked.into_iter().map(|(member, ())| member).collect();
         let (Version::Nccl(nccl_version) | Version::Cuda(nccl_version)) = nccl.version;
         Ok(Some(Self { members, nccl_id: cuda::unique_id()?, nccl_version }))
@@ -55,9 +56,8 @@ impl Gpus {
     /// Runs the all-reduce with the other nodes. Returns the time of one iteration on the slowest
     /// GPU.
     pub(crate) fn all_reduce(self, plan: NcclPlan) -> Result<Duration, Error> {
-        let times = on_each(self.members, move |gpu, position| {
-            gpu.join(&plan.id, plan.first_rank + position, plan.ranks)?.measure(plan.repeat)
-        })?;
+        let times =
+            on_each(self.members, move |gpu, position| gpu.join(&plan, position)?.measure())?;
         Ok(times.into_iter().map(|(_, time)| time).max().unwrap_or_default())
     }
 }
