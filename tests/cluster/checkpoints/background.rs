@@ -42,11 +42,11 @@ for step in [1, 2, 3]:
     future = concurrent.futures.Future()
     if step == 1:
         future.set_result(None)
+    if step == 2:
+        future.set_exception(OSError('the bucket is gone'))
     with muster.checkpoint(step) as ckpt:
         ckpt.path('model').write_text(f'step {step}')
         ckpt.wait_for(future)
-    if step == 2:
-        future.set_exception(OSError('the bucket is gone'))
 ";
     let instance = Instance::up();
     let outcome = run(&instance, python(0, script)).ok();

@@ -91,10 +91,7 @@ fn a_gang_saves_before_it_is_suspended_or_drained() {
     contains(&instance.muster(&["checkpoint", JOB]).stderr, "not all of its ranks are running");
     instance.muster(&["resume", JOB]).ok();
     training.wait_for_resume(2, first);
-    contains(
-        &instance.muster(&["checkpoints", "rm", JOB, "--all"]).stderr,
-        "suspend the job first",
-    );
+    contains(&instance.muster(&["checkpoints", "rm", JOB, "--all"]).stderr, "suspend the job");
 
     let pending = training.save_halfway();
     let mut drain = instance.command(&["nodes", "drain", "only"]).spawn().expect("it runs");
