@@ -8,7 +8,7 @@ use crate::run::{RunOptions, run};
 use crate::time::{SimTime, Span};
 use crate::world::{Event, World};
 
-const MACHINES: usize = 3;
+const MACHINE_COUNT: usize = 3;
 /// Longer than the silence after which a replica is given up, and shorter than `--cut-off-after`.
 const OUTAGE: Span = Span::seconds(25);
 
@@ -35,14 +35,14 @@ fn running_gang(seed: u64) -> World {
     let plan = default_timeouts(seed);
     let (shortest, longest) = (Span::seconds(1000), Span::seconds(1001));
     let programs = Programs { shortest, longest, ..plan.programs };
-    let mut world = World::new(Plan { agents: MACHINES, programs, ..plan }, false);
+    let mut world = World::new(Plan { agents: MACHINE_COUNT, programs, ..plan }, false);
     // Clients submit nothing until all machines have joined.
     world.is_calm = true;
     advance(&mut world, Span::seconds(6));
-    (world.is_calm, world.plan.one_gang) = (false, Some(MACHINES as u32));
+    (world.is_calm, world.plan.one_gang) = (false, Some(MACHINE_COUNT as u32));
     advance(&mut world, Span::seconds(10));
-    assert_eq!(generations(&world), [1; MACHINES]);
-    assert_eq!(world.watches.len(), MACHINES, "every rank is watched");
+    assert_eq!(generations(&world), [1; MACHINE_COUNT]);
+    assert_eq!(world.watches.len(), MACHINE_COUNT, "every rank is watched");
     world
 }
 
@@ -59,13 +59,13 @@ fn partition(world: &mut World, here: Address, there: &[Address], until: SimTime
 
 fn isolate_first_machine(world: &mut World, until: SimTime) {
     let mut others = members(world);
-    others.extend((1..MACHINES).map(Address::Agent));
+    others.extend((1..MACHINE_COUNT).map(Address::Agent));
     partition(world, Address::Agent(0), &others, until);
 }
 
 fn cut_off_members(world: &mut World, until: SimTime) {
     let members = members(world);
-    for machine in 0..MACHINES {
+    for machine in 0..MACHINE_COUNT {
         partition(world, Address::Agent(machine), &members, until);
     }
 }
@@ -92,7 +92,7 @@ fn the_gang_of_a_silent_machine_runs_again_within_20_seconds() {
             isolate_first_machine(world, until);
         }),
         ("a machine that receives but cannot send", |world, until| {
-            for other in members(world).into_iter().chain((1..MACHINES).map(Address::Agent)) {
+            for other in members(world).into_iter().chain((1..MACHINE_COUNT).map(Address::Agent)) {
                 world.network.cut(Address::Agent(0), other, until);
             }
         }),
@@ -102,7 +102,7 @@ fn the_gang_of_a_silent_machine_runs_again_within_20_seconds() {
         let until = world.now + Span::seconds(100);
         inject(&mut world, until);
         advance(&mut world, Span::seconds(20));
-        assert_eq!(generations(&world), [2; MACHINES], "after {name}");
+        assert_eq!(generations(&world), [2; MACHINE_COUNT], "after {name}");
     }
 }
 
@@ -114,7 +114,7 @@ fn a_gang_whose_machines_answer_is_not_restarted() {
             world.members.values_mut().for_each(|member| member.busy_until = until);
         }),
         ("a restart of all agents", |world, until| {
-            (0..MACHINES).for_each(|machine| restart_agent(world, machine, until));
+            (0..MACHINE_COUNT).for_each(|machine| restart_agent(world, machine, until));
         }),
         ("a stall of all agents", |world, until| {
             world.agents.iter_mut().for_each(|agent| agent.paused_until = until);
@@ -136,7 +136,7 @@ fn a_gang_whose_machines_answer_is_not_restarted() {
         let until = world.now + OUTAGE;
         inject(&mut world, until);
         advance(&mut world, OUTAGE + Span::seconds(20));
-        assert_eq!(generations(&world), [1; MACHINES], "after {name}");
+        assert_eq!(generations(&world), [1; MACHINE_COUNT], "after {name}");
     }
 }
 

@@ -116,7 +116,7 @@ pub struct Offer {
 /// Whether a replica's processes have reached the step of a requested checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Arrival {
-    /// None has.
+    /// No process has reached the step.
     Pending,
     /// Some wait there.
     Partial,
@@ -129,7 +129,7 @@ pub enum Arrival {
 /// Whether a gang's processes have reached the step of a requested checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Gathering {
-    /// None has.
+    /// No process has reached the step.
     NotBegun,
     /// Some wait there for the others.
     Begun,

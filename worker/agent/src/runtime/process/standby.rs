@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// late.
 const MAX_INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a standby outlives its job's replicas on this node, to bridge a short backoff.
-const LINGER: Duration = Duration::from_secs(10);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fork server of one job on this node.
@@ -134,7 +134,7 @@ fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration
         if present.contains(id) {
             job.last_seen = now;
         }
-        now < job.last_seen + LINGER
+        now < job.last_seen + RESTART_GRACE_PERIOD
     });
     let mut standbys = shared.fork_servers.standbys.lock();
     standbys.retain(|id, standby| jobs.contains_key(id) && standby.server.is_running());
