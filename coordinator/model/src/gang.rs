@@ -9,8 +9,9 @@ use crate::elastic::Elastic;
 use crate::ids::Rank;
 use crate::metrics::MetricsSpec;
 use crate::names::JobName;
-use crate::policy::{RestartPolicy, RunPolicy, SchedulingPolicy};
+use crate::policy::{RestartPolicy, RunPolicy};
 use crate::resources::Resources;
+use crate::scheduling::SchedulingPolicy;
 use crate::template::{EnvTemplate, FileTemplate, Template};
 
 /// A replica type's name in its canonical case, such as `Master`.

@@ -29,12 +29,15 @@ mod origin;
 mod outputs;
 mod phase;
 pub mod pins;
+mod plan;
 mod policy;
 mod probe;
 mod progress;
 mod quantity;
+pub mod queues;
 mod reason;
 mod resources;
+mod scheduling;
 mod security;
 mod seeded;
 mod stack;
@@ -44,6 +47,7 @@ mod template;
 mod time;
 mod topology;
 mod training;
+mod user;
 mod view;
 mod wait;
 
@@ -82,12 +86,14 @@ pub use node_rules::{
 pub use origin::JobOrigin;
 pub use outputs::StepOutputs;
 pub use phase::{AfterStop, GangPhase, JobPhase, ReplicaPhase};
-pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, SchedulingPolicy, Verdict};
+pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, Slot, Victim};
+pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, Verdict};
 pub use probe::{Check, Probe, ProbeKind, Probes};
 pub use progress::Progress;
 pub use quantity::{Quantity, QuantityError};
 pub use reason::Reason;
 pub use resources::{ResourceName, Resources};
+pub use scheduling::{SchedulingPolicy, TopologyRequest};
 pub use security::SecurityContext;
 #[cfg(debug_assertions)]
 pub use seeded::seed_bug;
@@ -105,5 +111,6 @@ pub use training::{
     Arrival, Closed, Fault, Gathering, Offer, Restore, SaveRequest, TrainingOrder, TrainingReport,
     TrainingSettings,
 };
-pub use view::{GangView, NodeView, Placement, RoleView, View};
+pub use user::UserName;
+pub use view::{Demand, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
 pub use wait::{Shortage, Wait};

@@ -95,15 +95,6 @@ pub struct RunPolicy {
     pub suspend: bool,
 }
 
-/// `spec.runPolicy.schedulingPolicy`, as far as the scheduler uses it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct SchedulingPolicy {
-    /// The queue's name; only stored and shown.
-    pub queue: Option<String>,
-    /// The priority class's name; only stored and shown.
-    pub priority_class: Option<String>,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

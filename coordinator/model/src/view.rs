@@ -1,33 +1,20 @@
-//! The scheduler's input: a snapshot of nodes and waiting gangs.
+//! The scheduler's input: nodes, and the jobs that wait for them or hold them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::content::MissingRef;
-use crate::gang::RoleName;
-use crate::ids::{Attempt, JobId, NodeId};
-use crate::names::NodeName;
+use serde::{Deserialize, Serialize};
+
+use crate::gang::{RoleIndex, RoleName};
+use crate::ids::{Attempt, JobId, NodeId, Rank};
+use crate::names::{Namespace, NodeName};
 use crate::node_rules::{NodeFacts, NodeRules, Obstacle};
+use crate::plan::{Admission, Slot};
 use crate::resources::Resources;
+use crate::scheduling::{SchedulingPolicy, TopologyRequest};
 use crate::taint::Taint;
-use crate::time::Timestamp;
-
-/// The scheduler's input.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct View {
-    /// All nodes, ordered by id.
-    pub nodes: Vec<NodeView>,
-    /// All gangs that wait for a placement, ordered by job id.
-    pub waiting: Vec<GangView>,
-}
-
-impl View {
-    /// Marks all nodes except `nodes` as unusable.
-    pub fn retain_usable(&mut self, nodes: &BTreeSet<NodeId>) {
-        for node in &mut self.nodes {
-            node.usable &= nodes.contains(&node.id);
-        }
-    }
-}
+use crate::time::{Millis, Timestamp};
+use crate::user::UserName;
+use crate::wait::Wait;
 
 /// A node as the scheduler sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,56 +24,107 @@ pub struct NodeView {
     pub labels: BTreeMap<String, String>,
     /// Its total resources.
     pub capacity: Resources,
-    /// Resources that are not reserved.
-    pub free: Resources,
-    /// How many replicas are reserved on it.
-    pub replicas: u32,
-    /// Whether its agent is reachable.
+    /// Whether its agent is reachable and has a session.
     pub usable: bool,
     /// Whether it is cordoned.
     pub cordoned: bool,
     pub taints: Vec<Taint>,
 }
 
-/// A gang that waits.
+/// A job that waits for resources, holds some, or both.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GangView {
-    pub job: JobId,
-    /// The previous attempt; if it has changed, a placement is refused.
+pub struct JobView {
+    pub id: JobId,
+    /// The current attempt. An action is refused if the attempt has changed since.
     pub attempt: Attempt,
-    /// When it started to wait.
-    pub since: Timestamp,
-    /// Its roles, in rank order.
+    pub namespace: Namespace,
+    pub user: UserName,
+    /// The job's place in line, which evictions and preemptions do not change.
+    pub submitted: Timestamp,
+    pub policy: SchedulingPolicy,
+    /// The roles in rank order, each with its minimum number of replicas.
     pub roles: Vec<RoleView>,
-    /// How many more replicas of its last role it takes if there is room.
+    /// How many more replicas of the last role an elastic gang takes if there is room.
     pub optional: u32,
-    /// The unresolved references that prevent the gang from being placed.
-    pub missing_refs: Vec<MissingRef>,
+    pub demand: Demand,
+    /// The replicas that hold resources, in rank order.
+    pub placed: Vec<PlacedReplica>,
+    /// The terms under which `placed` is held. Jobs placed by version 0.2 have none.
+    pub admission: Option<Admission>,
+    /// Whether the gang is stopping and will then release all of `placed`.
+    pub is_releasing: bool,
+    /// The running time that the job itself asks for at most, over all its placements.
+    pub time_limit: Option<Millis>,
+    /// The running time of earlier placements.
+    pub earlier_run_time: Millis,
+    pub saving: Saving,
+    /// The room that preemptions are freeing for this job.
+    pub nomination: Option<Nomination>,
 }
 
-/// The replicas of one role of a waiting gang.
+/// What a job needs from the scheduler.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Demand {
+    /// The job needs nothing more.
+    Satisfied,
+    /// The job waits for something other than resources, and holds nobody back.
+    Blocked(Wait),
+    /// All replicas must be placed at once.
+    Gang,
+    /// A stopped gang keeps `placed` and needs slots for its other ranks. An elastic gang takes what fits, down to
+    /// `min_size` ranks. The first `replaceable` ranks existed before and may use hot spares.
+    Repair { min_size: u32, max_size: u32, replaceable: u32 },
+    /// A running elastic gang would restart to use more of its optional replicas.
+    Growth,
+    /// Up to this many independent replicas of the only role can start, each as soon as it fits.
+    Replicas(u32),
+}
+
+/// How much work a job loses when it is preempted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Saving {
+    /// The job is not known to save, so it loses everything since it was placed.
+    Unknown,
+    /// The job loses the work since this checkpoint.
+    Since(Timestamp),
+    /// The job saves through its barrier when it is told to stop.
+    OnRequest,
+}
+
+/// A replica that holds resources.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PlacedReplica {
+    pub rank: Rank,
+    pub role: RoleIndex,
+    pub slot: Slot,
+    /// When the replica's gang was placed, or the replica itself if it is independent.
+    pub since: Timestamp,
+    /// Whether the replica is stopping and will then release its slot, as when its gang shrinks.
+    pub is_releasing: bool,
+}
+
+/// Room that is held for a job while its victims stop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Nomination {
+    /// The slot of each rank, in rank order.
+    pub slots: Vec<Slot>,
+    pub admission: Admission,
+    pub since: Timestamp,
+}
+
+/// The replicas of one role of a gang.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoleView {
-    /// The role's name.
     pub name: RoleName,
-    /// How many there are.
     pub replicas: u32,
-    /// The resources of each.
+    /// The resources of each replica.
     pub request: Resources,
-    /// Its scheduling constraints.
+    /// The thousandths of one shared GPU that each replica needs besides `request`, or 0.
+    pub gpu_share: u16,
     pub rules: NodeRules,
-    /// Whether its replicas share a node only if there is no other.
+    /// Whether the replicas share a node only if there is no other.
     pub spread: bool,
-}
-
-/// A node for every rank of a gang.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placement {
-    pub job: JobId,
-    /// As in [`GangView::attempt`].
-    pub attempt: Attempt,
-    /// The node of each rank, in rank order.
-    pub nodes: Vec<NodeId>,
+    pub topology: Option<TopologyRequest>,
 }
 
 impl NodeView {
