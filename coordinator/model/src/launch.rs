@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::account::JobAccount;
 use crate::content::Content;
 use crate::gang::{RoleIndex, RoleNaming, RoleSpec};
 use crate::ids::{Fence, Generation, NodeId, ReplicaId, Uid};
@@ -82,6 +83,9 @@ pub struct LaunchSpec {
     /// The metrics to collect from this replica, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsSpec>,
+    /// The account to run as. `None` while any member of the coordinator is older than 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<JobAccount>,
 }
 
 /// What is known once all replicas of a gang are ready and the generation starts.

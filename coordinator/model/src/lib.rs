@@ -4,6 +4,7 @@
 //! wire format (`muster-proto`) or on manifests (`muster-kinds`); both are converted to these types.
 
 mod access;
+mod account;
 pub mod all_reduce;
 pub mod annotations;
 mod checkpoint;
@@ -52,6 +53,7 @@ mod view;
 mod wait;
 
 pub use access::{AccessRole, Grant, JoinRole, TokenFault, TokenId};
+pub use account::{ISOLATION_LABEL, Identity, JobAccount, NAMESPACE_IDS, RunAs};
 pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
 pub use container::{

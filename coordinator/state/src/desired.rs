@@ -270,6 +270,7 @@ impl State {
             deadline: self.tables().timers.get(&deadline).map(|timer| timer.at),
             contents: contents.filter_map(|content| content.selected_by(&references)).collect(),
             metrics: spec.metrics.clone().filter(|metrics| metrics.rank == id.rank),
+            account: self.job_account(job),
         }
     }
 }

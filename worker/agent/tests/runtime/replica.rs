@@ -87,6 +87,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         fetch_from: None,
         only_node: false,
         metrics: None,
+        account: None,
         submit_dir: None,
         deadline: None,
         contents: Vec::new(),

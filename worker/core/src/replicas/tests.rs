@@ -53,6 +53,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         fetch_from: None,
         only_node: false,
         metrics: None,
+        account: None,
         submit_dir: None,
         deadline: None,
         contents: Vec::new(),

@@ -49,6 +49,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         fetch_from: None,
         only_node: false,
         metrics: None,
+        account: None,
         submit_dir: None,
         deadline: None,
         contents: Vec::new(),
