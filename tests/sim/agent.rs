@@ -269,7 +269,10 @@ impl Agent {
                 _ => None,
             },
             peer_address: format!("agent {}", self.index),
-            watch_address: self.watches.then(|| format!("agent {}", self.index)),
+            watch_address: self.watches.then(|| muster_model::WatchAddress {
+                socket: format!("agent {}", self.index),
+                key: String::new(),
+            }),
             members: self.agreed.1.clone(),
         };
         Some(AgentEffect::Tell(to, session, ToMember::Hello(Box::new(hello))))

@@ -67,7 +67,9 @@ impl World {
 
     fn connect_to_watcher(&mut self, machine: usize, key: Key) -> Option<Watch> {
         let assigned = self.agents[machine].processes.shims.get(&key)?.spec.watcher.clone()?;
-        let Address::Agent(watcher) = self.at_address(&assigned.address)? else { return None };
+        let Address::Agent(watcher) = self.at_address(&assigned.address.socket)? else {
+            return None;
+        };
         let connects = self.agents[watcher].is_up()
             && self.delivers(machine, watcher)
             && self.delivers(watcher, machine);

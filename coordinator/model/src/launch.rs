@@ -19,10 +19,25 @@ pub const SILENCE_TIMEOUT: Millis = Millis(11_000);
 /// The agent on another node of the gang that tells the leader when a replica's machine is silent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watcher {
-    /// The IP:PORT to which the replica's shim connects.
-    pub address: String,
+    pub address: WatchAddress,
     /// The replica's own node.
     pub watched_node: NodeId,
+}
+
+/// How a shim reaches a watcher and authenticates to it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchAddress {
+    /// The IP:PORT to which the shim connects.
+    pub socket: String,
+    /// The watcher's secret, with which the shim signs its request.
+    pub key: String,
+}
+
+/// Omits the key.
+impl std::fmt::Debug for WatchAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.socket)
+    }
 }
 
 /// What an agent needs to prepare a replica.

@@ -75,7 +75,7 @@ pub use ids::{
     Rank, ReplicaId, RequestId, SaveId, TrainingStep, Uid,
 };
 pub use labels::{LABEL_KEY, LABEL_VALUE, LabelChange, LabelError, is_label_key, is_label_value};
-pub use launch::{GenerationContext, LaunchSpec, SILENCE_TIMEOUT, Watcher};
+pub use launch::{GenerationContext, LaunchSpec, SILENCE_TIMEOUT, WatchAddress, Watcher};
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use metrics::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample};
 pub use names::{

@@ -103,7 +103,10 @@ pub fn register(hello: &wire::Hello, name: NodeName) -> RegisterNode {
         agent: hello.agent.clone(),
         cut_off: hello.cut_off_ms.map(Millis),
         peer_address: hello.witness.clone(),
-        watch_address: hello.watch_address.clone(),
+        watch_address: hello
+            .watch_address
+            .clone()
+            .map(|wire::WatchAddress { socket, key }| muster_model::WatchAddress { socket, key }),
         members: hello.members.clone(),
     }
 }

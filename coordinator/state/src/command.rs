@@ -373,7 +373,7 @@ pub struct RegisterNode {
     /// See [`crate::Node::peer_address`].
     pub peer_address: String,
     /// See [`crate::Node::watch_address`].
-    pub watch_address: Option<String>,
+    pub watch_address: Option<muster_model::WatchAddress>,
     /// See [`crate::Node::members`].
     pub members: Vec<String>,
 }

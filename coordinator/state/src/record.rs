@@ -259,10 +259,10 @@ pub struct Node {
     /// The HOST:PORT at which the agent serves other agents, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty", rename = "witness")]
     pub peer_address: String,
-    /// The IP:PORT at which the agent watches replicas of other nodes. With `None`, the node neither
+    /// The address at which the agent watches replicas of other nodes. With `None`, the node neither
     /// watches nor is watched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watch_address: Option<String>,
+    pub watch_address: Option<muster_model::WatchAddress>,
     /// The sorted member addresses that the agent contacts to find a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,

@@ -14,17 +14,47 @@ use nix::libc;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::machine::clock::since_boot;
 use crate::protocol::{self, LeaseDeadline};
 
-/// The first line on a connection to a watcher. Each later byte is a pulse.
+/// The replica that a connection to a watcher belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchRequest {
     pub job_uid: Uid,
     pub node: NodeId,
     pub id: ReplicaId,
     pub fence: Fence,
+}
+
+/// The first line on a connection to a watcher. Each later byte is a pulse.
+#[derive(Debug, Serialize, Deserialize)]
+struct SignedRequest {
+    request: WatchRequest,
+    signature: [u8; 32],
+}
+
+impl WatchRequest {
+    /// Returns the line that asks the watcher with this key to watch the replica.
+    #[must_use]
+    pub fn sign(self, key: &str) -> Vec<u8> {
+        protocol::line(&SignedRequest { signature: self.signature(key), request: self })
+    }
+
+    /// Parses a line of [`Self::sign`]. Returns `None` unless it was signed with this key.
+    #[must_use]
+    pub fn verify(line: &[u8], key: &str) -> Option<Self> {
+        let SignedRequest { request, signature } = protocol::read(line)?;
+        // Comparing hashes keeps the time of the comparison from revealing the expected bytes.
+        (Sha256::digest(signature) == Sha256::digest(request.signature(key))).then_some(request)
+    }
+
+    /// The request is hashed first, so the keyed hash has an input of fixed length and cannot be extended.
+    fn signature(&self, key: &str) -> [u8; 32] {
+        let digest = Sha256::digest(protocol::line(self));
+        Sha256::new().chain_update(key).chain_update(digest).finalize().into()
+    }
 }
 
 /// Sends the next pulse if the peer's kernel has acknowledged all earlier ones.
@@ -80,8 +110,8 @@ impl Watch {
             fence: spec.fence,
         };
         Some(Self {
-            address: watcher.address.parse().ok()?,
-            request: protocol::line(&request),
+            address: watcher.address.socket.parse().ok()?,
+            request: request.sign(&watcher.address.key),
             connection: Connection::Closed,
             lease: None,
             next_check: Instant::now(),

@@ -213,7 +213,10 @@ impl World {
             agent: agent.into(),
             cut_off: Some(CUT_OFF),
             peer_address: format!("{name}:1"),
-            watch_address: Some(format!("{name}:2")),
+            watch_address: Some(muster_model::WatchAddress {
+                socket: format!("{name}:2"),
+                key: "key".into(),
+            }),
             members: Vec::new(),
         }));
         let Accepted::Registered(id) = reply.into_result()? else { panic!("registered otherwise") };

@@ -251,7 +251,8 @@ impl Agent {
         if config.cut_off == CutOff::ByAddress
             && let Ok(peer) = peer_address.parse::<std::net::SocketAddr>()
         {
-            match Watcher::bind(peer.ip(), identity.watch_port()) {
+            let key = identity.watch_key().map_err(Error::Identity)?;
+            match Watcher::bind(peer.ip(), identity.watch_port(), key) {
                 Ok(bound) => {
                     identity.set_watch_port(bound.address.port()).map_err(Error::Identity)?;
                     watcher = Some(bound);
@@ -276,7 +277,7 @@ impl Agent {
                 FencingPromise::Nothing | FencingPromise::Unknown => None,
             },
             witness: peer_address,
-            watch_address: watcher.as_ref().map(|watcher| watcher.address.to_string()),
+            watch_address: watcher.as_ref().map(Watcher::announcement),
             ..hello(&config, address, &machine)
         };
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);

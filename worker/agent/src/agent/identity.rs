@@ -29,6 +29,9 @@ struct IdentityFile {
     /// The port on which the agent last watched replicas of other nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     watch_port: Option<u16>,
+    /// The secret with which shims of other nodes sign their requests to be watched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    watch_key: Option<String>,
 }
 
 /// The self-fencing terms agreed with the cluster. They are stored because an agent that restarts
@@ -155,6 +158,15 @@ impl Identity {
     /// Stores the port on which the agent watches replicas of other nodes.
     pub(super) fn set_watch_port(&mut self, port: u16) -> io::Result<()> {
         if self.stored.watch_port.replace(port) == Some(port) { Ok(()) } else { self.store() }
+    }
+
+    /// Returns the watcher's secret. It is stored on first use, because running shims keep it.
+    pub(super) fn watch_key(&mut self) -> io::Result<String> {
+        if let Some(key) = &self.stored.watch_key {
+            return Ok(key.clone());
+        }
+        let key = self.stored.watch_key.insert(generate_id()?).clone();
+        self.store().map(|()| key)
     }
 
     fn store(&self) -> io::Result<()> {
