@@ -12,6 +12,7 @@ mod condition;
 mod container;
 mod content;
 pub mod copies;
+mod dependency;
 mod early_signal;
 mod elastic;
 mod error_code;
@@ -61,6 +62,9 @@ pub use container::{
     Projection, PullPolicy, Volume, VolumeMount, VolumeSource,
 };
 pub use content::{Content, Datum, LOGIN_KEYS, MissingRef, Reference, SourceKind, SourceRef};
+pub use dependency::{
+    Dependency, DependencyState, InvalidDependency, RequiredOutcome, UnmetDependency,
+};
 pub use early_signal::{EarlySignal, EarlySignalError};
 pub use elastic::Elastic;
 pub use error_code::ErrorCode;
@@ -95,7 +99,7 @@ pub use progress::Progress;
 pub use quantity::{Quantity, QuantityError};
 pub use reason::Reason;
 pub use resources::{ResourceName, Resources};
-pub use scheduling::{SchedulingPolicy, TopologyRequest};
+pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
 pub use security::SecurityContext;
 #[cfg(debug_assertions)]
 pub use seeded::seed_bug;

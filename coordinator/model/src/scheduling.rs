@@ -1,6 +1,12 @@
 //! What a job asks of the scheduler, whichever dialect its manifest uses.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+use crate::dependency::Dependency;
+use crate::gang::RoleName;
+use crate::time::Millis;
 
 /// A job's queue, priority and other requests. Names are resolved when the job is scheduled.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -18,6 +24,35 @@ pub struct SchedulingPolicy {
     /// A domain that all roles share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology: Option<TopologyRequest>,
+    /// A domain that the replicas of one role share.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub role_topology: BTreeMap<RoleName, TopologyRequest>,
+    /// The scheduling gates. The job waits until an update has removed all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gates: Vec<String>,
+    /// The jobs that must end before this one starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<Dependency>,
+    /// Kueue's limit of the running time. Unlike `activeDeadlineSeconds`, it does not start anew after a suspension.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub execution_limit: Option<Millis>,
+    /// Set if the job is an array. [`crate::GangSpec::parallelism`] is then set too, and is a ceiling.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub array: Option<ArrayPolicy>,
+}
+
+/// The limits of an array: a job whose replicas, called indexes, are placed, stopped and retried one by one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ArrayPolicy {
+    /// The running time of each index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_limit: Option<Millis>,
+    /// How often each index is retried. With this limit, the other indexes continue after one has failed for good.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff_limit: Option<u32>,
+    /// How many indexes may fail for good before the others are stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_failed: Option<u32>,
 }
 
 /// A request to keep replicas in one domain, such as a rack. Each variant holds the node label that names the domains.

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::content::MissingRef;
+use crate::dependency::UnmetDependency;
 use crate::ids::JobId;
 use crate::names::NodeName;
 use crate::node_rules::{Excluded, list};
@@ -76,6 +77,10 @@ pub enum Wait {
         #[serde(rename = "lacks")]
         missing_refs: Vec<MissingRef>,
     },
+    /// The job has these scheduling gates.
+    Gated { gates: Vec<String> },
+    /// Another job has not ended as this one requires.
+    Dependency(UnmetDependency),
     /// The scheduler has not planned the gang yet.
     NotTriedYet,
 }
@@ -111,6 +116,8 @@ impl Wait {
             Self::ClusterTooSmall { .. } => "ClusterTooSmall",
             Self::BehindOlder { .. } => "BehindOlder",
             Self::MissingRefs { .. } => "Lacks",
+            Self::Gated { .. } => "SchedulingGated",
+            Self::Dependency(_) => "Dependency",
             Self::NotTriedYet => "NotTriedYet",
         }
     }
@@ -184,6 +191,12 @@ impl fmt::Display for Wait {
                 }
                 f.write_str(": the job starts as soon as this is fixed")
             }
+            Self::Gated { gates } => write!(
+                f,
+                "waiting until its schedulingGates are removed from the manifest: {}",
+                gates.join(", ")
+            ),
+            Self::Dependency(unmet) => write!(f, "{unmet}"),
             Self::NotTriedYet => f.write_str("not scheduled yet"),
         }
     }

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use muster_model::{GangSpec, Reason};
+use muster_model::{GangSpec, Reason, SchedulingPolicy};
 use serde::{Deserialize, Serialize};
 
 /// The newest format of records that every member can read. Each level includes those before it.
@@ -62,6 +62,18 @@ impl Level {
         self.clear(Feature::ElasticScaling, &mut gang.elastic, &mut removed);
         self.clear(Feature::LimitedParallelism, &mut gang.parallelism, &mut removed);
         self.clear(Feature::Metrics, &mut gang.metrics, &mut removed);
+        self.clear(Feature::Arrays, &mut gang.scheduling.array, &mut removed);
+        if !self.supports(Feature::SchedulingRequests) {
+            let requested = std::mem::take(&mut gang.scheduling);
+            gang.scheduling = SchedulingPolicy {
+                queue: requested.queue.clone(),
+                priority_class: requested.priority_class.clone(),
+                ..SchedulingPolicy::default()
+            };
+            if gang.scheduling != requested {
+                removed.push(Feature::SchedulingRequests);
+            }
+        }
         for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
             for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
                 self.clear(Feature::TerminationMessages, &mut container.message_path, &mut removed);
@@ -91,6 +103,8 @@ impl fmt::Display for Level {
 /// A capability that stores something that older members cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
+    /// Jobs whose replicas are placed one by one.
+    Arrays,
     /// Checkpoints, and the timeline of a job that reports its steps.
     Checkpoints,
     /// Copies of checkpoints between nodes, without a storage.
@@ -119,6 +133,10 @@ pub enum Feature {
     ResourceEvents,
     /// The status of resources other than jobs.
     ResourceStatus,
+    /// The running time of a job, against which its time limits count.
+    RunTime,
+    /// The fields of a job's scheduling policy other than its queue and its priority class.
+    SchedulingRequests,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
     StepOutputs,
     /// The termination message of a replica.
@@ -149,6 +167,9 @@ impl Feature {
             Self::CheckpointReplication
             | Self::NodeHistory
             | Self::ExtendedCheckpoints
+            | Self::Arrays
+            | Self::RunTime
+            | Self::SchedulingRequests
             | Self::StepOutputs
             | Self::TypedCauses
             | Self::Watchers => Level::V0_3,
@@ -167,6 +188,7 @@ impl Feature {
                 "needs room for all its replicas at once. Submit it again after the upgrade to run it with fewer"
                     .to_owned()
             }
+            Self::Arrays => "is placed as one gang, not index by index".to_owned(),
             _ => format!("runs without {self}"),
         };
         let level = self.level();
@@ -177,6 +199,7 @@ impl Feature {
 impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Arrays => "arrays",
             Self::Checkpoints => "checkpoints",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::ElasticScaling => "elastic scaling",
@@ -191,6 +214,10 @@ impl fmt::Display for Feature {
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",
+            Self::RunTime => "limits of the running time",
+            Self::SchedulingRequests => {
+                "gates, dependencies, topology, preemptibility, and Kueue's priorities and time limits"
+            }
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
             Self::TypedCauses => "typed causes",
