@@ -29,14 +29,8 @@ pub(super) async fn request(
     caller: &Caller,
     job: wire::TrainingRequest,
 ) -> Result<wire::TrainingReply, Status> {
-    caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), "ask for checkpoints")?;
-    let (job, _) = context.find(&job.kind, &job.namespace, &job.name).await?;
-    context
-        .driver
-        .submit(None, Body::RequestCheckpoint(job))
-        .await
-        .map_err(|error| status_of(&error))?;
-    context.read(|state| training_reply(state, job)).await
+    let job = find_for_editor(context, caller, &job, "ask for checkpoints").await?;
+    commit(context, job, Body::RequestCheckpoint(job)).await
 }
 
 pub(super) async fn remove(
@@ -45,8 +39,7 @@ pub(super) async fn remove(
     request: wire::RemoveCheckpointsRequest,
 ) -> Result<wire::TrainingReply, Status> {
     let job = request.job.unwrap_or_default();
-    caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), "remove checkpoints")?;
-    let (job, _) = context.find(&job.kind, &job.namespace, &job.name).await?;
+    let job = find_for_editor(context, caller, &job, "remove checkpoints").await?;
     let selected = context.read(|state| {
         let kept =
             state.tables().trainings.get(&job).into_iter().flat_map(|training| &training.kept);
@@ -55,8 +48,7 @@ pub(super) async fn remove(
             .collect()
     });
     let body = Body::RemoveCheckpoints(RemoveCheckpoints { job, checkpoints: selected.await? });
-    context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
-    context.read(|state| training_reply(state, job)).await
+    commit(context, job, body).await
 }
 
 pub(super) async fn pin(
@@ -65,13 +57,30 @@ pub(super) async fn pin(
     request: wire::PinCheckpointRequest,
 ) -> Result<wire::TrainingReply, Status> {
     let job = request.job.unwrap_or_default();
-    caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), "pin checkpoints")?;
-    let (job, _) = context.find(&job.kind, &job.namespace, &job.name).await?;
+    let job = find_for_editor(context, caller, &job, "pin checkpoints").await?;
     let checkpoint = CheckpointId::of_folder(&request.checkpoint);
     if checkpoint.is_none() && !request.checkpoint.is_empty() {
         return Err(Status::invalid_argument("a checkpoint has a name such as step-00000100-g1"));
     }
     let body = Body::PinCheckpoint(PinCheckpoint { job, name: request.name, checkpoint });
+    commit(context, job, body).await
+}
+
+async fn find_for_editor(
+    context: &ApiContext,
+    caller: &Caller,
+    job: &wire::TrainingRequest,
+    action: &str,
+) -> Result<JobId, Status> {
+    caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), action)?;
+    Ok(context.find(&job.kind, &job.namespace, &job.name).await?.0)
+}
+
+async fn commit(
+    context: &ApiContext,
+    job: JobId,
+    body: Body,
+) -> Result<wire::TrainingReply, Status> {
     context.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
     context.read(|state| training_reply(state, job)).await
 }
