@@ -71,7 +71,8 @@ def init(
             share it.
         upload: A shared folder or `s3://bucket/prefix` to which checkpoints are uploaded in the
             background. Defaults to the variable MUSTER_CHECKPOINT_UPLOAD.
-        every: Seconds after a checkpoint at which `should_save` asks for the next one.
+        every: Seconds after a checkpoint at which `should_save` asks for the next one. A job
+            that is interrupted often is asked sooner.
         keep: How many checkpoints are kept.
         max_bytes: The maximum total size of the kept checkpoints. The latest is always kept.
         timeout: Seconds that a checkpoint waits for its futures, and for its slowest rank.

@@ -9,6 +9,7 @@ mod barrier;
 mod copies;
 mod hang;
 mod holders;
+mod interval;
 mod joining;
 mod pins;
 mod ranks;

@@ -7,9 +7,9 @@ use muster_model::{
     TrainingStep,
 };
 
-use super::Edit;
 use super::ranks::Ranks;
 use super::record::{Arrivals, Request, SaveOutcome, Stage};
+use super::{Edit, interval, timeline};
 use crate::level::Feature;
 
 /// Timeout for collecting the offers of all ranks.
@@ -125,7 +125,8 @@ impl Edit<'_, '_> {
     /// Schedules the next request: a periodic one, or the one that accompanies the signal before the deadline.
     pub(super) fn schedule(&mut self) {
         let (now, interval) = (self.draft.now, self.training.settings.interval);
-        let periodic = interval.map(|interval| now.plus(interval.max(Millis(1000))));
+        let spans = timeline::spans(self.draft, self.job);
+        let periodic = interval.map(|every| now.plus(interval::effective(every, spans, now)));
         let signal = crate::lifecycle::early_signal(self.draft, self.job).map(|(_, due)| due);
         let next = periodic.into_iter().chain(signal.filter(|due| *due > now)).min();
         self.training.scheduled = next.filter(|_| self.is_fully_running());

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ranks::name;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::lifecycle::supersedes;
 use crate::messages;
 
@@ -45,6 +46,9 @@ pub struct Span {
     pub step: Option<TrainingStep>,
     /// The step of its last checkpoint.
     pub saved: Option<TrainingStep>,
+    /// The number of checkpoints that it has committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits: Option<u32>,
     /// The time lost to checkpoints and to restarts by a launcher.
     pub paused: Millis,
     /// The generation's first error, which usually causes the later ones. An error about a lost
@@ -201,8 +205,11 @@ pub(super) fn on_committed(
     written: Timestamp,
 ) -> Millis {
     let trained = draft.timeline(job).map(|timeline| timeline.trained(written)).unwrap_or_default();
-    change(draft, job, |_, timeline, span| {
+    change(draft, job, |draft, timeline, span| {
         span.saved = Some(step);
+        if draft.supports(Feature::ExtendedCheckpoints) {
+            span.commits = Some(span.commits.unwrap_or(0).saturating_add(1));
+        }
         span.fault.take_if(|first| first.fault.step < Some(step));
         timeline.saved = trained;
     });
@@ -226,7 +233,7 @@ pub(crate) fn end_span(draft: &mut Draft<'_>, job: JobId) {
     });
 }
 
-fn spans<'d>(draft: &'d Draft<'_>, job: JobId) -> &'d [Span] {
+pub(super) fn spans<'d>(draft: &'d Draft<'_>, job: JobId) -> &'d [Span] {
     draft.timeline(job).map_or(&[], |timeline| &timeline.spans)
 }
 

@@ -1,0 +1,69 @@
+//! Shortens the interval between periodic checkpoints for a job that is interrupted often.
+
+use muster_model::{Millis, Timestamp};
+
+use super::timeline::{Ending, Span};
+
+const MIN_REQUESTED: Millis = Millis(1000);
+/// Every checkpoint costs the coordinator several commits, however short the pause is.
+const MIN_OPTIMUM: Millis = Millis(500);
+/// One failure says too little about how often they happen.
+const MIN_FAILURES: u64 = 2;
+/// The pause that is assumed until the job has committed a checkpoint.
+const ASSUMED_PAUSE: Millis = Millis(1000);
+
+/// Returns the program's interval, or Young's optimum for the observed failures if that is shorter.
+///
+/// Exceptions do not count: saving more often would only push out the checkpoints from before a bug.
+pub(super) fn effective(requested: Millis, spans: &[Span], now: Timestamp) -> Millis {
+    let (mut failures, mut training, mut paused, mut commits) = (0, 0, 0, 0);
+    for span in spans {
+        let Some(first_step) = span.first_step else { continue };
+        let has_failed =
+            span.end.as_ref().is_some_and(|end| matches!(end.reason, Ending::Failed(_)));
+        failures += u64::from(has_failed && span.fault.is_none());
+        training += span.until(now).since(first_step).0;
+        if let Some(count) = span.commits {
+            paused = span.paused.0.saturating_add(paused);
+            commits += u64::from(count);
+        }
+    }
+    let requested = requested.max(MIN_REQUESTED);
+    if failures < MIN_FAILURES {
+        return requested;
+    }
+    let pause = paused.checked_div(commits).unwrap_or(ASSUMED_PAUSE.0);
+    let optimum = Millis(pause.saturating_mul(2 * training / failures).isqrt());
+    optimum.clamp(MIN_OPTIMUM, requested)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::timeline::End;
+    use super::*;
+
+    /// A generation that trained for 100 s and paused for 2 s at each of its checkpoints.
+    fn generation(reason: Ending) -> Span {
+        Span {
+            first_step: Some(Timestamp(0)),
+            commits: Some(3),
+            paused: Millis(6000),
+            end: Some(End { at: Timestamp(100_000), reason }),
+            ..Span::default()
+        }
+    }
+
+    #[test]
+    fn repeated_failures_shorten_the_interval_and_never_extend_it() {
+        let seconds = |requested, spans: &[Span]| {
+            effective(Millis::from_secs(requested), spans, Timestamp(100_000)).0 / 1000
+        };
+        let failed = || generation(Ending::Failed("killed".into()));
+        assert_eq!(seconds(600, &[failed(), generation(Ending::Stopped)]), 600);
+        assert_eq!(seconds(600, &[failed(), failed()]), 20);
+        assert_eq!(seconds(5, &[failed(), failed()]), 5);
+        let without_pause = || Span { paused: Millis(0), ..failed() };
+        let spans = [without_pause(), without_pause()];
+        assert_eq!(effective(Millis(5000), &spans, Timestamp(100_000)), MIN_OPTIMUM);
+    }
+}
