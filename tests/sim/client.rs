@@ -233,6 +233,7 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
             external: false,
             held: false,
             warnings: Vec::new(),
+            owner: None,
         }))]),
         Operation::Delete(key) => {
             Body::DeleteJob(DeleteJob { key, uid: None, unchanged_since: None, grace: None })
@@ -250,6 +251,7 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
                 // Resuming also continues a job that has ended, from its checkpoints.
                 reopens,
                 held: false,
+                owner: None,
             };
             Body::Apply(vec![Apply::Update(Box::new(update))])
         }

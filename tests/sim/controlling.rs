@@ -226,6 +226,7 @@ fn job(series: &ObjectKey, owner: &Uid, number: usize) -> CreateJob {
         external: false,
         held: false,
         warnings: Vec::new(),
+        owner: None,
     }
 }
 
@@ -244,7 +245,7 @@ pub(crate) fn put(key: ObjectKey, uid: String) -> PutObject {
         _ => "{}",
     };
     let (uid, json) = (Uid(uid), json.into());
-    PutObject { key, based_on: None, uid, json, held: false, quota: None }
+    PutObject { key, based_on: None, uid, json, held: false, quota: None, owner: None }
 }
 
 /// Describes the first unfinished object: a series with jobs left, an experiment with trials left, a run

@@ -9,6 +9,7 @@ mod command;
 mod delete;
 mod existing;
 mod managers;
+mod owner;
 mod plan;
 mod refusal;
 mod request;

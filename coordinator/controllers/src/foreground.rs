@@ -76,6 +76,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
                 spec_changed: false,
                 reopens: false,
                 held: is_held,
+                owner: None,
             }))])
         }
         Owned::Object(key) => {
@@ -87,6 +88,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
                 json: object.to_string(),
                 held: is_held,
                 quota: old.quota.clone(),
+                owner: None,
             })
         }
     };

@@ -31,6 +31,7 @@ pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>)
         submit_dir: job.submit_dir,
         external: job.managed_by_other,
         warnings,
+        owner: None,
     }
 }
 

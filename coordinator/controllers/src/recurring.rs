@@ -196,6 +196,7 @@ fn build_run(
         held: false,
         quota: None,
         key,
+        owner: None,
     };
     Ok(PutOwned { object, status: None })
 }

@@ -271,6 +271,7 @@ fn step_result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
         held: false,
         quota: None,
         key,
+        owner: None,
     };
     Some(PutOwned { object: put, status: None })
 }

@@ -203,6 +203,7 @@ impl Request<'_> {
         let verb = if name.is_empty() { "create" } else { "patch" };
         self.require(resource, verb, namespace, name)?;
         let options = WriteOptions {
+            user: self.caller.user_name(),
             manager: "kfp".into(),
             dry_run: false,
             unknown_fields: UnknownFields::Ignore,

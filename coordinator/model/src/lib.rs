@@ -49,6 +49,7 @@ mod template;
 mod time;
 mod topology;
 mod training;
+mod usage;
 mod user;
 mod view;
 mod wait;
@@ -117,6 +118,7 @@ pub use training::{
     Arrival, Closed, Fault, Gathering, Offer, Restore, SaveRequest, TrainingOrder, TrainingReport,
     TrainingSettings,
 };
+pub use usage::{RecentUsage, UsageRate};
 pub use user::UserName;
 pub use view::{Demand, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
 pub use wait::{Shortage, Wait};

@@ -9,6 +9,14 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct UserName(pub String);
 
+impl UserName {
+    /// Stands for the submitter of jobs that were stored without one. No token can have this name.
+    #[must_use]
+    pub fn unknown() -> Self {
+        Self("system:unknown".into())
+    }
+}
+
 impl fmt::Display for UserName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use muster_model::{
-    EventId, JobId, MemberId, Metric, NodeId, ObjectKey, ReplicaId, RequestId, StepOutputs,
-    TokenId, Uid,
+    EventId, JobId, MemberId, Metric, NodeId, ObjectKey, RecentUsage, ReplicaId, RequestId,
+    StepOutputs, TokenId, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -121,6 +121,8 @@ tables! {
     19 quorums: Quorum(String => Quorum);
     /// The outputs of jobs that are steps of pipelines.
     20 outputs: Outputs(JobId => StepOutputs);
+    /// The decaying usage of each user's attempts that have ended.
+    21 recent_usage: RecentUsage(UserName => RecentUsage);
 }
 
 /// The id of the table that stores the outcomes of requests.

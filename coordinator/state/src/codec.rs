@@ -5,7 +5,7 @@
 //! are ordered. Keys are big-endian, so that encoded keys sort as keys do.
 
 use muster_model::{
-    EventId, JobId, MemberId, NodeId, ObjectKey, Rank, ReplicaId, RequestId, TokenId, Uid,
+    EventId, JobId, MemberId, NodeId, ObjectKey, Rank, ReplicaId, RequestId, TokenId, Uid, UserName,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -113,6 +113,16 @@ impl KeyCodec for ObjectKey {
 }
 
 impl KeyCodec for Uid {
+    fn encode(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        String::decode(bytes).map(Self)
+    }
+}
+
+impl KeyCodec for UserName {
     fn encode(&self) -> Vec<u8> {
         self.0.encode()
     }

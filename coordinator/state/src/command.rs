@@ -9,7 +9,7 @@ use muster_model::{
     CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId, Metric,
     Millis, NodeId, NodeName, ObjectKey, Placement, Progress, Reason, ReplicaId, RequestId,
     Resources, Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport,
-    Uid,
+    Uid, UserName,
 };
 
 use crate::change::Changes;
@@ -138,6 +138,8 @@ pub struct CreateJob {
     pub held: bool,
     /// Warnings from admission, which are recorded as events.
     pub warnings: Vec<String>,
+    /// See [`crate::Job::owner`]. Ignored in a [`Step`], whose jobs inherit their owner.
+    pub owner: Option<UserName>,
 }
 
 /// See [`Apply::Update`].
@@ -157,6 +159,8 @@ pub struct UpdateJob {
     pub spec_changed: bool,
     /// Whether a job that has ended runs again. It keeps its uid and its checkpoints.
     pub reopens: bool,
+    /// The new [`crate::Job::owner`]. `None` keeps the current one.
+    pub owner: Option<UserName>,
     /// See [`crate::Job::held`].
     pub held: bool,
 }
@@ -525,6 +529,9 @@ pub struct PutObject {
     pub held: bool,
     /// See [`crate::Object::quota`].
     pub quota: Option<Quota>,
+    /// The new [`crate::Object::owner`]. `None` keeps the current one. Ignored in a [`Step`], whose
+    /// new objects inherit their owner.
+    pub owner: Option<UserName>,
 }
 
 impl fmt::Debug for PutStatus {

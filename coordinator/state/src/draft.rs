@@ -10,7 +10,7 @@ use std::sync::Arc;
 use muster_model::{
     Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, Namespace, NodeId,
     ObjectKey, Rank, Reason, ReplicaId, RequestId, Resources, Severity, StepOutputs, Timestamp,
-    TokenId, Uid,
+    TokenId, Uid, UserName,
 };
 
 use crate::change::{Change, Changes};
@@ -301,6 +301,11 @@ impl<'a> Draft<'a> {
     /// nothing before the first member has announced itself, because that member is the only one.
     pub(crate) fn restrict(&self, gang: &mut GangSpec) -> Vec<Feature> {
         if self.has_members() { self.meta.level.restrict(gang) } else { Vec::new() }
+    }
+
+    /// Returns the owner to store, which is none until every member can read it.
+    pub(crate) fn storable_owner(&self, owner: Option<&UserName>) -> Option<UserName> {
+        owner.filter(|_| self.supports(Feature::Usage) || !self.has_members()).cloned()
     }
 
     fn has_members(&self) -> bool {

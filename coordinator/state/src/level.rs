@@ -143,6 +143,8 @@ pub enum Feature {
     TerminationMessages,
     /// The cause of a failed start and the rank behind an event, as data beside their messages.
     TypedCauses,
+    /// The owners of jobs and objects, and the usage ledger.
+    Usage,
     /// The address at which an agent watches the replicas of other nodes.
     Watchers,
 }
@@ -172,6 +174,7 @@ impl Feature {
             | Self::SchedulingRequests
             | Self::StepOutputs
             | Self::TypedCauses
+            | Self::Usage
             | Self::Watchers => Level::V0_3,
         }
     }
@@ -221,6 +224,7 @@ impl fmt::Display for Feature {
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
             Self::TypedCauses => "typed causes",
+            Self::Usage => "usage accounting",
             Self::Watchers => "the fast replacement of silent machines",
         })
     }

@@ -9,7 +9,7 @@ use muster_model::{
     Attempt, Conditions, Content, EventId, EventReason, ExitStatus, Fence, GangPhase, GangSpec,
     Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId, Millis, NodeFacts, NodeId,
     NodeName, NodeRules, Obstacle, Peer, Progress, Rank, ReplicaId, ReplicaPhase, RequestId,
-    Resources, RoleIndex, Severity, Taint, Timestamp, Topology, Uid,
+    Resources, RoleIndex, Severity, Taint, Timestamp, Topology, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,18 @@ pub struct Job {
     /// Whether the job has a finalizer, which keeps the record after deletion until it is removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+    /// The authenticated user who submitted the job, or who last changed what it runs. Jobs that
+    /// were stored before every member had version 0.3 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<UserName>,
+}
+
+impl Job {
+    /// The user whose usage the job counts as. Permissions must depend on [`Self::owner`] instead.
+    #[must_use]
+    pub fn user(&self) -> UserName {
+        self.owner.clone().unwrap_or_else(UserName::unknown)
+    }
 }
 
 /// The user-visible status of a job.
@@ -355,6 +367,9 @@ pub struct Object {
     /// by phase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub phase: String,
+    /// Like [`Job::owner`]. Everything that the object's controller creates inherits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<UserName>,
 }
 
 impl Object {

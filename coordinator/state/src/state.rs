@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use muster_model::{
-    JobId, JobKey, JobKind, JobName, MemberId, Namespace, NodeId, ObjectKey, ReplicaId, Resources,
-    StepOutputs, Timestamp, Uid,
+    JobId, JobKey, JobKind, JobName, MemberId, Namespace, NodeId, ObjectKey, RecentUsage,
+    ReplicaId, Resources, StepOutputs, Timestamp, Uid, UserName,
 };
 
 use crate::change::{Change, Changes, Write};
@@ -14,7 +14,7 @@ use crate::index::Indexes;
 use crate::owners::{Owned, OwnedIndex};
 use crate::quota::{Quota, Usage};
 use crate::record::{Gang, Job, JobStatus, Member, Meta, Node, Object, Replica, TimerKey};
-use crate::table::{Index, Row};
+use crate::table::{Index, Row, Table};
 
 pub use crate::change::Tables;
 
@@ -127,6 +127,9 @@ impl State {
             Change::Outputs(key, new) => {
                 replace!(outputs, key, new);
             }
+            Change::RecentUsage(key, new) => {
+                replace!(recent_usage, key, new);
+            }
             Change::Training(key, new) => {
                 replace!(trainings, key, new);
             }
@@ -215,6 +218,12 @@ impl State {
     #[must_use]
     pub fn usage(&self, namespace: &Namespace) -> Option<&Usage> {
         self.indexes.usage.get(namespace)
+    }
+
+    /// The recent usage of each user, without the attempts that are still running.
+    #[must_use]
+    pub fn recent_usage(&self) -> &Table<UserName, RecentUsage> {
+        &self.tables.recent_usage
     }
 
     /// The quotas of a namespace.

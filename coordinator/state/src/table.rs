@@ -11,7 +11,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use muster_model::{
-    EventId, JobId, MemberId, NodeId, ObjectKey, ReplicaId, RequestId, TokenId, Uid,
+    EventId, JobId, MemberId, NodeId, ObjectKey, ReplicaId, RequestId, TokenId, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +71,7 @@ macro_rules! shared_keys {
 }
 
 plain_keys!((), NodeId, JobId, ReplicaId, TimerKey, RequestId, (JobId, EventId), MemberId);
-shared_keys!(String, TokenId, ObjectKey, (ObjectKey, EventId), Uid);
+shared_keys!(String, TokenId, ObjectKey, (ObjectKey, EventId), Uid, UserName);
 
 /// Records of one type by key, in the order of keys. A copy shares the records with its original.
 #[derive(Debug, Clone, PartialEq, Eq)]

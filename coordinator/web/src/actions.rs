@@ -42,7 +42,7 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
         add_action(&mut patch, &subject, action, query)?;
         let change = Change::Patch(Patch::Merge(patch));
         let write = Write { resource, namespace: subject.namespace.clone(), name, change };
-        context.writer.write(None, &[write], &submit::options(false)).await.map(drop)
+        context.writer.write(None, &[write], &submit::options(caller, false)).await.map(drop)
     };
     result
         .map(|()| json!({}))

@@ -35,8 +35,9 @@ impl Problem {
     }
 }
 
-pub(super) fn options(dry_run: bool) -> WriteOptions {
+pub(super) fn options(caller: &Caller, dry_run: bool) -> WriteOptions {
     WriteOptions {
+        user: caller.user_name(),
         manager: MUSTER_MANAGER.to_owned(),
         dry_run,
         unknown_fields: UnknownFields::RefuseTypos,
@@ -79,7 +80,7 @@ pub(super) async fn submit(
     // After a problem, the other documents are still checked so that all problems are reported at
     // once.
     let dry_run = query.flag("dryRun") || !problems.is_empty();
-    match context.writer.write(None, &writes, &options(dry_run)).await {
+    match context.writer.write(None, &writes, &options(caller, dry_run)).await {
         Ok(summary) if problems.is_empty() => {
             for object in summary.written.iter().filter(|_| !dry_run) {
                 let resource = object.resource.info().qualified();

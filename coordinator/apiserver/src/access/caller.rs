@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use muster_model::{AccessRole, ErrorCode, Grant, Namespace, TokenId};
+use muster_model::{AccessRole, ErrorCode, Grant, Namespace, TokenId, UserName};
 use tonic::{Code, Request, Status};
 
+use super::guard::OPERATOR_USER;
 use super::rbac::{Action, GrantedRule};
 use crate::grpc_status::with_code;
 
@@ -68,6 +69,16 @@ pub(super) fn forbidden(message: String) -> Status {
 }
 
 impl Caller {
+    /// Returns the name under which the caller owns jobs, or `None` if it is not a user.
+    #[must_use]
+    pub fn user_name(&self) -> Option<UserName> {
+        match self {
+            Self::Owner => Some(UserName(OPERATOR_USER.into())),
+            Self::User { name, .. } => Some(UserName(name.clone())),
+            Self::Member(_) | Self::Agent { .. } | Self::Joiner { .. } => None,
+        }
+    }
+
     /// Requires a role in a namespace, or cluster-wide if `namespace` is `None`. `operation`
     /// follows "cannot" in the error message.
     ///

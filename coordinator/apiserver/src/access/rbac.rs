@@ -319,6 +319,7 @@ mod tests {
                 json: value.to_string(),
                 held: false,
                 quota: None,
+                owner: None,
             };
             let command = Command { request: None, at: Timestamp(1), body: Body::PutObject(put) };
             let decision = decide(&state, &Policy::default(), &command);

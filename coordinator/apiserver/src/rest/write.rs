@@ -103,6 +103,7 @@ fn options(request: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
         }
     };
     Ok(WriteOptions {
+        user: request.caller.user_name(),
         manager: request.query.get("fieldManager").unwrap_or(user_agent).to_owned(),
         dry_run: is_dry_run(request)?,
         unknown_fields,

@@ -2,11 +2,12 @@
 
 use muster_controllers::{creation, is_held};
 use muster_kinds::{Admission, AdmittedObject, Resource, Source};
-use muster_model::{GangSpec, Uid};
-use muster_state::{Apply, PutObject, UpdateJob};
+use muster_model::{GangSpec, Uid, UserName};
+use muster_state::{Apply, CreateJob, PutObject, UpdateJob};
 use serde_json::Value;
 
 use super::existing::Existing;
+use super::owner;
 use crate::objects::{object_key, quota_of};
 
 /// An object that passed admission and is ready to be stored.
@@ -17,40 +18,54 @@ pub(super) struct Accepted {
     pub(super) managed: Value,
     pub(super) uid: Uid,
     pub(super) warnings: Vec<String>,
+    /// See [`super::WriteOptions::user`].
+    pub(super) user: Option<UserName>,
 }
 
 impl Accepted {
     /// Builds the command that stores the object, replacing `old` if there is one.
     pub(super) fn command(self, old: Option<&Existing>) -> Apply {
-        let Self { resource, admission, managed, uid, warnings } = self;
+        let Self { resource, admission, managed, uid, warnings, user } = self;
         let managed_text = if managed.is_null() { String::new() } else { managed.to_string() };
         let before = old.and_then(|old| Some((old, old.job.as_ref()?)));
         match (admission, before) {
             (Admission::Job(job), None) => {
-                Apply::Create(Box::new(creation(*job, uid, managed_text, warnings)))
+                let create = creation(*job, uid, managed_text, warnings);
+                Apply::Create(Box::new(CreateJob { owner: user, ..create }))
             }
-            (admission, Some((old, job))) => Apply::Update(Box::new(UpdateJob {
-                key: job.key.clone(),
-                based_on: old.version.unwrap_or_default(),
-                held: is_held(admission.manifest()),
-                manifest: admission.manifest().to_string(),
-                managed: Some(managed_text),
-                spec_changed: old.manifest["spec"] != admission.manifest()["spec"],
-                reopens: resource.resumes(&old.manifest, admission.manifest()),
-                gang: match admission {
-                    // Keep the existing gang, because its sources, such as the runtime, may have
-                    // changed since.
-                    Admission::Job(new) if resource.keeps_gang(&old.manifest, &new.manifest) => {
-                        // A job stored by version 0.1 becomes elastic when it is scaled.
-                        let is_elastic =
-                            job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
-                        let elastic = new.gang.elastic.filter(|_| is_elastic);
-                        GangSpec { run_policy: new.gang.run_policy, elastic, ..job.gang.clone() }
-                    }
-                    Admission::Job(new) => new.gang,
-                    Admission::Object(_) => job.gang.clone(),
-                },
-            })),
+            (admission, Some((old, job))) => {
+                let mut update = UpdateJob {
+                    key: job.key.clone(),
+                    based_on: old.version.unwrap_or_default(),
+                    held: is_held(admission.manifest()),
+                    manifest: admission.manifest().to_string(),
+                    managed: Some(managed_text),
+                    spec_changed: old.manifest["spec"] != admission.manifest()["spec"],
+                    reopens: resource.resumes(&old.manifest, admission.manifest()),
+                    gang: match admission {
+                        // Keep the existing gang, because its sources, such as the runtime, may have
+                        // changed since.
+                        Admission::Job(new)
+                            if resource.keeps_gang(&old.manifest, &new.manifest) =>
+                        {
+                            // A job stored by version 0.1 becomes elastic when it is scaled.
+                            let is_elastic =
+                                job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
+                            let elastic = new.gang.elastic.filter(|_| is_elastic);
+                            GangSpec {
+                                run_policy: new.gang.run_policy,
+                                elastic,
+                                ..job.gang.clone()
+                            }
+                        }
+                        Admission::Job(new) => new.gang,
+                        Admission::Object(_) => job.gang.clone(),
+                    },
+                    owner: None,
+                };
+                update.owner = user.filter(|_| owner::changes_programs(&job.gang, &update.gang));
+                Apply::Update(Box::new(update))
+            }
             (Admission::Object(AdmittedObject { mut manifest, .. }), None) => {
                 let text = |field: &str| manifest["metadata"][field].as_str().unwrap_or_default();
                 let key = object_key(resource, text("namespace"), text("name"));
@@ -61,8 +76,20 @@ impl Accepted {
                     manifest["metadata"]["managedFields"] = managed;
                 }
                 let based_on = old.and_then(|old| old.version);
+                let owner = user.filter(|_| {
+                    old.filter(|old| old.version.is_some())
+                        .is_none_or(|old| owner::changes_work(&old.manifest, &manifest))
+                });
                 let json = manifest.to_string();
-                Apply::PutObject(Box::new(PutObject { key, based_on, uid, json, held, quota }))
+                Apply::PutObject(Box::new(PutObject {
+                    key,
+                    based_on,
+                    uid,
+                    json,
+                    held,
+                    quota,
+                    owner,
+                }))
             }
         }
     }

@@ -114,6 +114,7 @@ impl Writer {
             held: true,
             quota: None,
             json: manifest.to_string(),
+            owner: None,
         };
         match self.driver.submit(None, Body::PutObject(put)).await {
             Ok(_) | Err(DriverError::Rejected(Reason::ObjectExists { .. })) => Ok(()),
@@ -142,6 +143,7 @@ impl Writer {
             change: Change::Patch(Patch::Merge(json!({"metadata": metadata}))),
         };
         let options = WriteOptions {
+            user: None,
             manager: "garbage-collector".into(),
             dry_run: false,
             unknown_fields: UnknownFields::Ignore,
@@ -204,6 +206,7 @@ pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
                 spec_changed: false,
                 reopens: false,
                 held: job.held,
+                owner: None,
             })))
         }
         Owned::Object(key) => {
@@ -215,6 +218,7 @@ pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
                 quota: object.quota.clone(),
                 json: without_owner(&object.json, owner)?.to_string(),
                 key,
+                owner: None,
             })))
         }
     };

@@ -91,7 +91,8 @@ impl Planner<'_> {
         if let Admission::Job(job) = &admission {
             warnings.extend(self.gpu_warning(job, resource));
         }
-        let accepted = Accepted { resource, admission, managed, uid: new_uid(), warnings };
+        let user = self.options.user.clone();
+        let accepted = Accepted { resource, admission, managed, uid: new_uid(), warnings, user };
         planned(accepted, Outcome::Created, None)
     }
 
@@ -152,7 +153,8 @@ impl Planner<'_> {
         let is_builtin = old.version.is_none() && resource.source() == Source::Stored;
         let uid = if is_builtin { new_uid() } else { old.uid.clone() };
         let warnings = self.warnings(admission.warnings())?;
-        planned(Accepted { resource, admission, managed, uid, warnings }, outcome, Some(old))
+        let user = self.options.user.clone();
+        planned(Accepted { resource, admission, managed, uid, warnings, user }, outcome, Some(old))
     }
 
     /// Formats the warnings about a manifest, and applies the requested policy for unknown fields.

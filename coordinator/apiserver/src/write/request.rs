@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_driver::DriverError;
 use muster_kinds::Resource;
-use muster_model::{Namespace, Uid};
+use muster_model::{Namespace, Uid, UserName};
 use muster_state::State;
 use serde_json::Value;
 
@@ -70,6 +70,8 @@ pub enum Patch {
 /// Options that apply to all writes of a request.
 #[derive(Debug, Clone)]
 pub struct WriteOptions {
+    /// The authenticated caller, who owns what the request creates. `None` for Muster's own writes.
+    pub user: Option<UserName>,
     /// The field manager that is recorded for changed fields.
     pub manager: String,
     /// Runs all checks without changing anything.

@@ -35,6 +35,7 @@ fn job(metadata: Value) -> Value {
 
 fn as_manager(manager: &str) -> WriteOptions {
     WriteOptions {
+        user: Some(muster_model::UserName(manager.into())),
         manager: manager.into(),
         dry_run: false,
         unknown_fields: UnknownFields::Warn,

@@ -97,6 +97,7 @@ impl Experiment<'_> {
             json: manifest.to_string(),
             held: false,
             quota: None,
+            owner: None,
         };
         Some(PutOwned { object, status: serde_json::to_string(&status).ok() })
     }

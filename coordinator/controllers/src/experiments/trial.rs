@@ -266,6 +266,7 @@ impl Experiment<'_> {
             json: manifest.to_string(),
             held: false,
             quota: None,
+            owner: None,
         };
         let status = serde_json::to_string(&TrialStatus::created(view.now)).ok();
         Ok(PutOwned { object: put, status })

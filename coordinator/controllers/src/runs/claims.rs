@@ -70,7 +70,8 @@ pub(super) fn to_create(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>
     }
     admit(view, &manifest)?;
     let (uid, json) = (Uid(format!("{}-claim", step.id.0)), manifest.to_string());
-    let object = PutObject { key, based_on: None, uid, json, held: false, quota: None };
+    let object =
+        PutObject { key, based_on: None, uid, json, held: false, quota: None, owner: None };
     Ok(Some(PutOwned { object, status: None }))
 }
 

@@ -87,6 +87,7 @@ impl World {
             json: accepted.manifest().to_string(),
             held: false,
             quota: None,
+            owner: None,
         };
         self.member.command(Body::PutObject(put)).into_result().expect("it is up to date");
     }
@@ -317,6 +318,7 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
         json: json!({"data": {"katib-config.yaml": config.to_string()}}).to_string(),
         held: false,
         quota: None,
+        owner: None,
     };
     world.member.command(Body::PutObject(put)).into_result().unwrap();
     world.member.reply = Answer::Unavailable("nobody listens".into());
@@ -422,6 +424,7 @@ fn the_experiment_says_why_its_trials_do_not_run() {
         json: json!({"metadata": {"name": "t"}, "data": {"job.yaml": text}}).to_string(),
         held: false,
         quota: None,
+        owner: None,
     };
     let wrong =
         job.to_string().replace("\"restartPolicy\":\"Never\"", "\"restartPolicy\":\"Sometimes\"");

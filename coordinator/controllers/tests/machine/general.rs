@@ -36,6 +36,7 @@ fn a_namespace_goes_after_everything_in_it() {
         json: "{}".into(),
         held: false,
         quota: None,
+        owner: None,
     };
     member.command(Body::PutObject(put)).into_result().expect("a finalizer lets go");
     member.settle();
@@ -180,6 +181,7 @@ fn an_answer_that_comes_while_a_command_is_on_its_way_is_not_lost() {
         json: "{}".into(),
         held: false,
         quota: None,
+        owner: None,
     };
     member.command(Body::PutObject(put)).into_result().expect("it is there");
     let Some(Task::Submit { concern, body }) = next(&mut member) else { panic!("no new size") };

@@ -60,6 +60,7 @@ impl Member {
             json: serde_json::json!({ "metadata": metadata }).to_string(),
             held: !finalizers.is_empty() || key.resource == "namespaces",
             quota: None,
+            owner: None,
         };
         self.command(Body::PutObject(put)).into_result().expect("it is new");
     }
@@ -73,6 +74,7 @@ impl Member {
             json: serde_json::json!({"metadata": {"name": key.name}, "spec": spec}).to_string(),
             held: false,
             quota: None,
+            owner: None,
         };
         self.command(Body::PutObject(put)).into_result().expect("the version is current");
     }

@@ -35,6 +35,7 @@ pub(super) async fn apply(
     }
     let namespace = namespace(&request.namespace)?;
     let mut options = WriteOptions {
+        user: caller.user_name(),
         manager: MUSTER_MANAGER.to_owned(),
         dry_run: request.dry_run,
         unknown_fields: UnknownFields::RefuseTypos,

@@ -53,6 +53,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             external: create.external,
             deleting: None,
             held: create.held,
+            owner: draft.storable_owner(create.owner.as_ref()),
         }),
     );
     draft.set_status(

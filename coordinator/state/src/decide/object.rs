@@ -12,6 +12,7 @@ use crate::table::Index;
 pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Reason> {
     let key = &put.key;
     let old = draft.object(key).cloned();
+    let owner = draft.storable_owner(put.owner.as_ref());
     let new = match (old, put.based_on) {
         (Some(_), None) => return Err(Reason::ObjectExists { object: key.clone() }),
         (None, Some(_)) => return Err(Reason::ObjectNotFound { object: key.clone() }),
@@ -27,12 +28,14 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
                 quota: put.quota.clone(),
                 status: None,
                 phase: String::new(),
+                owner,
             }
         }
         (Some(old), Some(based_on)) => {
             check_version(draft, key, based_on)?;
             let (generation, json) = (old.generation + 1, put.json.clone());
-            Object { generation, json, held: put.held, quota: put.quota.clone(), ..old }
+            let owner = owner.or_else(|| old.owner.clone());
+            Object { generation, json, held: put.held, quota: put.quota.clone(), owner, ..old }
         }
     };
     let is_finalized = new.deleting.is_some() && !new.held;
@@ -121,6 +124,7 @@ mod tests {
             json: json.into(),
             held: false,
             quota: None,
+            owner: None,
         })
     }
 
@@ -217,6 +221,7 @@ mod tests {
             json: "{}".into(),
             held: true,
             quota: None,
+            owner: None,
         };
         assert!(matches!(step(&mut state, 1, Body::PutObject(put)), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 2, write(None, "1")), Reply::Accepted(_)));

@@ -1,9 +1,11 @@
 //! Applies a controller's actions for an object atomically.
 
-use muster_model::{ObjectKey, Reason, Uid, seeded_bug};
+use muster_model::{ObjectKey, Reason, Uid, UserName, seeded_bug};
 
 use super::{create_job, object};
-use crate::command::{Accepted, Collect, DeleteObject, PutOwned, Reconcile, Step};
+use crate::command::{
+    Accepted, Collect, CreateJob, DeleteObject, PutObject, PutOwned, Reconcile, Step,
+};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -17,10 +19,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     object::check_version(draft, key, *based_on)?;
     let Step { create, put, delete, status, phase, events, release } = step;
     for job in create {
-        create_job::decide(draft, job)?;
+        create_job::decide(draft, &CreateJob { owner: old.owner.clone(), ..job.clone() })?;
     }
     for owned in put {
-        put_owned(draft, owned)?;
+        put_owned(draft, owned, old.owner.as_ref())?;
     }
     for target in delete {
         start_deletion(draft, target);
@@ -40,9 +42,14 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     Ok(Accepted::Done)
 }
 
-fn put_owned(draft: &mut Draft<'_>, owned: &PutOwned) -> Result<(), Reason> {
+fn put_owned(
+    draft: &mut Draft<'_>,
+    owned: &PutOwned,
+    owner: Option<&UserName>,
+) -> Result<(), Reason> {
     let PutOwned { object: put, status } = owned;
-    object::put(draft, put)?;
+    let owner = owner.filter(|_| put.based_on.is_none()).cloned();
+    object::put(draft, &PutObject { owner, ..put.clone() })?;
     if let Some(object) = draft.object(&put.key).filter(|_| status.is_some()).cloned() {
         draft.require(Feature::ResourceStatus)?;
         draft.set_object(put.key.clone(), Some(Object { status: status.clone(), ..object }));

@@ -71,6 +71,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     job.spec_generation += u64::from(update.spec_changed || reopens);
     job.held = update.held;
+    job.owner = draft.storable_owner(update.owner.as_ref()).or(job.owner);
     let (external, is_deleting) = (job.external, job.deleting.is_some());
     draft.set_job(id, Some(job));
     if is_deleting {

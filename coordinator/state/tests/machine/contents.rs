@@ -23,6 +23,7 @@ fn put(world: &mut World, source: &SourceRef, json: &str) {
         json: json.into(),
         held: false,
         quota: None,
+        owner: None,
     };
     assert_eq!(world.command(Body::PutObject(put)), Reply::Accepted(Accepted::Done));
 }

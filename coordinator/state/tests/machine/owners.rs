@@ -32,6 +32,7 @@ fn world() -> World {
         json: "{}".into(),
         held: false,
         quota: None,
+        owner: None,
     };
     world.command(Body::PutObject(put)).into_result().unwrap();
     world
@@ -93,6 +94,7 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
             json: OWNED_MANIFEST.into(),
             held: false,
             quota: None,
+            owner: None,
         },
         status: Some("new".into()),
     };
@@ -161,6 +163,7 @@ fn a_job_that_a_finalizer_holds_stays_without_its_gang_until_that_lets_go() {
             spec_changed,
             reopens: false,
             held: false,
+            owner: None,
         }))])
     };
     let refused = world.command(update(&world, true));

@@ -251,6 +251,7 @@ impl World {
             external: false,
             held: false,
             warnings: Vec::new(),
+            owner: None,
         }))])
     }
 
@@ -445,6 +446,7 @@ impl World {
             spec_changed: true,
             reopens: false,
             held: false,
+            owner: None,
         };
         self.command(Body::Apply(vec![Apply::Update(Box::new(update))])).into_result()
     }
