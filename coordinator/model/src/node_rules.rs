@@ -5,12 +5,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::annotations::SPARE;
 use crate::names::NodeName;
-use crate::taint::{Taint, TaintEffect, Toleration};
+use crate::taint::{Taint, TaintEffect, Tolerated, Toleration};
 use crate::time::Millis;
 
 /// One requirement on a node's labels.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LabelRule {
     /// The label.
     pub key: String,
@@ -19,7 +20,7 @@ pub struct LabelRule {
 }
 
 /// A requirement on a label's value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Rule {
     /// It has one of these values.
     In(Vec<String>),
@@ -36,7 +37,7 @@ pub enum Rule {
 }
 
 /// A requirement on a node's name (`matchFields` with `metadata.name`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NameRule {
     /// This node.
     Is(String),
@@ -45,7 +46,7 @@ pub enum NameRule {
 }
 
 /// A term of a node affinity: all of its requirements must match. A term without requirements matches no node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct NodeTerm {
     /// `matchExpressions`.
     pub labels: Vec<LabelRule>,
@@ -54,7 +55,7 @@ pub struct NodeTerm {
 }
 
 /// A role's scheduling constraints.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct NodeRules {
     /// Labels that the node must have.
     pub selector: BTreeMap<String, String>,
@@ -122,6 +123,21 @@ impl NodeRules {
         }
         let terms = self.affinity.as_ref()?;
         (!terms.iter().any(|term| term.holds(node))).then_some(Obstacle::Affinity)
+    }
+
+    /// Adds tolerations of hot spares. Only gangs that are already placed may use spares.
+    #[must_use]
+    pub fn tolerating_spares(mut self) -> Self {
+        for effect in [TaintEffect::NoSchedule, TaintEffect::PreferNoSchedule].map(Some) {
+            let key = Some(SPARE.to_owned());
+            self.tolerations.push(Toleration {
+                key,
+                value: Tolerated::Any,
+                effect,
+                duration: None,
+            });
+        }
+        self
     }
 
     /// Whether to use a node with these taints only if nothing else fits.

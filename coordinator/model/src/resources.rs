@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::quantity::Quantity;
 
+/// The thousandths of one GPU, in which shares of a GPU are counted.
+pub const WHOLE_GPU: u16 = 1000;
+
 const MIG_PREFIX: &str = "nvidia.com/mig-";
 
 /// The name of a resource: `cpu`, `memory`, `nvidia.com/gpu`, `example.com/dongle`.
@@ -104,6 +107,14 @@ impl ResourceName {
             Unit::Bytes => show_bytes(amount),
         }
     }
+}
+
+/// Formats thousandths of GPUs as a number of GPUs, such as `0.25` or `3`.
+#[must_use]
+pub fn show_gpu_millis(millis: u64) -> String {
+    let whole = u64::from(WHOLE_GPU);
+    let text = format!("{}.{:03}", millis / whole, millis % whole);
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 fn show_bytes(bytes: u64) -> String {

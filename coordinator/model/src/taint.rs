@@ -29,7 +29,7 @@ pub struct Taint {
 }
 
 /// How a toleration compares values.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Tolerated {
     /// Any value.
     Any,
@@ -38,7 +38,7 @@ pub enum Tolerated {
 }
 
 /// Allows a pod template to run on tainted nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Toleration {
     /// The taint's key; `None` is any.
     pub key: Option<String>,

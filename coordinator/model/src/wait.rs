@@ -9,7 +9,7 @@ use crate::dependency::UnmetDependency;
 use crate::ids::JobId;
 use crate::names::NodeName;
 use crate::node_rules::{Excluded, list};
-use crate::resources::{ResourceName, Resources};
+use crate::resources::{ResourceName, Resources, show_gpu_millis};
 
 /// Why a gang has no placement yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +81,29 @@ pub enum Wait {
     Gated { gates: Vec<String> },
     /// Another job has not ended as this one requires.
     Dependency(UnmetDependency),
+    /// No GPU has room for a replica's share. The amounts are thousandths of a GPU.
+    NoGpuShare { role: String, needs: u16, largest: u16 },
+    /// A replica would use the CPU or memory that is kept for free GPUs.
+    KeptForGpus { role: String, resource: ResourceName, per_gpu: u64 },
+    /// The replicas that require one domain would fit into the free resources, but not into one domain.
+    NoFreeDomain {
+        /// The node label that names the domains.
+        label: String,
+        replicas: u32,
+        /// How many of them fit into the best domain now.
+        would_fit: u32,
+        domain: Option<String>,
+    },
+    /// No domain would hold the replicas that require one, even if it were empty.
+    ImpossibleTopology {
+        /// The node label that names the domains.
+        label: String,
+        replicas: u32,
+        /// How many of them would fit into the best domain.
+        would_fit: u32,
+        /// The best domain, if any suitable node has the label.
+        domain: Option<String>,
+    },
     /// The scheduler has not planned the gang yet.
     NotTriedYet,
 }
@@ -118,6 +141,10 @@ impl Wait {
             Self::MissingRefs { .. } => "Lacks",
             Self::Gated { .. } => "SchedulingGated",
             Self::Dependency(_) => "Dependency",
+            Self::NoGpuShare { .. } => "NoGpuShare",
+            Self::KeptForGpus { .. } => "KeptForGpus",
+            Self::NoFreeDomain { .. } => "NoFreeDomain",
+            Self::ImpossibleTopology { .. } => "ImpossibleTopology",
             Self::NotTriedYet => "NotTriedYet",
         }
     }
@@ -197,6 +224,36 @@ impl fmt::Display for Wait {
                 gates.join(", ")
             ),
             Self::Dependency(unmet) => write!(f, "{unmet}"),
+            Self::NoGpuShare { role, needs, largest } => write!(
+                f,
+                "needs {} of one GPU for role {role}; the largest free share is {}",
+                show_gpu_millis((*needs).into()),
+                show_gpu_millis((*largest).into()),
+            ),
+            Self::KeptForGpus { role, resource, per_gpu } => write!(
+                f,
+                "role {role} does not fit beside the {} {resource} kept for each free GPU: request less {resource} or more GPUs",
+                resource.show(*per_gpu),
+            ),
+            Self::NoFreeDomain { label, replicas, would_fit, domain } => {
+                write!(f, "needs room for {replicas} replicas within one {label}; ")?;
+                match domain {
+                    Some(domain) => write!(f, "{domain} has the most, for {would_fit}"),
+                    None => f.write_str("no node with this label has room now"),
+                }
+            }
+            Self::ImpossibleTopology { label, replicas, would_fit, domain } => {
+                write!(f, "needs room for {replicas} replicas within one {label}; ")?;
+                match domain {
+                    Some(domain) => write!(
+                        f,
+                        "the largest, {domain}, holds only {would_fit} when it is empty: use fewer replicas, require a higher level, or make the topology preferred"
+                    ),
+                    None => f.write_str(
+                        "no suitable node has this label: correct the topology request, or label the nodes",
+                    ),
+                }
+            }
             Self::NotTriedYet => f.write_str("not scheduled yet"),
         }
     }
