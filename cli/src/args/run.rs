@@ -79,7 +79,7 @@ pub(crate) struct Program {
     /// else cpu). [default: one for each GPU, else one]
     #[arg(long, alias = "nproc_per_node", value_name = "K")]
     pub(crate) nproc_per_node: Option<String>,
-    /// GPUs on each node. [default: all; one for each process, if --nproc-per-node is a number]
+    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: all; one for each process, if --nproc-per-node is a number]
     #[arg(long, value_name = "N")]
     pub(crate) gpus: Option<String>,
     /// Cores on each node. [default: those that are free]

@@ -85,6 +85,10 @@ const SECTIONS: [Section; 4] = [
                 "The directory of the latest committed checkpoint, if the job has one",
             ),
             ("MUSTER_RESUME_STEP", "The step of that checkpoint"),
+            (
+                "MUSTER_GPU_FRACTION",
+                "The fraction of a shared GPU that the replica has requested, such as `0.5`",
+            ),
             ("MUSTER_FOLDER_COPY", "The path of the node's copy of the folder that was sent"),
             ("MUSTER_SIGNAL", "The signal that announces the time limit, such as `USR1`"),
             ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),

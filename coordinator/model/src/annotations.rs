@@ -24,6 +24,9 @@ pub use value::{EnvironmentChoice, LauncherChoice, RuntimeChoice, ValueError, Va
 /// The prefix of all keys that Muster defines.
 pub const PREFIX: &str = "muster.dev/";
 
+/// KAI's annotation with which a pod requests a fraction of a GPU.
+pub const GPU_FRACTION: &str = "gpu-fraction";
+
 /// An annotation that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("annotation {key}: {value:?} cannot be used; {problem}")]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::PodOptions;
+use crate::annotations::{GPU_SHARING, PodOptions};
 use crate::content::SourceRef;
 use crate::node_rules::{NodeRules, NodeTerm};
 use crate::probe::Probes;
@@ -42,6 +42,9 @@ pub struct PodSpec {
     /// Secrets with registry credentials, for images that a container engine pulls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pull_secrets: Vec<String>,
+    /// The thousandths of a GPU that the main container shares with other pods. They are not part of [`Self::request`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpu_share: Option<u16>,
 }
 
 /// One container.
@@ -306,8 +309,13 @@ impl PodSpec {
     /// The replica's scheduling constraints.
     #[must_use]
     pub fn node_rules(&self) -> NodeRules {
+        let mut selector = self.node_selector.clone();
+        if self.gpu_share.is_some() {
+            // Agents before 0.3 lack the label, and would start the pod without a GPU.
+            selector.insert(GPU_SHARING.to_owned(), "true".to_owned());
+        }
         NodeRules {
-            selector: self.node_selector.clone(),
+            selector,
             affinity: self.node_affinity.clone(),
             tolerations: self.tolerations.clone(),
         }

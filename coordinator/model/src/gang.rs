@@ -75,6 +75,12 @@ impl RoleSpec {
         self.naming.replica_name(job, &self.name, index)
     }
 
+    /// The thousandths of one shared GPU that each replica needs, or 0.
+    #[must_use]
+    pub fn gpu_share(&self) -> u16 {
+        self.pod.gpu_share.unwrap_or(0)
+    }
+
     /// Whether the role's only replica has the name and the uid of its job, as a bare `Pod` has.
     #[must_use]
     pub fn has_job_identity(&self) -> bool {

@@ -83,6 +83,9 @@ pub struct LaunchSpec {
     /// The peer address of an agent that fetches the same image and folder earlier, and is asked first.
     #[serde(rename = "image_from", default, skip_serializing_if = "Option::is_none")]
     pub fetch_from: Option<String>,
+    /// For a fraction of a GPU: the replicas of the node with the same number share one device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_gpu: Option<u16>,
     /// Whether the cluster has no other node.
     #[serde(default)]
     pub only_node: bool,

@@ -109,6 +109,14 @@ impl ResourceName {
     }
 }
 
+/// Parses a fraction of one GPU into thousandths. It rounds down, so that three times `0.3333` fit.
+#[must_use]
+pub fn parse_gpu_share(text: &str) -> Option<u16> {
+    let fraction = text.trim().parse::<f64>().ok().filter(|value| *value > 0.0 && *value <= 1.0)?;
+    // The product may lie just below a whole number.
+    Some(((fraction * f64::from(WHOLE_GPU) + 1e-6) as u16).max(1))
+}
+
 /// Formats thousandths of GPUs as a number of GPUs, such as `0.25` or `3`.
 #[must_use]
 pub fn show_gpu_millis(millis: u64) -> String {
@@ -292,6 +300,18 @@ mod tests {
         assert_eq!(ResourceName::cpu().amount(half), Some(500));
         assert_eq!(ResourceName::nvidia_gpu().amount(half), None);
         assert_eq!(ResourceName::memory().amount("1Gi".parse().unwrap()), Some(1 << 30));
+    }
+
+    #[test]
+    fn every_share_of_a_gpu_reads_back_as_it_is_shown() {
+        for share in 1..=WHOLE_GPU {
+            assert_eq!(parse_gpu_share(&show_gpu_millis(share.into())), Some(share));
+        }
+        assert_eq!([0, 250, 10_000].map(show_gpu_millis), ["0", "0.25", "10"]);
+        assert_eq!([" .5", "0.3337", "1e-9"].map(parse_gpu_share), [500, 333, 1].map(Some));
+        for text in ["", "0", "-0.5", "1.5", "NaN", "inf", "half", "500m"] {
+            assert_eq!(parse_gpu_share(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -265,6 +265,7 @@ impl State {
                 .fetch_from(id.job, replica, spec)
                 .map(peer_address)
                 .filter(|address| !address.is_empty()),
+            shared_gpu: replica.shared_gpu,
             only_node: self.tables().nodes.iter().nth(1).is_none(),
             submit_dir: job.submit_dir.clone(),
             deadline: self.tables().timers.get(&deadline).map(|timer| timer.at),

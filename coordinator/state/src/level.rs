@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use muster_model::{GangSpec, Reason, SchedulingPolicy};
+use muster_model::{GangSpec, Reason, ResourceName, SchedulingPolicy};
 use serde::{Deserialize, Serialize};
 
 /// The newest format of records that every member can read. Each level includes those before it.
@@ -75,6 +75,12 @@ impl Level {
             }
         }
         for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
+            if pod.gpu_share.is_some() && !self.supports(Feature::SharedGpus) {
+                let main = &mut pod.containers[pod.main];
+                main.requests.set(ResourceName::nvidia_gpu(), 1);
+                main.limits.set(ResourceName::nvidia_gpu(), 1);
+                self.clear(Feature::SharedGpus, &mut pod.gpu_share, &mut removed);
+            }
             for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
                 self.clear(Feature::TerminationMessages, &mut container.message_path, &mut removed);
             }
@@ -137,6 +143,8 @@ pub enum Feature {
     RunTime,
     /// The fields of a job's scheduling policy other than its queue and its priority class.
     SchedulingRequests,
+    /// Replicas that use a fraction of a GPU.
+    SharedGpus,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
     StepOutputs,
     /// The termination message of a replica.
@@ -172,6 +180,7 @@ impl Feature {
             | Self::Arrays
             | Self::RunTime
             | Self::SchedulingRequests
+            | Self::SharedGpus
             | Self::StepOutputs
             | Self::TypedCauses
             | Self::Usage
@@ -192,6 +201,7 @@ impl Feature {
                     .to_owned()
             }
             Self::Arrays => "is placed as one gang, not index by index".to_owned(),
+            Self::SharedGpus => "takes whole GPUs instead of fractions".to_owned(),
             _ => format!("runs without {self}"),
         };
         let level = self.level();
@@ -221,6 +231,7 @@ impl fmt::Display for Feature {
             Self::SchedulingRequests => {
                 "gates, dependencies, topology, preemptibility, and Kueue's priorities and time limits"
             }
+            Self::SharedGpus => "shared GPUs",
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
             Self::TypedCauses => "typed causes",

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use muster_model::{GangSpec, JobKind, Reason, ResourceName, Resources, RoleIndex};
+use muster_model::{
+    GangSpec, JobKind, Reason, ResourceName, Resources, RoleIndex, WHOLE_GPU, show_gpu_millis,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::record::{Job, JobStatus};
@@ -29,12 +31,28 @@ pub struct Quota {
 pub struct Usage {
     /// The total resource requests of the gangs.
     pub requests: Resources,
+    /// The thousandths of shared GPUs, which are not part of `requests`.
+    pub gpu_shares: u64,
     pub replicas: u64,
     /// Jobs by kind.
     pub jobs: BTreeMap<JobKind, u64>,
 }
 
 impl Usage {
+    /// The requested amount of a resource. Fractions of GPUs are added up and then rounded up.
+    #[must_use]
+    pub fn requested(&self, resource: &ResourceName) -> u64 {
+        match *resource == ResourceName::nvidia_gpu() {
+            true => self.gpu_millis().div_ceil(WHOLE_GPU.into()),
+            false => self.requests.get(resource),
+        }
+    }
+
+    fn gpu_millis(&self) -> u64 {
+        let whole = self.requests.get(&ResourceName::nvidia_gpu());
+        whole.saturating_mul(WHOLE_GPU.into()).saturating_add(self.gpu_shares)
+    }
+
     /// Adds a job's usage.
     pub(crate) fn count(&mut self, job: &Job, status: &JobStatus) {
         *self.jobs.entry(job.key.kind.clone()).or_default() += 1;
@@ -53,6 +71,7 @@ impl Usage {
             let mut gang = Self::default();
             gang.add(&job.gang);
             self.requests = self.requests.saturating_sub(&gang.requests);
+            self.gpu_shares = self.gpu_shares.saturating_sub(gang.gpu_shares);
             self.replicas = self.replicas.saturating_sub(gang.replicas);
         }
     }
@@ -63,6 +82,7 @@ impl Usage {
         before.add(old);
         after.add(new);
         after.requests = after.requests.saturating_sub(&before.requests);
+        after.gpu_shares = after.gpu_shares.saturating_sub(before.gpu_shares);
         after.replicas = after.replicas.saturating_sub(before.replicas);
         after
     }
@@ -86,6 +106,7 @@ impl Usage {
                     self.requests.set(name, sum);
                 }
             }
+            self.gpu_shares += u64::from(role.gpu_share()) * replicas;
             self.replicas += replicas;
         }
     }
@@ -122,12 +143,18 @@ impl Quota {
             }
         };
         for (resource, limit) in &self.requests {
+            let is_gpu = *resource == ResourceName::nvidia_gpu();
             let amounts = (new.requests.get(resource), used.requests.get(resource), *limit);
             let (label, resource) = match resource.0.strip_prefix(LIMITS_PREFIX) {
                 Some(limited) => (resource.to_string(), ResourceName(limited.to_owned())),
                 None => (format!("requests.{resource}"), resource.clone()),
             };
-            compare(label, amounts, &|amount| resource.quantity(amount));
+            if is_gpu {
+                let limit = limit.saturating_mul(WHOLE_GPU.into());
+                compare(label, (new.gpu_millis(), used.gpu_millis(), limit), &show_gpu_millis);
+            } else {
+                compare(label, amounts, &|amount| resource.quantity(amount));
+            }
         }
         if let Some(limit) = self.replicas {
             compare("pods".into(), (new.replicas, used.replicas, limit), &|amount| {
@@ -162,7 +189,7 @@ mod tests {
         let usage = |gpus, replicas| Usage {
             requests: Resources::new().with(gpu.clone(), gpus),
             replicas,
-            jobs: BTreeMap::new(),
+            ..Usage::default()
         };
         assert_eq!(quota.check("q", &usage(2, 1), &usage(2, 2)), Ok(()));
         let Err(Reason::QuotaExceeded { over, .. }) = quota.check("q", &usage(3, 1), &usage(2, 3))
@@ -172,6 +199,10 @@ mod tests {
         assert_eq!(over.len(), 2);
         let gpus = "requested: requests.nvidia.com/gpu=2, used: requests.nvidia.com/gpu=3, limited: requests.nvidia.com/gpu=4";
         assert_eq!(over[0], gpus);
+        let with_shares = |gpu_shares, gpus| Usage { gpu_shares, ..usage(gpus, 0) };
+        assert_eq!(quota.check("q", &with_shares(500, 3), &with_shares(500, 0)), Ok(()));
+        let refusal = quota.check("q", &with_shares(750, 3), &with_shares(500, 0)).unwrap_err();
+        assert!(refusal.to_string().contains("used: requests.nvidia.com/gpu=3.75"), "{refusal}");
         // Existing usage may exceed a new quota.
         assert_eq!(quota.check("q", &usage(9, 9), &usage(0, 0)), Ok(()));
     }

@@ -2,6 +2,7 @@
 
 mod container;
 mod env;
+mod gpu_share;
 mod nodes;
 mod probes;
 mod projected;
@@ -97,7 +98,7 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings
         container.probes = probes::read(node, &container.ports, findings);
     }
     check_labels(&spec.field("nodeSelector"), findings);
-    PodSpec {
+    let mut pod = PodSpec {
         labels: metadata.field("labels").text_map(),
         annotations: canonical(metadata.field("annotations").text_map()),
         init_containers,
@@ -109,7 +110,10 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings
         node_affinity: nodes::affinity(&spec.field("affinity"), findings),
         tolerations: nodes::tolerations(&spec.field("tolerations"), findings),
         pull_secrets: pull_secrets(&spec.field("imagePullSecrets"), findings),
-    }
+        gpu_share: None,
+    };
+    pod.gpu_share = gpu_share::read(&metadata.field("annotations"), &pod, findings);
+    pod
 }
 
 fn pull_secrets(list: &Node<'_>, findings: &mut Findings) -> Vec<String> {

@@ -129,7 +129,8 @@ impl Kind for PyTorchJob {
 /// Returns how many GPUs a replica requests.
 fn gpus(replica_spec: &ReplicaSpec<'_>) -> u64 {
     let request = replica_spec.pod.request();
-    request.iter().filter(|(name, _)| name.0.ends_with("/gpu")).map(|(_, amount)| amount).sum()
+    let whole = request.iter().filter(|(name, _)| name.0.ends_with("/gpu"));
+    whole.map(|(_, amount)| amount).sum::<u64>().max(replica_spec.pod.gpu_share.is_some().into())
 }
 
 /// The Master's count must be an explicit 1, because upstream validates before it fills

@@ -1,8 +1,10 @@
 //! Generates the manifest for `muster run -- PROGRAM`: a PyTorchJob with one replica per node, in
 //! which the agent starts the processes.
 
-use muster_model::JobOrigin;
-use muster_model::annotations::{FOLDER, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR};
+use muster_model::annotations::{
+    FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
+};
+use muster_model::{JobOrigin, show_gpu_millis};
 use serde_json::{Map, Value, json};
 
 use super::attachments::Attachments;
@@ -37,6 +39,8 @@ pub(super) struct TrainingSpec {
     /// The number of processes per node. GPUs, cores and memory are also per node.
     pub(super) processes: u32,
     pub(super) gpus: u64,
+    /// The thousandths of the one GPU in `gpus`, if it is shared.
+    pub(super) gpu_share: Option<u16>,
     pub(super) cpus: Option<String>,
     pub(super) memory: Option<String>,
     pub(super) env: Vec<(String, String)>,
@@ -115,7 +119,7 @@ impl TrainingSpec {
             container["env"] = self.env.iter().map(variable).collect();
         }
         let mut limits = Map::new();
-        if self.gpus > 0 {
+        if self.gpus > 0 && self.gpu_share.is_none() {
             limits.insert("nvidia.com/gpu".into(), self.gpus.into());
         }
         let sizes = [("cpu", &self.cpus), ("memory", &self.memory)];
@@ -136,6 +140,10 @@ impl TrainingSpec {
         }
         if self.origin == JobOrigin::CommandLine {
             template["metadata"]["annotations"][ORIGIN] = JobOrigin::COMMAND_LINE.into();
+        }
+        if let Some(share) = self.gpu_share {
+            template["metadata"]["annotations"][GPU_FRACTION] =
+                show_gpu_millis(share.into()).into();
         }
         if self.nodes > 1 {
             template["metadata"]["annotations"][SPREAD] = "true".into();

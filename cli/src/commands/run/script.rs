@@ -126,7 +126,7 @@ pub(super) fn training(
     }
     let per_gpu = program.python().is_some() && !is_launcher;
     let selection = Selection::read(flags, cluster_nodes, &mut problems);
-    let Size { nodes, min_nodes, processes, gpus, cpus, memory } =
+    let Size { nodes, min_nodes, processes, gpus, gpu_share, cpus, memory } =
         Size::read(flags, &selection.sizes(cluster_nodes), per_gpu, &mut problems);
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
     let attachments = Attachments::read(flags, &mut problems);
@@ -172,6 +172,7 @@ pub(super) fn training(
         min_nodes,
         processes,
         gpus,
+        gpu_share,
         cpus,
         memory,
         env,

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use muster_model::Quantity;
+use muster_model::{Quantity, parse_gpu_share};
 
 use super::nodes::Node;
 use crate::args::Program;
@@ -19,6 +19,8 @@ pub(super) struct Size {
     /// The number of processes per node. GPUs, cores and memory are also per node.
     pub(super) processes: u32,
     pub(super) gpus: u64,
+    /// The thousandths of the one GPU in `gpus`, if it is shared.
+    pub(super) gpu_share: Option<u16>,
     pub(super) cpus: Option<String>,
     pub(super) memory: Option<String>,
 }
@@ -38,10 +40,14 @@ impl Size {
         // Use the smallest of the `nodes` largest nodes: all of them have at least its GPUs.
         let index = usize::try_from(nodes).unwrap_or(usize::MAX).min(cluster_nodes.len());
         let node = index.checked_sub(1).and_then(|index| cluster_nodes.get(index)).copied();
-        let requested_gpus =
-            parse_count("--gpus", flags.gpus.as_deref(), 0, problems).map(u64::from);
+        let gpu_text = flags.gpus.as_deref();
+        let gpu_share = gpu_text.filter(|text| text.contains('.')).and_then(parse_gpu_share);
+        let requested_gpus = match gpu_share {
+            Some(_) => Some(1),
+            None => parse_count("--gpus", gpu_text, 0, problems).map(u64::from),
+        };
         let max_gpus = node.map_or(u64::MAX, |node| node.gpus);
-        if let Some(gpus) = requested_gpus.filter(|gpus| *gpus > max_gpus) {
+        if let Some(gpus) = gpu_text.filter(|_| requested_gpus > Some(max_gpus)) {
             let advice = match max_gpus {
                 0 => "leave it out to train on the cores".to_owned(),
                 max_gpus => format!("ask for {max_gpus} or fewer"),
@@ -61,7 +67,7 @@ impl Size {
         };
         let cpus = flags.cpus.as_deref().and_then(|text| cores(text, problems));
         let memory = flags.memory.as_deref().and_then(|text| memory(text, problems));
-        Self { nodes: max_nodes, min_nodes: nodes, processes, gpus, cpus, memory }
+        Self { nodes: max_nodes, min_nodes: nodes, processes, gpus, gpu_share, cpus, memory }
     }
 }
 
@@ -97,7 +103,7 @@ fn processes(request: &ProcessRequest<'_>, problems: &mut Vec<String>) -> u32 {
             // On a machine without GPUs, any number of processes may train on its cores.
             if gpus > 0 && number > gpus {
                 let shortage = match &request.flags.gpus {
-                    Some(_) => format!("--gpus {gpus} allows at most {gpus} processes"),
+                    Some(text) => format!("--gpus {text} allows at most {gpus} processes"),
                     None => describe_shortage(request.available_gpus, request.nodes),
                 };
                 problems.push(format!(
@@ -145,7 +151,10 @@ fn parse_count(
     let text = text?;
     let number = text.parse().ok().filter(|number| (min..=MAX_COUNT).contains(number));
     if number.is_none() {
-        let words = if option == "--nproc-per-node" { ", or gpu, cpu or auto" } else { "" };
+        let words = match option {
+            "--gpus" => ", or a fraction of one GPU, such as 0.5",
+            _ => ", or gpu, cpu or auto",
+        };
         problems.push(format!("{option} {text}: write a number from {min} to {MAX_COUNT}{words}"));
     }
     number
@@ -217,6 +226,7 @@ mod tests {
             (&[("nproc", "8"), ("gpus", "0")], &[4], (1, 8, 0)),
             (&[("nproc", "1"), ("gpus", "4")], &[4], (1, 1, 4)),
             (&[("gpus", "2")], &[4], (1, 2, 2)),
+            (&[("gpus", "0.5")], &[4], (1, 1, 1)),
             (&[("nproc", "gpu")], &[4], (1, 4, 4)),
             (&[("nproc", "auto")], &[4], (1, 4, 4)),
             (&[("nproc", "auto")], &[0], (1, 8, 0)),

@@ -47,7 +47,7 @@ pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) 
         generation: object.generation,
         status: object.status.as_deref().and_then(|status| serde_json::from_str(status).ok()),
         used: &|limited| match limited {
-            QuotaResource::Requests(resource) => usage.requests.get(resource),
+            QuotaResource::Requests(resource) => usage.requested(resource),
             QuotaResource::Limits(resource) => usage.requests.get(&limit_of(resource)),
             QuotaResource::Pods => usage.replicas,
             QuotaResource::Jobs(kind) => usage.jobs.get(kind).copied().unwrap_or(0),

@@ -198,6 +198,7 @@ impl Planner<'_> {
         let mut nodes = self.state.tables().nodes.iter();
         let is_idle = is_training_job
             && !request.iter().any(|(name, _)| name.is_nvidia_device())
+            && job.gang.roles.iter().all(|role| role.gpu_share() == 0)
             && nodes.any(|(id, node)| node.capacity.get(&gpu) > self.state.reserved(*id).get(&gpu))
             && JobOptions::of(&job.manifest).run.is_none()
             && !job.manifest["spec"].to_string().contains(&gpu.to_string());

@@ -297,6 +297,13 @@ keys! {
         default: "",
         description: "The agent sets it to `false` if the node cannot run containers from their images.",
     }
+    GPU_SHARING = "muster.dev/gpu-sharing" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "The agent sets it to `true` if the node has GPUs. Only such nodes get \
+            [fractions of a GPU](placement.md#shared-gpus).",
+    }
     SPARE = "muster.dev/spare" {
         scopes: &[Scope::NodeTaint],
         value_type: ValueType::Text,

@@ -431,3 +431,34 @@ fn what_a_kubelet_makes_sense_of_is_accepted() {
     assert_eq!(main.mounts[0].path, "/cache/");
     assert_eq!(main.env[0].source, EnvSource::Value("robot".into()));
 }
+
+#[test]
+fn a_fraction_of_a_gpu_takes_effect_or_gets_a_warning() {
+    const ANNOTATIONS: &str = "spec.pytorchReplicaSpecs.Worker.template.metadata.annotations";
+    for (annotations, whole_gpus, share, warning) in [
+        (json!({"gpu-fraction": "0.25"}), 0, Some(250), None),
+        (json!({"gpu-fraction": "half"}), 0, None, Some("between 0 and 1")),
+        (json!({"gpu-fraction": "0.5"}), 1, None, Some("requests whole GPUs")),
+        (json!({"gpu-memory": "2000"}), 0, None, Some("with gpu-fraction")),
+        (
+            json!({"gpu-fraction": "0.5", "gpu-fraction-num-devices": "2"}),
+            0,
+            Some(500),
+            Some("a share of one GPU"),
+        ),
+        (
+            json!({"gpu-fraction": "0.5", "gpu-fraction-container-name": "other"}),
+            0,
+            Some(500),
+            Some("the main container, pytorch,"),
+        ),
+    ] {
+        let limits = json!({"nvidia.com/gpu": whole_gpus});
+        let changes = [(ANNOTATIONS, annotations), ("C.resources.limits", limits)];
+        assert_eq!(worker(&changes).gpu_share, share, "{changes:?}");
+        let mut found = warnings(&with(job(), &changes));
+        found.retain(|text| text.contains("annotations"));
+        assert_eq!(found.len(), usize::from(warning.is_some()), "{found:?}");
+        assert!(warning.is_none_or(|text| found[0].contains(text)), "{found:?}");
+    }
+}

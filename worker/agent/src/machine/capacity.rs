@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_model::annotations::GPU_SHARING;
 use muster_model::{ResourceName, Resources};
 use muster_shim::machine::cgroup;
 use nix::sched::{CpuSet, sched_getaffinity};
@@ -93,9 +94,14 @@ pub fn detect(data: &Path, overrides: &Overrides) -> Result<Machine, Error> {
     for (name, group) in &groups {
         detected.set(name.clone(), group.len() as u64);
     }
+    let capacity = overrides.apply(detected);
+    let mut labels = labels(groups.get(&ResourceName::nvidia_gpu()).map_or(&[], Vec::as_slice));
+    if capacity.get(&ResourceName::nvidia_gpu()) > 0 {
+        labels.insert(GPU_SHARING.into(), "true".into());
+    }
     Ok(Machine {
-        capacity: overrides.apply(detected),
-        labels: labels(groups.get(&ResourceName::nvidia_gpu()).map_or(&[], Vec::as_slice)),
+        capacity,
+        labels,
         needs_gpu_uuids: needs_uuids,
         boot_id: read("/proc/sys/kernel/random/boot_id")?.trim().to_owned(),
         gpus,

@@ -85,6 +85,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         witnesses: Vec::new(),
         watcher: None,
         fetch_from: None,
+        shared_gpu: None,
         only_node: false,
         metrics: None,
         account: None,

@@ -301,6 +301,9 @@ fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     layers.set("MUSTER_CONTAINER", &inputs.container.name);
     layers.set("MUSTER_LOCAL_RANK", &inputs.local_rank.to_string());
     layers.set("MUSTER_NODE", &inputs.node.name);
+    if let Some(share) = spec.role.pod.gpu_share {
+        layers.set("MUSTER_GPU_FRACTION", &muster_model::show_gpu_millis(share.into()));
+    }
     let options = spec.role.pod.options();
     if let Some(copy) = options.folder().and(spec.submit_dir.as_deref()) {
         layers.set("MUSTER_FOLDER_COPY", copy);

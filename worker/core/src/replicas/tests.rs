@@ -51,6 +51,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         witnesses: Vec::new(),
         watcher: None,
         fetch_from: None,
+        shared_gpu: None,
         only_node: false,
         metrics: None,
         account: None,

@@ -225,7 +225,7 @@ fn adopt_live(
         Stage::Running => Some(Observation::Running),
         Stage::Preparing { .. } | Stage::Exited(_) => None,
     };
-    shared.devices().restore((spec.id, spec.fence), launch.gpus());
+    shared.devices().restore((spec.id, spec.fence), launch.gpus(), spec.shared_gpu);
     let last_state = state.clone();
     replica::spawn(shared, Origin::Live { launch, link, last_state });
     AdoptedReplica { spec, state, updates: Vec::new() }

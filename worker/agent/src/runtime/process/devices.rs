@@ -17,11 +17,13 @@ pub(super) type Allocation = BTreeMap<ResourceName, Vec<u32>>;
 pub(super) struct Devices {
     pub(super) offer: GpuOffer,
     held: BTreeMap<Key, Vec<u32>>,
+    /// The numbers that the scheduler gave to the GPUs of replicas with a fraction of one.
+    shared: BTreeMap<Key, u16>,
 }
 
 impl Devices {
     pub(super) fn new(offer: GpuOffer) -> Self {
-        Self { offer, held: BTreeMap::new() }
+        Self { offer, ..Self::default() }
     }
 
     /// Allocates the `needed` number of devices of each resource to a replica, or none at all.
@@ -35,8 +37,23 @@ impl Devices {
         for (resource, count) in needed {
             allocation.insert(resource.clone(), self.choose(key, resource, *count)?);
         }
-        self.restore(key, allocation.values().flatten().copied().collect());
+        self.restore(key, allocation.values().flatten().copied().collect(), None);
         Ok(allocation)
+    }
+
+    /// Allocates the GPU that the replicas with this number share. The first of them takes a free one.
+    pub(super) fn share(&mut self, key: Key, number: u16) -> Result<Allocation, Failure> {
+        self.free(key);
+        let resource = ResourceName::nvidia_gpu();
+        let usable: &[u32] = self.offer.indices.get(&resource).map_or(&[], Vec::as_slice);
+        let sharers = self.shared.iter().filter(|(_, other)| **other == number);
+        let mut in_use = sharers.filter_map(|(sharer, _)| self.held.get(sharer)).flatten();
+        let device = match in_use.find(|index| usable.contains(index)) {
+            Some(index) => vec![*index],
+            None => self.choose(key, &resource, 1)?,
+        };
+        self.restore(key, device.clone(), Some(number));
+        Ok([(resource, device)].into())
     }
 
     /// Chooses free devices that are close to each other and to those of the replica's gang.
@@ -85,9 +102,10 @@ impl Devices {
     }
 
     /// Records the devices that a replica holds.
-    pub(super) fn restore(&mut self, key: Key, devices: Vec<u32>) {
+    pub(super) fn restore(&mut self, key: Key, devices: Vec<u32>, shared_gpu: Option<u16>) {
         if !devices.is_empty() {
             self.held.insert(key, devices);
+            self.shared.extend(shared_gpu.map(|number| (key, number)));
         }
     }
 
@@ -103,6 +121,7 @@ impl Devices {
 
     pub(super) fn free(&mut self, key: Key) {
         self.held.remove(&key);
+        self.shared.remove(&key);
     }
 }
 
@@ -145,9 +164,26 @@ mod tests {
     }
 
     #[test]
+    fn replicas_with_one_number_share_a_device_until_the_last_one_ends() {
+        let mut devices = offering(vec![0, 1, 2]);
+        let share = |devices: &mut Devices, rank, number| {
+            devices.share(key(rank), number).unwrap()[&ResourceName::nvidia_gpu()].clone()
+        };
+        devices.restore(key(0), vec![1], Some(7));
+        assert_eq!(share(&mut devices, 1, 7), [1]);
+        assert_eq!(share(&mut devices, 2, 0), [0]);
+        devices.free(key(0));
+        assert!(allocate(&mut devices, 3, 2).is_err());
+        devices.withdraw(&[0].into());
+        assert_eq!(share(&mut devices, 4, 0), [2], "a lost device is not shared");
+        devices.free(key(1));
+        assert_eq!(allocate(&mut devices, 3, 1), Ok(vec![1]));
+    }
+
+    #[test]
     fn restored_devices_are_not_allocated_again() {
         let mut devices = offering(vec![0, 1]);
-        devices.restore(key(0), vec![1]);
+        devices.restore(key(0), vec![1], None);
         assert_eq!(allocate(&mut devices, 1, 1), Ok(vec![0]));
         assert!(allocate(&mut devices, 2, 1).is_err());
         assert_eq!(allocate(&mut devices, 2, 0), Ok(vec![]));

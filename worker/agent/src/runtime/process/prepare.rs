@@ -197,7 +197,8 @@ fn plans(
         let earlier = &pod.containers[..index.saturating_sub(init_count)];
         let own_gpus = gpus.iter().flat_map(|(resource, indices)| {
             let offset = earlier.iter().map(|other| gpus_of(other, resource)).sum();
-            indices.iter().skip(offset).take(gpus_of(container, resource))
+            let has_share = spec.shared_gpu.is_some() && index == init_count + pod.main;
+            indices.iter().skip(offset).take(gpus_of(container, resource).max(has_share.into()))
         });
         let environment = &environments[&container.image];
         let sent_folder = pod.options().folder().and(submit_dir).map(Path::new);

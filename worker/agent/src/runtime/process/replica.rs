@@ -171,7 +171,10 @@ impl Replica {
             // This cancels the work on its images, unless other replicas are waiting for them.
             _ = stopped => return Ok(None),
         };
-        let gpus = self.shared.devices().allocate(self.key, &gpus)?;
+        let gpus = match spec.shared_gpu {
+            Some(number) => self.shared.devices().share(self.key, number)?,
+            None => self.shared.devices().allocate(self.key, &gpus)?,
+        };
         // From here on a shim may exist, so a stop order must go through it.
         let shared = Arc::clone(&self.shared);
         let started = tokio::task::spawn_blocking(move || {

@@ -47,6 +47,7 @@ pub(in crate::launch) fn spec() -> LaunchSpec {
         witnesses: Vec::new(),
         watcher: None,
         fetch_from: None,
+        shared_gpu: None,
         only_node: false,
         metrics: None,
         account: None,
