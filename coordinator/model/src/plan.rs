@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Attempt, JobId, NodeId, Rank};
 use crate::queues::{FlavorName, QueueName};
 use crate::resources::ResourceName;
+use crate::taint::Toleration;
 use crate::time::{Millis, Timestamp};
 use crate::view::Nomination;
 use crate::wait::Wait;
@@ -67,6 +68,9 @@ pub struct Admission {
     /// The limit of the job's running time that the queue imposes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_limit: Option<Millis>,
+    /// The tolerations that the flavors add to the job's own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tolerations: Vec<Toleration>,
 }
 
 /// A job that gives up resources for another one.

@@ -6,10 +6,10 @@ use std::fmt;
 
 use muster_model::all_reduce::Measurement;
 use muster_model::{
-    CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId, Metric,
-    Millis, NodeId, NodeName, ObjectKey, Placement, Progress, Reason, ReplicaId, RequestId,
-    Resources, Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport,
-    Uid, UserName,
+    Action, CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId,
+    Metric, Millis, NodeId, NodeName, ObjectKey, Progress, Reason, ReplicaId, RequestId, Resources,
+    Severity, StepOutputs, TaintChange, Timestamp, TokenId, Topology, TrainingReport, Uid,
+    UserName,
 };
 
 use crate::change::Changes;
@@ -36,8 +36,8 @@ pub enum Body {
     Apply(Vec<Apply>),
     /// Deletes a job.
     DeleteJob(DeleteJob),
-    /// The scheduler found a place for a whole gang.
-    BindGang(BindGang),
+    /// Applies an action that the scheduler has proposed.
+    Schedule(Box<Action>),
     /// An agent reports changes of its replicas.
     ReportReplicas(ReportReplicas),
     /// An agent opened a session.
@@ -305,13 +305,6 @@ pub struct PinCheckpoint {
     pub name: String,
     /// `None` removes the pin.
     pub checkpoint: Option<CheckpointId>,
-}
-
-/// See [`Body::BindGang`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BindGang {
-    /// The node of every rank.
-    pub placement: Placement,
 }
 
 /// See [`Body::ReportReplicas`].

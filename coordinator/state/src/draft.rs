@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use muster_model::{
     Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, Namespace, NodeId,
-    ObjectKey, Rank, Reason, ReplicaId, RequestId, Resources, Severity, StepOutputs, Timestamp,
-    TokenId, Uid, UserName,
+    ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity, StepOutputs, Timestamp, TokenId, Uid,
+    UserName,
 };
 
 use crate::change::{Change, Changes};
@@ -449,24 +449,6 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_replica(&mut self, id: ReplicaId, replica: Option<Replica>) {
         self.replicas.set(id, replica);
-    }
-
-    /// Returns the resources that are reserved on each node.
-    pub(crate) fn ledger(&self) -> imbl::OrdMap<NodeId, Resources> {
-        let mut ledger = self.base.indexes().reserved.clone();
-        for (id, new) in &self.replicas.changed {
-            if let Some((old, job)) =
-                self.base.replica(*id).filter(|old| old.holds_resources).zip(self.base.job(id.job))
-            {
-                let sum = ledger.entry(old.node).or_default();
-                *sum = sum.saturating_sub(&job.gang.role(old.role).pod.request());
-            }
-            if let Some(new) = new.as_ref().filter(|new| new.holds_resources) {
-                let request = self.expect_job(id.job).gang.role(new.role).pod.request();
-                ledger.entry(new.node).or_default().add(&request);
-            }
-        }
-        ledger
     }
 
     /// The ids of all replicas that a job has, in the order of ranks.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use muster_model::{GangPhase, JobId, JobKey, NodeId, ReplicaId, Uid};
 
 use crate::change::{Change, Changes};
-use crate::record::{Gang, Replica};
+use crate::record::{Gang, Replica, TimerKey, TimerKind};
 use crate::state::State;
 
 /// A consequence of committed changes.
@@ -24,7 +24,7 @@ pub enum Effect {
     NodeChanged(NodeId),
     /// Members of the coordinator have changed.
     MembersChanged,
-    /// The scheduler should run, because a gang is waiting or capacity has been freed.
+    /// The scheduler should run, because its input has changed.
     Plan,
 }
 
@@ -47,15 +47,16 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
                     effects.insert(Effect::JobGone(*id, job.key.clone(), job.uid.clone()));
                 }
             }
-            Change::Job(id, Some(job)) => {
+            Change::Job(id, Some(_)) => {
                 effects.insert(Effect::JobChanged(*id));
-                // A placement for the gang's previous size may just have been refused.
-                if job.gang.elastic.is_some() {
-                    effects.insert(Effect::Plan);
-                }
+                effects.insert(Effect::Plan);
             }
             Change::Status(id, Some(_)) => {
                 effects.insert(Effect::JobChanged(*id));
+                // A dependency of the job may have been met.
+                if before.is_pending(*id) {
+                    effects.insert(Effect::Plan);
+                }
             }
             Change::Gang(id, Some(gang)) => {
                 effects.insert(Effect::JobChanged(*id));
@@ -82,8 +83,12 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
             {
                 moved_gangs.insert(*id);
             }
-            // A gang may be waiting for this object.
-            Change::Object(..) if before.has_waiting() => {
+            // A gang may be waiting for an object, such as a ConfigMap or a queue, or for room to
+            // grow. The level decides whether jobs can be preempted.
+            Change::Object(..) | Change::Timer(TimerKey { kind: TimerKind::Resize, .. }, _) => {
+                effects.insert(Effect::Plan);
+            }
+            Change::Meta(_, Some(meta)) if meta.level != before.meta().level => {
                 effects.insert(Effect::Plan);
             }
             _ => {}

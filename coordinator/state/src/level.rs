@@ -141,6 +141,8 @@ pub enum Feature {
     ResourceStatus,
     /// The running time of a job, against which its time limits count.
     RunTime,
+    /// Admissions, nominations and preemptions.
+    Scheduling,
     /// The fields of a job's scheduling policy other than its queue and its priority class.
     SchedulingRequests,
     /// Replicas that use a fraction of a GPU.
@@ -179,6 +181,7 @@ impl Feature {
             | Self::ExtendedCheckpoints
             | Self::Arrays
             | Self::RunTime
+            | Self::Scheduling
             | Self::SchedulingRequests
             | Self::SharedGpus
             | Self::StepOutputs
@@ -228,6 +231,7 @@ impl fmt::Display for Feature {
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",
             Self::RunTime => "limits of the running time",
+            Self::Scheduling => "queues and preemption",
             Self::SchedulingRequests => {
                 "gates, dependencies, topology, preemptibility, and Kueue's priorities and time limits"
             }

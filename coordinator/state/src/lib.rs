@@ -40,12 +40,12 @@ mod view;
 pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{
-    Accepted, AddMember, AnnounceMember, Apply, BindGang, Body, ChangeQuorum, Collect, Command,
-    CordonNode, CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang,
-    LabelNode, MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice,
-    PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
-    RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply,
-    ReportReplicas, Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
+    Accepted, AddMember, AnnounceMember, Apply, Body, ChangeQuorum, Collect, Command, CordonNode,
+    CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, LabelNode,
+    MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice, PinCheckpoint,
+    Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode,
+    RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas,
+    Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
 };
 pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};
@@ -58,9 +58,10 @@ pub use quorum::{GroupHost, Quorum};
 pub use quota::{Quota, Usage, limit_of};
 pub use record::{
     Contents, FailedGeneration, Failure, Gang, Job, JobStatus, Member, MemberPhase, Meta, Node,
-    NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Replica, RequestRecord, Revocation,
-    RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
+    NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica, RequestRecord,
+    Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};
 pub use training::{End, Ending, FirstFault, Goodput, SaveOutcome, Span, Timeline, Training};
+pub use view::{JobViews, ViewInput};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName, ReplicaId,
-    RestartPolicy, Severity,
+    Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName,
+    PreemptionCause, ReplicaId, RestartPolicy, Severity, Slot, Victim,
 };
 
 use crate::draft::Draft;
@@ -54,10 +54,10 @@ pub(crate) fn resumed(draft: &mut Draft<'_>, job: JobId) {
     condition_event(draft, job, Severity::Normal, ConditionType::Suspended, false, message);
 }
 
-pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
+pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[Slot]) {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for node in places {
-        *counts.entry(*node).or_default() += 1;
+    for slot in places {
+        *counts.entry(slot.node).or_default() += 1;
     }
     let shown: Vec<String> = counts
         .iter()
@@ -69,8 +69,8 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[NodeId]) {
         total => format!(" and {} more", total - 8),
     };
     let message = match places {
-        [node] => {
-            let name = draft.node(*node).map(|node| node.name.to_string()).unwrap_or_default();
+        [slot] => {
+            let name = draft.node(slot.node).map(|node| node.name.to_string()).unwrap_or_default();
             format!("Placed 1 replica on {name}.")
         }
         _ => format!("Placed {} replicas on {}{more}.", places.len(), shown.join(", ")),
@@ -144,7 +144,7 @@ pub(crate) fn taint_not_tolerated(draft: &Draft<'_>, job: JobId) -> String {
     let spec = &draft.expect_job(job).gang;
     let description = draft.replica_ids(job).into_iter().find_map(|id| {
         let replica = draft.replica(id)?;
-        let (rules, node) = (spec.role(replica.role).pod.node_rules(), draft.node(replica.node)?);
+        let (rules, node) = (gang.node_rules(spec.role(replica.role)), draft.node(replica.node)?);
         let node_taint = node.taints.iter().find(|node_taint| {
             let with_one_taint = Node { taints: vec![(*node_taint).clone()], ..node.clone() };
             eviction_due(gang, [(&rules, &with_one_taint)]).is_some_and(|at| at <= draft.now)
@@ -161,6 +161,51 @@ pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, reason: &str) -> String
     );
     draft.event(job, Severity::Warning, "Evicted".into(), message.clone());
     message
+}
+
+/// Says why a job is preempted. The preemptor is named only within its own namespace.
+pub(crate) fn preemption_reason(draft: &Draft<'_>, victim: &Victim, preemptor: JobId) -> String {
+    let key = &draft.expect_job(preemptor).key;
+    let other = if key.namespace == draft.expect_job(victim.job).key.namespace {
+        key.to_string()
+    } else {
+        "a job of another namespace".to_owned()
+    };
+    match victim.cause {
+        PreemptionCause::Priority => format!("{other} has a higher priority"),
+        PreemptionCause::Reclaim => format!("{other} needs the quota that this job has borrowed"),
+        PreemptionCause::FairShare => format!("{other} is further below its fair share"),
+        PreemptionCause::Opportunistic => {
+            format!("{other} needs the resources that this job used while they were idle")
+        }
+        PreemptionCause::Consolidation => {
+            format!("{other} fits only if this job moves to other nodes")
+        }
+    }
+}
+
+/// Records a preemption and returns its message. `new_size` is the size of a gang that shrinks.
+pub(crate) fn preempted(
+    draft: &mut Draft<'_>,
+    job: JobId,
+    reason: &str,
+    new_size: Option<u32>,
+) -> String {
+    let size = draft.expect_job(job).gang.size();
+    let consequence = match new_size {
+        Some(new_size) => format!("The gang restarts to change its size from {size} to {new_size}"),
+        None => "The gang stops, keeps its place in line, and resumes when there is room".into(),
+    };
+    let message = format!("Preempted: {reason}. {consequence}; this does not count as a failure.");
+    draft.event(job, Severity::Warning, "Preempted".into(), message.clone());
+    message
+}
+
+/// Records that a job preempts others.
+pub(crate) fn preempting(draft: &mut Draft<'_>, job: JobId, victims: usize) {
+    let others = if victims == 1 { "1 job".to_owned() } else { format!("{victims} jobs") };
+    let message = format!("Preempting {others}. The freed room is held for this job.");
+    draft.event(job, Severity::Normal, "Preempting".into(), message);
 }
 
 /// Returns the first error that the program reported, if the program caused the failure. The rank

@@ -6,10 +6,11 @@ use std::fmt;
 
 use muster_model::all_reduce::Measurement;
 use muster_model::{
-    Attempt, Conditions, Content, EventId, EventReason, ExitStatus, Fence, GangPhase, GangSpec,
-    Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId, Millis, NodeFacts, NodeId,
-    NodeName, NodeRules, Obstacle, Peer, Progress, Rank, ReplicaId, ReplicaPhase, RequestId,
-    Resources, RoleIndex, Severity, Taint, Timestamp, Topology, Uid, UserName,
+    Admission, AfterStop, Attempt, Conditions, Content, EventId, EventReason, ExitStatus, Fence,
+    GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId, Millis,
+    NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer, PreemptionCause, Progress,
+    Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex, RoleSpec, Severity, Slot,
+    Taint, Timestamp, Topology, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -131,6 +132,28 @@ pub struct Gang {
     /// The number of replicas that are [`Survivor::Paused`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: u32,
+    /// The terms of the latest placement. A gang that was placed before the upgrade to 0.3 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admission: Option<Admission>,
+    /// When the gang last left the queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placed_at: Option<Timestamp>,
+    /// The room that preemptions are freeing for the gang.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nomination: Option<Box<Nomination>>,
+    /// The preemption that has stopped the gang, until the gang starts again or is released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preemption: Option<Preemption>,
+}
+
+/// The preemption of a gang.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preemption {
+    pub cause: PreemptionCause,
+    pub at: Timestamp,
+    /// The sorted ranks that an elastic gang gives up. If empty, the gang gives up all its slots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ranks: Vec<Rank>,
 }
 
 /// The addresses of an open generation.
@@ -200,6 +223,9 @@ pub struct FailedGeneration {
 pub struct Replica {
     pub role: RoleIndex,
     pub node: NodeId,
+    /// See [`Slot::shared_gpu`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_gpu: Option<u16>,
     /// The placement and generation for which the replica was started.
     pub fence: Fence,
     pub phase: ReplicaPhase,
@@ -494,11 +520,12 @@ impl fmt::Debug for Object {
 
 impl Replica {
     /// Creates a replica that its agent has yet to prepare.
-    pub(crate) fn assigned(role: RoleIndex, node: NodeId, fence: Fence) -> Self {
+    pub(crate) fn assigned(role: RoleIndex, slot: Slot, fence: Fence) -> Self {
         let (phase, survivor) = (ReplicaPhase::Assigned, Survivor::No);
         Self {
             role,
-            node,
+            node: slot.node,
+            shared_gpu: slot.shared_gpu,
             fence,
             phase,
             holds_resources: true,
@@ -506,6 +533,11 @@ impl Replica {
             survivor,
             adopted_fence: None,
         }
+    }
+
+    #[must_use]
+    pub fn slot(&self) -> Slot {
+        Slot { node: self.node, shared_gpu: self.shared_gpu }
     }
 
     /// Returns the fence of the generation that the replica currently belongs to.
@@ -547,6 +579,44 @@ impl Gang {
     #[must_use]
     pub fn fence(&self) -> Fence {
         Fence { attempt: self.attempt, generation: self.generation }
+    }
+
+    /// Whether the gang has stopped and waits for the scheduler to find slots for some of its ranks.
+    #[must_use]
+    pub fn is_under_repair(&self) -> bool {
+        matches!(self.phase, GangPhase::Backoff { .. }) && self.failure.is_none()
+    }
+
+    /// Whether the gang is ending its placement and will then release all its slots.
+    #[must_use]
+    pub fn is_releasing(&self) -> bool {
+        match self.phase {
+            GangPhase::Draining { .. }
+            | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue } => true,
+            GangPhase::Stopping { .. } => {
+                self.preemption.as_ref().is_some_and(|preemption| preemption.ranks.is_empty())
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the gang is stopping and will then release the slot of this rank.
+    pub(crate) fn releases(&self, rank: Rank) -> bool {
+        let gives_up = |preemption: &Preemption| preemption.ranks.binary_search(&rank).is_ok();
+        self.is_releasing() || self.preemption.as_ref().is_some_and(gives_up)
+    }
+
+    /// Whether the gang is running below its desired size, and can restart to change that.
+    pub(crate) fn may_grow(&self, spec: &GangSpec) -> bool {
+        self.phase == GangPhase::Running
+            && spec.size() < *spec.sizes().end()
+            && self.paused == 0
+            && self.tally.iter().all(|role| role.exited() == 0)
+    }
+
+    /// Returns a role's node rules under the gang's admission.
+    pub(crate) fn node_rules(&self, role: &RoleSpec) -> NodeRules {
+        admitted_rules(role, self.admission.as_ref())
     }
 
     /// Whether every replica has ended.
@@ -611,6 +681,15 @@ impl NodePhase {
     pub fn is_ready(self) -> bool {
         matches!(self, Self::Ready { .. })
     }
+}
+
+/// Returns a role's node rules with the tolerations of the flavors that it was admitted to.
+pub(crate) fn admitted_rules(role: &RoleSpec, admission: Option<&Admission>) -> NodeRules {
+    let mut rules = role.pod.node_rules();
+    if let Some(admission) = admission {
+        rules.tolerations.extend_from_slice(&admission.tolerations);
+    }
+    rules
 }
 
 pub(crate) fn replica_id(job: JobId, rank: Rank) -> ReplicaId {

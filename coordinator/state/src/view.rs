@@ -1,73 +1,228 @@
-//! Builds the scheduler's view of the state.
+//! Builds the scheduler's view of nodes and jobs.
 
-use muster_model::{GangView, NodeId, NodeView, ReplicaId, RoleIndex, RoleView, View};
+use std::collections::BTreeSet;
+
+use muster_model::{
+    Demand, GangPhase, JobId, JobView, NodeId, NodeView, ObjectKey, PlacedReplica, Rank, ReplicaId,
+    RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
+};
 
 use crate::contents::{KeyCache, missing_refs};
+use crate::draft::Draft;
+use crate::lifecycle;
+use crate::policy::Policy;
+use crate::record::{Gang, Job};
 use crate::state::State;
 
+/// Something other than a job's own records on which its view depends.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ViewInput {
+    /// An object that the job's pods refer to.
+    Object(ObjectKey),
+    /// Any node.
+    Nodes,
+}
+
+/// Builds the views of several jobs, and parses each object that they refer to only once.
+#[derive(Debug)]
+pub struct JobViews<'s> {
+    state: &'s State,
+    key_cache: KeyCache,
+}
+
 impl State {
-    /// A snapshot of nodes and waiting gangs.
+    /// The scheduler's view of a node.
     #[must_use]
-    pub fn view(&self) -> View {
-        let nodes = self.tables().nodes.iter().map(|(id, node)| NodeView {
-            id: *id,
+    pub fn node_view(&self, id: NodeId) -> Option<NodeView> {
+        let node = self.node(id)?;
+        Some(NodeView {
+            id,
             name: node.name.clone(),
             labels: node.all_labels(),
             capacity: node.capacity.clone(),
-            free: node.capacity.saturating_sub(&self.reserved(*id)),
-            replicas: self.reserved_replica_count(*id),
             usable: node.phase.is_ready(),
             cordoned: node.cordoned.is_some(),
             taints: node.taints.iter().map(|node_taint| node_taint.taint.clone()).collect(),
-        });
-        let mut key_cache = KeyCache::new();
-        let waiting = self.indexes().waiting.iter().filter_map(|id| {
-            let (job, gang) = (self.job(*id)?, self.gang(*id)?);
-            // The only replicas of a waiting gang are those that have succeeded and need not run
-            // again.
-            let succeeded = match job.gang.parallelism {
-                Some(_) => self.replicas_of(*id).count() as u32,
-                None => 0,
-            };
-            let roles = job.gang.roles.iter().enumerate().map(|(index, role)| RoleView {
-                name: role.name.clone(),
-                replicas: match job.gang.elastic_of(RoleIndex(index)) {
-                    Some(elastic) => elastic.min,
-                    None => role.replicas.min(job.gang.places(succeeded)),
-                },
-                request: role.pod.request(),
-                rules: self.placement_rules(*id, role),
-                spread: role.pod.options().spread(),
-            });
-            Some(GangView {
-                job: *id,
-                attempt: gang.attempt,
-                since: gang.since,
-                roles: roles.collect(),
-                optional: job
-                    .gang
-                    .elastic
-                    .as_ref()
-                    .map_or(0, |elastic| elastic.desired - elastic.min),
-                missing_refs: missing_refs(
-                    job,
-                    |key| self.tables().objects.get(key),
-                    &mut key_cache,
-                ),
-            })
-        });
-        View { nodes: nodes.collect(), waiting: waiting.collect() }
+        })
     }
 
-    fn reserved_replica_count(&self, node: NodeId) -> u32 {
-        let holds_resources =
-            |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds_resources);
-        self.replicas_on(node).filter(holds_resources).count() as u32
+    /// See [`JobViews::get`].
+    #[must_use]
+    pub fn job_view(&self, id: JobId) -> Option<JobView> {
+        self.job_views().get(id)
+    }
+
+    #[must_use]
+    pub fn job_views(&self) -> JobViews<'_> {
+        JobViews { state: self, key_cache: KeyCache::new() }
+    }
+
+    /// Whether a job waits for slots. Unlike building its view, this takes constant time.
+    #[must_use]
+    pub fn is_pending(&self, id: JobId) -> bool {
+        let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return false };
+        gang.phase == GangPhase::Waiting
+            || gang.is_under_repair()
+            || job.gang.scheduling.array.is_some()
+                && gang.phase == GangPhase::Running
+                && self.array_demand(id) != Demand::Satisfied
+    }
+
+    /// What the view of a pending job depends on, besides the job's own records.
+    #[must_use]
+    pub fn view_inputs(&self, id: JobId) -> BTreeSet<ViewInput> {
+        let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return BTreeSet::new() };
+        let references = job.gang.roles.iter().flat_map(|role| role.pod.references());
+        let objects = references.map(|found| found.source.key(&job.key.namespace));
+        let depends_on_nodes = gang.is_under_repair() || self.tables().trainings.get(&id).is_some();
+        objects.map(ViewInput::Object).chain(depends_on_nodes.then_some(ViewInput::Nodes)).collect()
+    }
+
+    /// Whether a replica is stopping and will then release its slot.
+    pub(crate) fn is_releasing(&self, id: ReplicaId) -> bool {
+        self.gang(id.job).is_some_and(|gang| gang.releases(id.rank))
     }
 
     /// Whether any gang waits for a placement.
     #[must_use]
     pub fn has_waiting(&self) -> bool {
         !self.indexes().waiting.is_empty()
+    }
+
+    fn saving(&self, id: JobId) -> Saving {
+        let Some(training) = self.tables().trainings.get(&id) else { return Saving::Unknown };
+        let span = self.tables().timelines.get(&id).and_then(|timeline| timeline.spans.last());
+        let saves_on_request = match &training.answered {
+            Some(answer) => answer.outcome.is_ok(),
+            None => training.latest().is_some() || training.settings.interval.is_some(),
+        };
+        if saves_on_request && span.is_some_and(|span| span.first_step.is_some()) {
+            return Saving::OnRequest;
+        }
+        training.latest().map_or(Saving::Unknown, |latest| Saving::Since(latest.committed))
+    }
+}
+
+impl JobViews<'_> {
+    /// The scheduler's view of a job, or `None` if the job neither waits nor holds resources.
+    pub fn get(&mut self, id: JobId) -> Option<JobView> {
+        let state = self.state;
+        let (job, gang) = (state.job(id)?, state.gang(id)?);
+        if gang.phase == GangPhase::Released {
+            return None;
+        }
+        let policy = Policy::default();
+        let draft = Draft::new(state, &policy, Timestamp::default());
+        let (demand, placed) = self.demand_and_placed(&draft, job, gang);
+        let spec = &job.gang;
+        let min_size = min_size(&draft, job, gang);
+        let fixed_replicas: u32 = spec.roles.iter().rev().skip(1).map(|role| role.replicas).sum();
+        let role_view = |(index, role): (usize, &RoleSpec)| RoleView {
+            name: role.name.clone(),
+            replicas: if index + 1 == spec.roles.len() {
+                min_size.saturating_sub(fixed_replicas)
+            } else {
+                role.replicas
+            },
+            request: role.pod.request(),
+            gpu_share: role.gpu_share(),
+            rules: state.placement_rules(id, role),
+            spread: role.pod.options().spread(),
+            topology: spec.scheduling.role_topology.get(&role.name).cloned(),
+        };
+        Some(JobView {
+            id,
+            attempt: gang.attempt,
+            namespace: job.key.namespace.clone(),
+            user: job.user(),
+            submitted: job.created,
+            policy: spec.scheduling.clone(),
+            roles: spec.roles.iter().enumerate().map(role_view).collect(),
+            optional: match spec.elastic {
+                Some(_) => (*spec.sizes().end()).max(placed.len() as u32).saturating_sub(min_size),
+                None => 0,
+            },
+            demand,
+            placed,
+            admission: gang.admission.clone().filter(|_| gang.phase.is_placed()),
+            is_releasing: gang.is_releasing(),
+            time_limit: state.time_limit(id),
+            earlier_run_time: state.earlier_run_time(id),
+            saving: state.saving(id),
+            nomination: gang.nomination.as_deref().cloned(),
+        })
+    }
+
+    fn demand_and_placed(
+        &mut self,
+        draft: &Draft<'_>,
+        job: &Job,
+        gang: &Gang,
+    ) -> (Demand, Vec<PlacedReplica>) {
+        let (state, id, spec) = (self.state, job.id, &job.gang);
+        let is_waiting = gang.phase == GangPhase::Waiting;
+        if is_waiting && let Some(wait) = state.blocker(id).or_else(|| self.missing_refs(job)) {
+            return (Demand::Blocked(wait), Vec::new());
+        }
+        if spec.scheduling.array.is_some() {
+            let demand = match state.array_demand(id) {
+                Demand::Satisfied => Demand::Satisfied,
+                demand => self.missing_refs(job).map_or(demand, Demand::Blocked),
+            };
+            return (demand, state.array_placed(id));
+        }
+        if is_waiting {
+            return (Demand::Gang, Vec::new());
+        }
+        let since = gang.placed_at.or(gang.opened).unwrap_or(gang.since);
+        if gang.is_under_repair()
+            && let Some(kept) = lifecycle::kept_slots(draft, id)
+        {
+            let max_size = kept.len() as u32;
+            let (min_size, replaceable) = (*spec.sizes().start(), spec.size().min(max_size));
+            let last_role = RoleIndex(spec.roles.len().saturating_sub(1));
+            let placed = (0..).map(Rank).zip(kept).filter_map(|(rank, slot)| {
+                let role = spec.place(rank).map_or(last_role, |(role, _)| role);
+                Some(PlacedReplica { rank, role, slot: slot?, since, is_releasing: false })
+            });
+            return (Demand::Repair { min_size, max_size, replaceable }, placed.collect());
+        }
+        let holders = state.replicas_of(id).filter(|(_, replica)| replica.holds_resources);
+        let placed = holders.map(|(ReplicaId { rank, .. }, replica)| PlacedReplica {
+            rank,
+            role: replica.role,
+            slot: replica.slot(),
+            since,
+            is_releasing: gang.releases(rank),
+        });
+        (if gang.may_grow(spec) { Demand::Growth } else { Demand::Satisfied }, placed.collect())
+    }
+
+    fn missing_refs(&mut self, job: &Job) -> Option<Wait> {
+        let objects = &self.state.tables().objects;
+        let missing_refs = missing_refs(job, |key| objects.get(key), &mut self.key_cache);
+        (!missing_refs.is_empty()).then_some(Wait::MissingRefs { missing_refs })
+    }
+}
+
+/// Returns the smallest size with which a gang can start or continue. An elastic gang may need more
+/// than its minimum to keep its checkpoints.
+fn min_size(draft: &Draft<'_>, job: &Job, gang: &Gang) -> u32 {
+    let (state, spec) = (draft.base, &job.gang);
+    let sizes = spec.sizes();
+    if spec.scheduling.array.is_some() {
+        1
+    } else if spec.parallelism.is_some() {
+        spec.places(match gang.phase {
+            // The only replicas of a waiting gang are those that have succeeded.
+            GangPhase::Waiting => state.replicas_of(job.id).count() as u32,
+            _ => gang.tally.iter().map(|role| role.succeeded).sum(),
+        })
+    } else if gang.phase == GangPhase::Waiting {
+        state.required_holders(job.id).clamp(*sizes.start(), *sizes.end())
+    } else if gang.is_under_repair() {
+        *sizes.start()
+    } else {
+        spec.size() - lifecycle::shrinkable_replicas(draft, job.id)
     }
 }

@@ -85,6 +85,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             stop_grace: None,
             awaits_preflight: false,
             paused: 0,
+            admission: None,
+            placed_at: None,
+            nomination: None,
+            preemption: None,
         }),
     );
     if !is_suspended {

@@ -2,7 +2,6 @@
 
 mod add_member;
 mod announce_member;
-mod bind_gang;
 mod cordon_node;
 mod create_job;
 mod cut_off;
@@ -20,6 +19,7 @@ mod remove_member;
 mod remove_node;
 mod report_replicas;
 mod revoke;
+mod schedule;
 mod taint_node;
 mod tick;
 mod token;
@@ -67,7 +67,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             Ok(Accepted::Applied(ids?.into_iter().flatten().collect()))
         }
         Body::DeleteJob(delete) => delete_job::decide(draft, delete),
-        Body::BindGang(bind) => bind_gang::decide(draft, bind),
+        Body::Schedule(action) => schedule::decide(draft, action),
         Body::ReportReplicas(reports) => Ok(report_replicas::decide(draft, reports)),
         Body::RegisterNode(register) => register_node::decide(draft, register),
         Body::NodeMembers(update) => Ok(node_members::decide(draft, update)),

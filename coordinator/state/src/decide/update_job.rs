@@ -9,6 +9,7 @@ use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
 use crate::quota::Usage;
+use crate::record::Gang;
 use crate::training;
 
 pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId, Reason> {
@@ -72,6 +73,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     job.spec_generation += u64::from(update.spec_changed || reopens);
     job.held = update.held;
     job.owner = draft.storable_owner(update.owner.as_ref()).or(job.owner);
+    // The job's size or priority may have changed.
+    let is_rescheduled = job.gang != draft.expect_job(id).gang;
     let (external, is_deleting) = (job.external, job.deleting.is_some());
     draft.set_job(id, Some(job));
     if is_deleting {
@@ -83,6 +86,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     if !external {
         apply_run_policy(draft, id, &old, &new);
+    }
+    if is_rescheduled && draft.expect_gang(id).nomination.is_some() {
+        let gang = Gang { nomination: None, ..draft.expect_gang(id).clone() };
+        draft.set_gang(id, Some(gang));
     }
     if is_scaled {
         training::on_scaled(draft, id);

@@ -67,7 +67,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
 /// When the job's gang must leave a tainted node.
 fn eviction(state: &State, id: JobId) -> Option<Timestamp> {
     let (job, gang) = (state.job(id)?, state.gang(id)?);
-    let rules: Vec<NodeRules> = job.gang.roles.iter().map(|role| role.pod.node_rules()).collect();
+    let rules: Vec<NodeRules> = job.gang.roles.iter().map(|role| gang.node_rules(role)).collect();
     let places = state
         .replicas_of(id)
         .filter_map(|(_, replica)| Some((&rules[replica.role.0], state.node(replica.node)?)));

@@ -62,9 +62,10 @@ fn due_for_job(draft: &Draft<'_>, job: JobId) -> Option<Timestamp> {
     let places: BTreeSet<(RoleIndex, NodeId)> =
         places.map(|replica| (replica.role, replica.node)).collect();
     let spec = &draft.expect_job(job).gang;
-    let rules: Vec<NodeRules> = spec.roles.iter().map(|role| role.pod.node_rules()).collect();
+    let gang = draft.expect_gang(job);
+    let rules: Vec<NodeRules> = spec.roles.iter().map(|role| gang.node_rules(role)).collect();
     let nodes = places.iter().filter_map(|(role, id)| Some((&rules[role.0], draft.node(*id)?)));
-    due(draft.expect_gang(job), nodes)
+    due(gang, nodes)
 }
 
 /// Updates the eviction timers of the gangs on a node whose taints have changed or that was

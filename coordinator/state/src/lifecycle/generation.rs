@@ -1,8 +1,10 @@
 //! Starts generations: all replicas prepare, and they start together once every one is ready.
 
-use muster_model::{AfterStop, Content, Fence, GangPhase, JobId, MissingRef, Peer, ReplicaPhase};
+use muster_model::{
+    AfterStop, Content, Fence, GangPhase, JobId, MissingRef, Peer, ReplicaPhase, Slot,
+};
 
-use super::{placement, replace, set_gang_phase, stop};
+use super::{placement, repair, set_gang_phase, stop};
 use crate::contents;
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -45,7 +47,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
         }
         let replica = match old.survivor {
             Survivor::Paused => Replica { adopted_fence: Some(fence), ..old },
-            _ => Replica::assigned(old.role, old.node, fence),
+            _ => Replica::assigned(old.role, old.slot(), fence),
         };
         *tally.slot(&replica.phase) += 1;
         draft.set_replica(id, Some(replica));
@@ -119,26 +121,46 @@ fn peers(draft: &Draft<'_>, job: JobId) -> Vec<Vec<Peer>> {
     roles
 }
 
-/// Restarts a gang whose backoff has elapsed.
+/// Restarts a stopped gang on its nodes. If it needs other nodes too, it waits for the scheduler.
 pub(crate) fn restart_now(draft: &mut Draft<'_>, job: JobId) {
     draft.cancel_timer(job, TimerKind::Backoff);
+    let preemption = draft.expect_gang(job).preemption.as_ref();
+    if preemption.is_some_and(|preemption| preemption.ranks.is_empty()) {
+        return stop(draft, job, AfterStop::Requeue);
+    }
     // Release the placement to other jobs while a referenced object is missing.
     let Ok(contents) = next_contents(draft, job) else {
         return stop(draft, job, AfterStop::Requeue);
     };
-    if draft.expect_job(job).gang.parallelism.is_none() {
-        let Some(nodes) = replace::next_nodes(draft, job) else {
-            return stop(draft, job, AfterStop::Requeue);
+    if draft.expect_job(job).gang.parallelism.is_some() {
+        return if placement::is_usable(draft, job) {
+            prepare_generation(draft, job, contents);
+        } else {
+            stop(draft, job, AfterStop::Requeue);
         };
-        // Surviving replicas cannot change their rank or world size.
-        if draft.expect_gang(job).paused > 0
-            && nodes.len() != draft.expect_job(job).gang.size() as usize
-        {
-            return stop(draft, job, AfterStop::Resize);
-        }
-        placement::move_to(draft, job, &nodes);
-    } else if !placement::is_usable(draft, job) {
-        return stop(draft, job, AfterStop::Requeue);
     }
+    let Some(kept) = repair::kept_slots(draft, job) else {
+        return stop(draft, job, AfterStop::Requeue);
+    };
+    match kept.into_iter().collect::<Option<Vec<Slot>>>() {
+        Some(slots) => restart_on(draft, job, &slots, contents),
+        None => repair::begin(draft, job),
+    }
+}
+
+/// Restarts a stopped gang on `slots`.
+pub(crate) fn restart_on(
+    draft: &mut Draft<'_>,
+    job: JobId,
+    slots: &[Slot],
+    contents: Vec<Content>,
+) {
+    draft.cancel_timer(job, TimerKind::Backoff);
+    // Surviving replicas cannot change their rank or world size.
+    if draft.expect_gang(job).paused > 0 && slots.len() as u32 != draft.expect_job(job).gang.size()
+    {
+        return stop(draft, job, AfterStop::Resize);
+    }
+    placement::move_to(draft, job, slots);
     prepare_generation(draft, job, contents);
 }

@@ -6,8 +6,9 @@ mod failures;
 mod finish;
 mod generation;
 mod placement;
+mod preempt;
 mod reopen;
-mod replace;
+mod repair;
 mod replica;
 mod resize;
 mod restart;
@@ -20,11 +21,13 @@ mod timers;
 pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, update_eviction_timers};
 pub(crate) use failures::supersedes;
 pub(crate) use finish::{deadline_passed, delete, fail, purge_if_released};
-pub(crate) use generation::{next_contents, prepare_generation, restart_now};
+pub(crate) use generation::{next_contents, prepare_generation, restart_now, restart_on};
 pub(crate) use placement::{next_attempt, stays_succeeded};
+pub(crate) use preempt::{merge_given_up, preempt, shrinkable_replicas};
 pub(crate) use reopen::reopen;
+pub(crate) use repair::kept_slots;
 pub(crate) use replica::set_replica_phase;
-pub(crate) use resize::resize;
+pub(crate) use resize::{grow, resize};
 pub(crate) use settle::settle;
 pub(crate) use stop::stop;
 pub(crate) use survivors::{apply_survival_report, dismiss};
@@ -48,6 +51,12 @@ pub(crate) fn set_gang_phase(draft: &mut Draft<'_>, job: JobId, phase: GangPhase
         if gang.phase == GangPhase::Preparing {
             // The agents have the data by now, or no longer need it.
             draft.set_contents(job, None);
+        }
+        if !matches!(phase, GangPhase::Backoff { .. }) {
+            gang.nomination = None;
+        }
+        if matches!(phase, GangPhase::Preparing | GangPhase::Running | GangPhase::Released) {
+            gang.preemption = None;
         }
         gang.phase = phase;
         gang.since = draft.now;

@@ -1,9 +1,7 @@
 //! Reuses, changes and releases a gang's placement.
 
-use muster_model::annotations::SPARE;
 use muster_model::{
-    Fence, GangPhase, GangSpec, JobId, JobPhase, NodeId, NodeRules, Rank, ReplicaId, RoleSpec,
-    TaintEffect, Tolerated, Toleration,
+    Fence, GangPhase, GangSpec, JobId, JobPhase, NodeRules, Rank, ReplicaId, RoleSpec, Slot,
 };
 
 use super::settle::settle;
@@ -13,23 +11,13 @@ use crate::level::Feature;
 use crate::messages;
 use crate::record::{Job, Replica, RoleTally, replica_id};
 
-/// Returns a role's node rules, extended to tolerate hot spares. Only gangs that are already placed
-/// may use spares.
-pub(super) fn rules_with_spares(role: &RoleSpec) -> NodeRules {
-    let mut rules = role.pod.node_rules();
-    for effect in [TaintEffect::NoSchedule, TaintEffect::PreferNoSchedule].map(Some) {
-        let key = Some(SPARE.to_owned());
-        rules.tolerations.push(Toleration { key, value: Tolerated::Any, effect, duration: None });
-    }
-    rules
-}
-
 /// Whether a replica may restart on its current node: the node exists, is reachable, and is neither
 /// cordoned nor tainted against it. As in Kubernetes, labels only matter for a new placement.
 pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
     draft.replica(id).is_some_and(|replica| {
+        let role = draft.expect_job(id.job).gang.role(replica.role);
         let tolerations =
-            rules_with_spares(draft.expect_job(id.job).gang.role(replica.role)).tolerations;
+            draft.expect_gang(id.job).node_rules(role).tolerating_spares().tolerations;
         let rules = NodeRules { tolerations, ..NodeRules::default() };
         draft.node(replica.node).is_some_and(|node| node.obstacle(&rules).is_none())
     })
@@ -62,23 +50,23 @@ pub(crate) fn next_attempt(draft: &mut Draft<'_>, job: JobId, spec: GangSpec) ->
     fence
 }
 
-/// Assigns the ranks to `nodes`. Replicas that are moved or removed must have exited.
-pub(super) fn move_to(draft: &mut Draft<'_>, job: JobId, nodes: &[NodeId]) {
-    let node_of = |draft: &Draft<'_>, id| draft.replica(id).map(|replica| replica.node);
+/// Assigns the ranks to `slots`. Replicas that are moved or removed must have exited.
+pub(super) fn move_to(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
+    let slot_of = |draft: &Draft<'_>, id| draft.replica(id).map(Replica::slot);
     let old = draft.replica_ids(job);
-    if old.iter().filter_map(|id| node_of(draft, *id)).eq(nodes.iter().copied()) {
+    if old.iter().filter_map(|id| slot_of(draft, *id)).eq(slots.iter().copied()) {
         return;
     }
-    old.into_iter().skip(nodes.len()).for_each(|id| draft.set_replica(id, None));
-    let spec = draft.expect_job(job).gang.resized(nodes.len() as u32);
+    old.into_iter().skip(slots.len()).for_each(|id| draft.set_replica(id, None));
+    let spec = draft.expect_job(job).gang.resized(slots.len() as u32);
     let fence = next_attempt(draft, job, spec.clone());
-    for ((rank, role, _), node) in spec.ranks().zip(nodes) {
+    for ((rank, role, _), slot) in spec.ranks().zip(slots) {
         let id = replica_id(job, rank);
-        if node_of(draft, id) != Some(*node) {
-            draft.set_replica(id, Some(Replica::assigned(role, *node, fence)));
+        if slot_of(draft, id) != Some(*slot) {
+            draft.set_replica(id, Some(Replica::assigned(role, *slot, fence)));
         }
     }
-    messages::placed(draft, job, nodes);
+    messages::placed(draft, job, slots);
 }
 
 /// Whether a replica stays succeeded across restarts of its gang, which is the case with limited
@@ -104,7 +92,7 @@ pub(super) fn start_next_rank(draft: &mut Draft<'_>, id: ReplicaId) {
         gang.tally[old.role.0].assigned += 1;
         let fence = gang.fence();
         draft.set_gang(id.job, Some(gang));
-        let next = Replica::assigned(old.role, old.node, fence);
+        let next = Replica::assigned(old.role, old.slot(), fence);
         draft.set_replica(ReplicaId { rank, ..id }, Some(next));
     }
 }

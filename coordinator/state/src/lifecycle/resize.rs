@@ -3,7 +3,7 @@
 
 use muster_model::{AfterStop, ConditionType, GangPhase, JobId, JobPhase, Severity};
 
-use super::{replace, set_condition, set_job_phase, stop};
+use super::{set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::record::TimerKind;
 use crate::training;
@@ -22,7 +22,8 @@ pub(super) fn set_timer(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-/// Restarts a gang that is too large, or that is too small and has room to grow.
+/// Restarts a gang that is too large. For one that is too small, the new timer makes the scheduler
+/// look for room.
 pub(crate) fn resize(draft: &mut Draft<'_>, job: JobId) {
     set_timer(draft, job);
     let is_ending = draft.expect_gang(job).tally.iter().any(|role| role.exited() > 0);
@@ -31,26 +32,28 @@ pub(crate) fn resize(draft: &mut Draft<'_>, job: JobId) {
     }
     let spec = &draft.expect_job(job).gang;
     let (size, desired) = (spec.size(), *spec.sizes().end());
-    let next = if size < desired {
-        replace::next_nodes(draft, job).map_or(0, |nodes| nodes.len() as u32).max(size)
+    let reason = if size < desired {
+        "it grows when there is room that no other job is waiting for"
     } else if let max_shrinkage @ 1.. = training::max_shrinkage(draft, job) {
-        desired.max(size.saturating_sub(max_shrinkage))
+        let next = desired.max(size.saturating_sub(max_shrinkage));
+        return restart(draft, job, &format!("change its size from {size} to {next}"));
     } else {
         training::request_checkpoint_to_shrink(draft, job);
-        size
+        "a new checkpoint has to be uploaded first"
     };
-    if next == size {
-        let reason = match replace::older_waiting(draft, job) {
-            _ if size > desired => "a new checkpoint has to be uploaded first".to_owned(),
-            Some(older) => format!("{} is older and waits for room", older.key),
-            None => "no other node has room".to_owned(),
-        };
-        let message = format!("The gang's size is {size} instead of {desired}: {reason}.");
-        return draft.event(job, Severity::Normal, "NotResized".into(), message);
-    }
-    let message = format!(
-        "The gang restarts to change its size from {size} to {next}; this does not count as a failure."
-    );
+    let message = format!("The gang's size is {size} instead of {desired}: {reason}.");
+    draft.event(job, Severity::Normal, "NotResized".into(), message);
+}
+
+/// Restarts a gang for which the scheduler has found more room.
+pub(crate) fn grow(draft: &mut Draft<'_>, job: JobId) {
+    let spec = &draft.expect_job(job).gang;
+    let goal = format!("change its size from {} to at most {}", spec.size(), spec.sizes().end());
+    restart(draft, job, &goal);
+}
+
+fn restart(draft: &mut Draft<'_>, job: JobId, goal: &str) {
+    let message = format!("The gang restarts to {goal}; this does not count as a failure.");
     draft.event(job, Severity::Normal, "Resizing".into(), message.clone());
     set_job_phase(draft, job, JobPhase::Restarting);
     set_condition(draft, job, ConditionType::Restarting, true, message);

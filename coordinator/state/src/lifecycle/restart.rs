@@ -27,7 +27,9 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
         return;
     }
     status.restarts += 1;
-    let delay = draft.policy.backoff(status.streak);
+    // A preemptor must not wait for its victim's backoff.
+    let is_preempted = draft.expect_gang(job).preemption.is_some();
+    let delay = if is_preempted { Millis(0) } else { draft.policy.backoff(status.streak) };
     draft.set_status(job, Some(status));
     set_job_phase(draft, job, JobPhase::Restarting);
     let message = messages::restarting(draft, job, &failure, delay);

@@ -45,7 +45,18 @@ impl State {
         }
     }
 
+    /// Returns how many replicas a waiting gang needs to find all its shards: only the next node has a copy of each.
+    pub(crate) fn required_holders(&self, job: JobId) -> u32 {
+        let holders = self.tables().trainings.get(&job).and_then(|found| found.holders.as_ref());
+        let required = |(holders, names): (&Holders, Vec<String>)| {
+            holders.nodes.len().saturating_sub(1).min(names.len()) as u32
+        };
+        holders.zip(self.usable_holders(job)).map_or(0, required)
+    }
+
     fn usable_holders(&self, job: JobId) -> Option<Vec<String>> {
+        // A placed gang keeps its nodes, and may add any others.
+        self.gang(job).filter(|gang| !gang.phase.is_placed())?;
         let training = self.tables().trainings.get(&job).filter(|found| !found.kept.is_empty())?;
         let (nodes, spec) = (&training.holders.as_ref()?.nodes, &self.job(job)?.gang);
         let usable_name = |id: &NodeId| {
