@@ -106,10 +106,19 @@ async fn events(
 fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::ReplicaSummary]) {
     let created = object["metadata"]["creationTimestamp"].as_str().unwrap_or("-");
     print_field("Created:", &format!("{created} ({} ago)", age(summary.created_ms)));
+    let priority = summary.priority.filter(|priority| *priority != 0);
+    let priority = priority.map(|priority| priority.to_string()).unwrap_or_default();
+    for (name, value) in
+        [("User:", &summary.user), ("Queue:", &summary.queue), ("Priority:", &priority)]
+    {
+        if !value.is_empty() {
+            print_field(name, value);
+        }
+    }
     let phase = if summary.deleting { "Deleting" } else { &summary.phase };
     print_field("Phase:", &format!("{phase} (gang: {})", summary.gang_phase));
-    if !summary.detail.is_empty() {
-        print_field("", &summary.detail);
+    for text in [&summary.detail, &summary.outlook].into_iter().filter(|text| !text.is_empty()) {
+        print_field("", text);
     }
     print_field("Attempt:", &summary.attempt.to_string());
     print_field("Generation:", &format!("{} ({} restarts)", summary.generation, summary.restarts));

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use muster_apimachinery::{age, rfc3339};
 use muster_client::api;
 use muster_model::ErrorCode;
 use serde_json::json;
@@ -56,6 +57,10 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             .iter()
             .map(|r| json!({"name": r.name, "node": r.node, "phase": r.phase, "detail": r.detail}))
             .collect();
+        let ahead = reply.ahead.iter().map(|ahead| {
+            let job = ahead.job.as_ref()?;
+            Some(json!({"kind": job.kind, "namespace": job.namespace, "name": job.name, "user": ahead.user}))
+        });
         let value = json!({
             "kind": reference.kind,
             "namespace": reference.namespace,
@@ -69,6 +74,12 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             "waitReason": reply.wait_reason,
             "wait": reply.wait,
             "replicas": replicas,
+            "user": summary.user,
+            "queue": summary.queue,
+            "priority": summary.priority,
+            "position": summary.position,
+            "ahead": ahead.collect::<Vec<_>>(),
+            "estimatedStart": summary.estimated_start_ms.map(|at| rfc3339(at.div_ceil(1000))),
         });
         print_value(&value, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
@@ -85,6 +96,11 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     if !summary.detail.is_empty() {
         line(format!("  {}", summary.detail));
     }
+    // An array that already runs can wait for room for more of its indexes.
+    if !reply.wait.is_empty() && summary.gang_phase == "Running" {
+        line(format!("  {}", reply.wait));
+    }
+    print_outlook(&summary, &reply.ahead);
     if !reply.replicas.is_empty() {
         let rows = reply
             .replicas
@@ -94,6 +110,41 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         print_rows(&TextTable { header, rows: rows.collect() });
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints where a waiting job stands.
+fn print_outlook(summary: &api::JobSummary, ahead: &[api::JobAhead]) {
+    let Some(position) = summary.position else { return };
+    let field = |name: &str, value: &str| line(format!("  {name:<17}{value}"));
+    let mut place = format!("{position}, with priority {}", summary.priority.unwrap_or(0));
+    if !summary.queue.is_empty() {
+        place.push_str(&format!(" in queue {}", summary.queue));
+    }
+    field("Position:", &place);
+    let mut names: Vec<String> = ahead
+        .iter()
+        .map(|api::JobAhead { job, user }| match job {
+            None => "a job of another team".to_owned(),
+            Some(job) if user.is_empty() => format!("{} {}/{}", job.kind, job.namespace, job.name),
+            Some(job) => format!("{} {}/{} of {user}", job.kind, job.namespace, job.name),
+        })
+        .collect();
+    if let unnamed @ 1.. = (position as usize).saturating_sub(names.len() + 1) {
+        names.push(format!("{unnamed} more"));
+    }
+    for (index, name) in names.iter().enumerate() {
+        field(if index == 0 { "Ahead:" } else { "" }, name);
+    }
+    let start = summary.estimated_start_ms.map(|at| at.div_ceil(1000)).map(|at| {
+        let left = at.saturating_sub(jiff::Timestamp::now().as_second().unsigned_abs());
+        format!(
+            "by {} (in {}), if the jobs before it run to their time limits",
+            rfc3339(at),
+            age(left)
+        )
+    });
+    let unknown = "unknown; an estimate needs time limits (--time) on the jobs before it";
+    field("Estimated start:", start.as_deref().unwrap_or(unknown));
 }
 
 #[cfg(test)]

@@ -199,8 +199,9 @@ impl Follower {
         let event = event.object.map(|object| object.json).unwrap_or_default();
         let event: Value = serde_json::from_slice(&event).unwrap_or_default();
         let text = |field: &str| event[field].as_str().unwrap_or_default();
-        let is_in_status =
-            ["Manifest", "Failed", "Restarting"].iter().any(|r| text("reason").ends_with(r));
+        let is_in_status = ["Manifest", "Failed", "FailedScheduling", "Restarting"]
+            .iter()
+            .any(|r| text("reason").ends_with(r));
         let is_ours = event["involvedObject"]["uid"] == *self.job.uid;
         if is_ours
             && text("type") == "Warning"
@@ -417,6 +418,9 @@ fn status_line(summary: &api::JobSummary) -> String {
     if !summary.detail.is_empty() && !ended {
         line.push_str(&format!(" - {}", summary.detail));
     }
+    if !summary.outlook.is_empty() {
+        line.push_str(&format!("; {}", summary.outlook));
+    }
     line
 }
 
@@ -511,5 +515,17 @@ mod tests {
         summary.generation = 2;
         summary.detail = String::new();
         assert_eq!(status_line(&summary), "Restarting: stopping ranks [generation 2]");
+    }
+
+    #[test]
+    fn the_line_of_a_waiting_job_ends_with_its_outlook() {
+        let summary = api::JobSummary {
+            phase: "Queued".into(),
+            gang_phase: "Waiting".into(),
+            detail: "needs 8 GPUs".into(),
+            outlook: "first in line".into(),
+            ..Default::default()
+        };
+        assert!(status_line(&summary).ends_with(" - needs 8 GPUs; first in line"));
     }
 }

@@ -160,7 +160,7 @@ fn resource_table(objects: &[Value], is_wide: bool) -> TextTable {
 fn jobs(items: &[api::Object], is_wide: bool) -> TextTable {
     let mut header = vec!["NAME", "KIND", "STATE", "RUNNING", "RESTARTS", "AGE"];
     if is_wide {
-        header.push("DETAIL");
+        header.extend(["DETAIL", "USER", "QUEUE", "PRIORITY"]);
     }
     TextTable { header, rows: items.iter().map(|item| job_row(item, is_wide)).collect() }
 }
@@ -185,7 +185,10 @@ fn job_row(item: &api::Object, is_wide: bool) -> Vec<String> {
         age(summary.created_ms),
     ];
     if is_wide {
+        let priority = summary.priority.map(|priority| priority.to_string()).unwrap_or_default();
+        let cells = [summary.user, summary.queue, priority];
         row.push(summary.detail);
+        row.extend(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }));
     }
     row
 }

@@ -24,7 +24,7 @@ pub use objects::{
     node_ref, object_event, object_key, objects_of, pod_name, replica_pod, replica_summaries,
     waiting_event,
 };
-pub use pending::{PendingReasons, wait_text};
+pub use pending::{PendingReasons, Reader, outlook_text, wait_text};
 pub use random::name_suffix;
 pub use rest::{
     Feed, ObjectChange, ObjectUpdate, ObjectWatch, ReceivedRequest, RestContext, authenticate,

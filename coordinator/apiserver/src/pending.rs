@@ -1,31 +1,43 @@
-//! The reasons why jobs are waiting to be placed.
+//! The outlook of waiting jobs, and its description for a reader who may not see every job.
 
 use std::collections::BTreeMap;
 
-use muster_model::{JobId, Wait};
-use muster_state::State;
+use muster_kinds::{Resource, rfc3339};
+use muster_model::{JobId, Namespace, Pending, Timestamp, Wait};
+use muster_state::{Job, State};
 use parking_lot::Mutex;
 
-/// The reason why each pending job is waiting, as of the last scheduling round. Only the leader has
-/// this; a new leader recomputes it.
+use crate::access::{AccessRequest, Caller};
+
+/// Positions beyond this one are described approximately and without the jobs ahead. Otherwise each start of a job would
+/// change the pods of all jobs behind it, and wake their watchers.
+const MAX_EXACT_POSITION: u32 = 20;
+
+/// The outlook of each waiting job, as of the last scheduling round. Only the leader has this; a new
+/// leader recomputes it.
 #[derive(Debug, Default)]
 pub struct PendingReasons {
-    by_job: Mutex<BTreeMap<JobId, Wait>>,
+    by_job: Mutex<BTreeMap<JobId, Pending>>,
 }
 
 impl PendingReasons {
-    /// Returns the reason why a job is waiting.
-    pub fn get(&self, job: JobId) -> Option<Wait> {
+    /// Returns the outlook of a waiting job.
+    pub fn get(&self, job: JobId) -> Option<Pending> {
         self.by_job.lock().get(&job).cloned()
     }
 
-    /// Stores the reasons of a scheduling round, and returns the jobs whose reason changed
+    /// Reads the outlook of all waiting jobs. The scheduler cannot publish a new one meanwhile.
+    pub fn read<T>(&self, read: impl FnOnce(&BTreeMap<JobId, Pending>) -> T) -> T {
+        read(&self.by_job.lock())
+    }
+
+    /// Stores the outlook of a scheduling round, and returns the jobs whose description changed
     /// or disappeared.
-    pub fn replace(&self, new: BTreeMap<JobId, Wait>) -> Vec<JobId> {
+    pub fn replace(&self, new: BTreeMap<JobId, Pending>) -> Vec<JobId> {
         let mut by_job = self.by_job.lock();
         let changed = new
             .iter()
-            .filter(|(job, wait)| by_job.get(job) != Some(wait))
+            .filter(|(job, new)| by_job.get(job).is_none_or(|old| !is_described_alike(old, new)))
             .map(|(job, _)| *job)
             .chain(by_job.keys().filter(|job| !new.contains_key(job)).copied())
             .collect();
@@ -34,17 +46,149 @@ impl PendingReasons {
     }
 }
 
-/// Describes why a job is waiting, and names the older job that blocks it, if any.
-pub fn wait_text(state: &State, wait: &Wait) -> String {
-    let older = match wait {
-        Wait::BehindOlder { job } => state.job(*job),
-        _ => None,
-    };
-    match older {
+fn is_described_alike(old: &Pending, new: &Pending) -> bool {
+    let place = Place::of(new);
+    (&old.cause, &old.queue, old.priority) == (&new.cause, &new.queue, new.priority)
+        && Place::of(old) == place
+        && estimate(old) == estimate(new)
+}
+
+/// A job's place in line, as precisely as it is described.
+#[derive(Debug, PartialEq, Eq)]
+enum Place<'p> {
+    Exact {
+        position: u32,
+        ahead: &'p [JobId],
+    },
+    /// At least this many jobs are ahead.
+    Behind(u32),
+}
+
+impl<'p> Place<'p> {
+    fn of(pending: &'p Pending) -> Option<Self> {
+        Some(match pending.position? {
+            position @ ..=MAX_EXACT_POSITION => Self::Exact { position, ahead: &pending.ahead },
+            position => {
+                let ahead = position - 1;
+                Self::Behind(ahead - ahead % 10_u32.pow(ahead.ilog10()))
+            }
+        })
+    }
+}
+
+/// The estimated start, rounded up to a minute.
+fn estimate(pending: &Pending) -> Option<Timestamp> {
+    pending.estimated_start.map(|at| Timestamp(at.0.div_ceil(60_000).saturating_mul(60_000)))
+}
+
+/// Who reads a description. It determines which other jobs the description may name.
+#[derive(Debug, Clone, Copy)]
+pub enum Reader<'r> {
+    Caller(&'r Caller),
+    /// Everybody who can read this namespace, as for a pod or an event, which is rendered once for all readers.
+    Namespace(&'r Namespace),
+}
+
+impl Reader<'_> {
+    /// Returns whether the reader may learn the name of a job.
+    #[must_use]
+    pub fn may_list(self, job: &Job) -> bool {
+        let namespace = &job.key.namespace;
+        match self {
+            Self::Namespace(own) => own == namespace,
+            Self::Caller(Caller::Owner) => true,
+            Self::Caller(caller) => {
+                let resource = Resource::all().find(|known| known.info().kind == job.key.kind.0);
+                resource.is_some_and(|resource| {
+                    let (name, subresource, namespace) = ("", "", Some(namespace));
+                    AccessRequest { resource, name, subresource, verb: "list", namespace }
+                        .is_allowed(caller)
+                })
+            }
+        }
+    }
+}
+
+/// Describes why a job is waiting.
+pub fn wait_text(state: &State, wait: &Wait, reader: Reader<'_>) -> String {
+    match wait.other_job().and_then(|id| state.job(id)) {
         None => wait.to_string(),
-        Some(older) => format!(
-            "waiting for {}, which has waited for so long that younger jobs may not overtake it any more",
-            older.key
-        ),
+        Some(job) if reader.may_list(job) => format!("{wait} ({})", job.key),
+        Some(_) => format!("{wait} (a job of another team)"),
+    }
+}
+
+/// Describes a job's place in line, the jobs ahead of it and its estimated start, as far as they are known.
+pub fn outlook_text(state: &State, pending: &Pending, reader: Reader<'_>) -> String {
+    let place = Place::of(pending).map(|place| match place {
+        Place::Exact { position: 1, .. } => "first in line".to_owned(),
+        Place::Exact { position, ahead } => match job_names(state, ahead, reader) {
+            names if names.is_empty() => format!("number {position} in line"),
+            names => format!("number {position} in line, behind {}", names.join(", ")),
+        },
+        Place::Behind(ahead) => format!("at least {ahead} jobs are ahead"),
+    });
+    let start = estimate(pending).map(|at| format!("expected to start by {}", rfc3339(at)));
+    place.into_iter().chain(start).collect::<Vec<_>>().join("; ")
+}
+
+/// Describes the cause and the outlook of a waiting job for the readers of its namespace.
+pub(crate) fn pending_message(state: &State, job: &Job, pending: &Pending) -> String {
+    let reader = Reader::Namespace(&job.key.namespace);
+    let cause = wait_text(state, &pending.cause, reader);
+    match outlook_text(state, pending, reader) {
+        outlook if outlook.is_empty() => cause,
+        outlook => format!("{cause}; {outlook}"),
+    }
+}
+
+/// Names the jobs that the reader may list, and counts the others.
+fn job_names(state: &State, ids: &[JobId], reader: Reader<'_>) -> Vec<String> {
+    let jobs = ids.iter().filter_map(|id| state.job(*id));
+    let (visible, hidden): (Vec<&Job>, Vec<&Job>) = jobs.partition(|job| reader.may_list(job));
+    let others = match hidden.len() {
+        0 => None,
+        1 => Some("a job of another team".to_owned()),
+        count => Some(format!("{count} jobs of other teams")),
+    };
+    visible.iter().map(|job| job.key.to_string()).chain(others).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at_position(position: u32) -> Pending {
+        Pending {
+            cause: Wait::NotTriedYet,
+            position: Some(position),
+            ahead: Vec::new(),
+            estimated_start: None,
+            queue: None,
+            priority: 0,
+        }
+    }
+
+    #[test]
+    fn the_outlook_is_exact_at_the_head_of_the_line() {
+        let describe = |pending: &Pending| {
+            outlook_text(&State::new(), pending, Reader::Caller(&Caller::Owner))
+        };
+        assert_eq!(describe(&at_position(20)), "number 20 in line");
+        assert_eq!(describe(&at_position(21)), "at least 20 jobs are ahead");
+        assert_eq!(describe(&at_position(488)), "at least 400 jobs are ahead");
+        let first = Pending { estimated_start: Some(Timestamp(61_000)), ..at_position(1) };
+        assert_eq!(describe(&first), "first in line; expected to start by 1970-01-01T00:02:00Z");
+    }
+
+    #[test]
+    fn a_start_changes_the_description_of_few_jobs_behind_it() {
+        let line = |first: u32| {
+            (first..10_000).map(|id| (JobId(id.into()), at_position(id - first + 1))).collect()
+        };
+        let reasons = PendingReasons::default();
+        assert_eq!(reasons.replace(line(0)).len(), 10_000);
+        assert!(reasons.replace(line(1)).len() < 50);
+        assert_eq!(reasons.get(JobId(5000)), Some(at_position(5000)));
     }
 }

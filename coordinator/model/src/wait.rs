@@ -127,6 +127,15 @@ pub struct Shortage {
 }
 
 impl Wait {
+    /// The job that this one waits for. The message does not name it, because not every reader may list it.
+    #[must_use]
+    pub fn other_job(&self) -> Option<JobId> {
+        match self {
+            Self::BehindOlder { job } => Some(*job),
+            _ => None,
+        }
+    }
+
     /// The machine-readable name of the reason.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -203,10 +212,9 @@ impl fmt::Display for Wait {
                 f,
                 "only {would_fit} of {replicas} replicas would fit into the empty cluster; each further one needs {request}: use fewer replicas or add nodes"
             ),
-            Self::BehindOlder { job } => write!(
-                f,
-                "waiting for job {job}, which has waited for so long that younger jobs may not overtake it any more"
-            ),
+            Self::BehindOlder { .. } => {
+                f.write_str("waiting for a job that may not be overtaken any more")
+            }
             Self::MissingRefs { missing_refs } => {
                 for (index, missing_ref) in
                     missing_refs.iter().take(MAX_LISTED_MISSING_REFS).enumerate()

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use muster_apiserver::Reader;
 use muster_controllers::{ExperimentResults, Trial};
 use muster_kinds::experiment::TRIALS;
 use muster_model::ObjectKey;
@@ -9,7 +10,7 @@ use muster_state::{Object, Owned, OwnedIndex};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
-use super::view::{View, is_visible, truncate_text};
+use super::view::{View, truncate_text};
 
 /// With more trials than this, the charts show an even sample plus each trial that set a new
 /// best result.
@@ -108,7 +109,9 @@ fn trial_row(view: View<'_>, experiment: &Subject, number: usize, trial: &Trial)
     let key = ObjectKey { resource: TRIALS.into(), name: trial.name.clone(), ..experiment.key() };
     let object = view.state.tables().objects.get(&key)?;
     let job = view.state.owned(&object.uid).find_map(|owned| match owned {
-        Owned::Job(id) => view.state.job(id).filter(|job| is_visible(view.caller, job)),
+        Owned::Job(id) => {
+            view.state.job(id).filter(|job| Reader::Caller(view.caller).may_list(job))
+        }
         Owned::Object(_) => None,
     });
     let has_failed = trial.state == "Failed";

@@ -59,7 +59,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "failures": failures(view, job),
         "events": event_rows.collect::<Vec<_>>(),
         "progress": progress.and_then(|progress| serde_json::from_str::<Value>(&progress.json).ok()),
-        "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::ahead_of(view, job.id)),
+        "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::meanwhile(view)),
         "owner": owner(view, job),
         "seesLogs": subject.require_logs(view.caller).is_ok(),
     }))

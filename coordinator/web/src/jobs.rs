@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use muster_apiserver::{Caller, job_summary};
-use muster_model::{GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, Timestamp, Uid, Wait};
-use muster_state::{State, TimerKey, TimerKind};
+use muster_apiserver::{Reader, job_summary, wait_text};
+use muster_model::{GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, Timestamp, Uid};
+use muster_state::{TimerKey, TimerKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::nodes;
 use super::subject::{Subject, is_allowed};
-use super::view::{View, gpus, is_visible, truncate_text};
+use super::view::{View, gpus, truncate_text};
 
 /// A row of a job table, with the same information as `muster get`.
 #[derive(Serialize)]
@@ -26,16 +26,22 @@ pub(super) struct JobRow<'s> {
     restarts: u32,
     since: Timestamp,
     deadline: Option<Timestamp>,
-    /// The position in the queue, starting at 1.
-    position: Option<usize>,
+    user: String,
+    queue: String,
+    priority: Option<i32>,
+    /// The position in line, starting at 1.
+    position: Option<u32>,
+    /// Some of the jobs that are ahead, with `None` for those that the user may not list.
+    ahead: Vec<Option<&'s JobKey>>,
+    /// The estimated start.
+    start: Option<u64>,
     verbs: Vec<&'static str>,
 }
 
 /// The jobs that a user may see, by phase and in display order.
 #[derive(Default)]
 struct JobLists {
-    /// The queued jobs, each with its position in the whole queue.
-    waiting: Vec<(usize, JobId)>,
+    waiting: Vec<JobId>,
     /// The length of the whole queue, including jobs that the user may not see.
     all_waiting: usize,
     running: Vec<JobId>,
@@ -47,21 +53,28 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let View { state, caller, leader, .. } = view;
     let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
     let summary = job_summary(state, leader, id)?;
-    let wait = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
-    let anonymous_reason = wait.and_then(|wait| anonymous_wait(state, caller, &wait));
+    let pending = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
+    let (pending, reader) = (pending.as_ref(), Reader::Caller(caller));
+    let cause = pending.map(|pending| wait_text(state, &pending.cause, reader));
+    let ahead = pending.iter().flat_map(|pending| &pending.ahead).filter_map(|id| state.job(*id));
     let JobKey { kind, namespace, name } = &job.key;
     let deadline = state.tables().timers.get(&TimerKey { job: id, kind: TimerKind::Deadline });
     Some(JobRow {
         key: &job.key,
         uid: &job.uid,
         phase: if summary.deleting { "Deleting".into() } else { summary.phase },
-        detail: anonymous_reason.unwrap_or_else(|| truncate_text(&summary.detail)),
+        detail: truncate_text(&cause.unwrap_or(summary.detail)),
         gpus: gpus_at_once(&job.gang),
         ranks: job.gang.size(),
         restarts: summary.restarts,
         since: status.completed.unwrap_or(gang.since),
         deadline: deadline.map(|timer| timer.at),
-        position: None,
+        user: summary.user,
+        queue: summary.queue,
+        priority: summary.priority,
+        position: summary.position,
+        ahead: ahead.map(|job| reader.may_list(job).then_some(&job.key)).collect(),
+        start: summary.estimated_start_ms,
         verbs: Subject::new(&kind.0, namespace.as_str(), name.as_str()).ok()?.verbs(caller),
     })
 }
@@ -73,16 +86,6 @@ fn gpus_at_once(gang: &GangSpec) -> u64 {
         gpus(&role.pod.request()).saturating_mul(role.replicas.min(gang.places(0)).into())
     });
     per_role.fold(0, u64::saturating_add)
-}
-
-/// Returns an anonymized reason for waiting, if the usual text would name a job that the user may
-/// not see.
-pub(super) fn anonymous_wait(state: &State, caller: &Caller, wait: &Wait) -> Option<String> {
-    let Wait::BehindOlder { job, .. } = wait else { return None };
-    let is_hidden = state.job(*job).is_none_or(|older| !is_visible(caller, older));
-    is_hidden.then(|| {
-        "waiting for an older job of another team, which may not be overtaken any more".into()
-    })
 }
 
 /// Collects job ids only. Rows are built later for the few jobs that are sent.
@@ -101,11 +104,12 @@ fn lists(view: View<'_>) -> JobLists {
                     && matches(&[name.as_str(), namespace.as_str(), &kind.0, phase.as_str()])
             })
     };
-    let (mut lists, mut queue) = (JobLists::default(), Vec::new());
+    let mut lists = JobLists::default();
     for (&id, status) in tables.statuses.iter().rev() {
         match (status.phase, is_shown(id, status.phase)) {
             (JobPhase::Queued, shown) => {
-                queue.push((view.state.gang(id).map(|gang| gang.since), id, shown))
+                lists.all_waiting += 1;
+                lists.waiting.extend(shown.then_some(id));
             }
             (_, false) => {}
             (JobPhase::Suspended, _) => lists.suspended.push(id),
@@ -113,22 +117,13 @@ fn lists(view: View<'_>) -> JobLists {
             _ => lists.running.push(id),
         }
     }
-    // Sort in the scheduler's order.
-    queue.sort_unstable();
-    lists.all_waiting = queue.len();
-    lists.waiting = (1..)
-        .zip(queue)
-        .filter_map(|(position, (_, id, shown))| shown.then_some((position, id)))
-        .collect();
+    // Jobs that wait for something other than resources have no position, and come last.
+    view.leader.waits.read(|waits| {
+        let position = |id: &JobId| waits.get(id).and_then(|pending| pending.position);
+        lists.waiting.sort_by_cached_key(|id| (position(id).unwrap_or(u32::MAX), *id));
+    });
     lists.ended.sort_by_key(|(completed, _)| *completed);
     lists
-}
-
-fn waiting(view: View<'_>, lists: &JobLists) -> Value {
-    json!(view.rows(&lists.waiting, |(position, id)| Some(JobRow {
-        position: Some(*position),
-        ..row(view, *id)?
-    })))
 }
 
 pub(super) fn cluster(view: View<'_>) -> Value {
@@ -137,7 +132,7 @@ pub(super) fn cluster(view: View<'_>) -> Value {
         "totals": nodes::totals(view.state),
         "bars": nodes::bars(view),
         "allWaiting": lists.all_waiting,
-        "waiting": waiting(view, &lists),
+        "waiting": view.rows(&lists.waiting, |id| row(view, *id)),
         "running": view.rows(&lists.running, |id| row(view, *id)),
         "suspended": view.rows(&lists.suspended, |id| row(view, *id)),
         "ended": view.rows(&lists.ended, |(_, id)| row(view, *id)),
@@ -149,25 +144,23 @@ pub(super) fn queue(view: View<'_>) -> Value {
     json!({
         "totals": nodes::totals(view.state),
         "allWaiting": lists.all_waiting,
-        "waiting": waiting(view, &lists),
+        "waiting": view.rows(&lists.waiting, |id| row(view, *id)),
         "quotas": quotas(view),
     })
 }
 
-/// Returns a job's position in the queue and the jobs that are running meanwhile.
-pub(super) fn ahead_of(view: View<'_>, id: JobId) -> Value {
+/// Returns the jobs that are running while a job waits.
+pub(super) fn meanwhile(view: View<'_>) -> Value {
     let lists = lists(view);
     json!({
         "totals": nodes::totals(view.state),
-        "position": lists.waiting.iter().find(|(_, queued)| *queued == id).map(|(position, _)| position),
         "running": view.rows(&lists.running, |id| row(view, *id)),
     })
 }
 
 pub(super) fn all(view: View<'_>) -> Value {
     let JobLists { waiting, running, suspended, ended, .. } = lists(view);
-    let (waiting, ended) =
-        (waiting.into_iter().map(|(_, id)| id), ended.into_iter().map(|(_, id)| id));
+    let ended = ended.into_iter().map(|(_, id)| id);
     let ids: Vec<JobId> = match view.text("only") {
         "running" => running,
         "suspended" => suspended,

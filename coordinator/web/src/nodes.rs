@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use muster_apimachinery::ApiStatus;
-use muster_apiserver::{AccessRequest, Caller};
+use muster_apiserver::{AccessRequest, Caller, Reader};
 use muster_model::{JobId, JobKey, NodeId, ResourceName, RestartPolicy};
 use muster_state::{Node, NodePhase, State};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::subject::{Result, resource};
-use super::view::{PAGE_ROWS, View, gpus, is_visible};
+use super::view::{PAGE_ROWS, View, gpus};
 
 /// With more GPU nodes than this, the cluster page shows one combined bar instead of one per node.
 const MAX_NODE_BARS: usize = 256;
@@ -96,7 +96,7 @@ fn shares<'v>(view: View<'v>, nodes: &[NodeId]) -> Vec<Share<'v>> {
     let mut shares: BTreeMap<Option<JobId>, Share<'_>> = BTreeMap::new();
     for ((id, role), ranks) in counts {
         let Some(job) = view.state.job(id) else { continue };
-        let visible = is_visible(view.caller, job).then_some(job);
+        let visible = Reader::Caller(view.caller).may_list(job).then_some(job);
         let share = shares.entry(visible.map(|job| job.id)).or_default();
         share.job = visible.map(|job| &job.key);
         share.gpus += gpus(&job.gang.roles[role].pod.request()) * u64::from(ranks);

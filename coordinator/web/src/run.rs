@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipeline::{RUNS, RunStatus};
 use muster_model::{ObjectKey, Uid};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::subject::{Result, Subject, not_found};
-use super::view::{PAGE_ROWS, View, is_visible, truncate_text};
+use super::view::{PAGE_ROWS, View, truncate_text};
 use super::{jobs, log};
 
 /// Groups are no longer expanded once the graph has this many steps.
@@ -170,7 +171,9 @@ fn without_iterations(path: &str) -> String {
 
 fn task_row(view: View<'_>, task: &TaskProgress) -> Value {
     let id = task.step.as_ref().and_then(|step| view.state.job_by_uid(&Uid(step.0.clone())));
-    let job = id.and_then(|id| view.state.job(id)).filter(|job| is_visible(view.caller, job));
+    let job = id
+        .and_then(|id| view.state.job(id))
+        .filter(|job| Reader::Caller(view.caller).may_list(job));
     json!({
         "path": task.path,
         "phase": task.state,

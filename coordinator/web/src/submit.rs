@@ -4,8 +4,8 @@
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{
-    AccessRequest, Caller, Change, MUSTER_MANAGER, Refusal, RestContext, UnknownFields, Write,
-    WriteError, WriteOptions, WriteSummary, name_suffix, user, wait_text,
+    AccessRequest, Caller, Change, MUSTER_MANAGER, Reader, Refusal, RestContext, UnknownFields,
+    Write, WriteError, WriteOptions, WriteSummary, name_suffix, user, wait_text,
 };
 use muster_driver::{Clock, DriverError};
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
@@ -15,7 +15,6 @@ use muster_scheduler::{Policy, plan};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::jobs::anonymous_wait;
 use super::subject::{Result, Subject, has_page};
 use super::view::truncate_text;
 
@@ -173,7 +172,7 @@ fn preview(caller: &Caller, summary: &WriteSummary) -> Value {
             "hasPage": has_page(object.resource),
             "warnings": object.warnings,
             "starts": plan.placements.iter().any(|placement| Some(placement.job) == job),
-            "waits": wait.map(|wait| anonymous_wait(state, caller, wait).unwrap_or_else(|| wait_text(state, wait))),
+            "waits": wait.map(|wait| wait_text(state, wait, Reader::Caller(caller))),
         })
     });
     json!({"objects": objects.collect::<Vec<_>>()})

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
 use muster_model::{Namespace, ObjectKey, Resources};
-use muster_state::{Job, Object, State};
+use muster_state::{Object, State};
 use serde::Serialize;
 
 use super::subject::{is_allowed, resource};
@@ -71,11 +71,6 @@ impl<'v> View<'v> {
             is_allowed(self.caller, "list", kind, Namespace::new(&*key.namespace).ok().as_ref())
         })
     }
-}
-
-pub(super) fn is_visible(caller: &Caller, job: &Job) -> bool {
-    *caller == Caller::Owner
-        || is_allowed(caller, "list", &job.key.kind.0, Some(&job.key.namespace))
 }
 
 /// Counts the GPUs of any vendor, including MIG slices.

@@ -6,7 +6,7 @@ use muster_state::{Job, State};
 use serde_json::{Value, json};
 
 use super::version::with_version;
-use crate::pending::{PendingReasons, wait_text};
+use crate::pending::{PendingReasons, pending_message};
 
 /// The fields that job events and resource events have in common.
 struct EventFields<'e> {
@@ -74,13 +74,13 @@ pub fn waiting_event(state: &State, waits: &PendingReasons, id: JobId) -> Option
     if gang.phase != GangPhase::Waiting {
         return None;
     }
-    let wait = waits.get(id).filter(|wait| !matches!(wait, Wait::NotTriedYet))?;
+    let pending = waits.get(id).filter(|pending| pending.cause != Wait::NotTriedYet)?;
     let fields = EventFields {
         id: EventId(0),
         object: involved_object(job),
         severity: Severity::Warning,
         reason: "FailedScheduling",
-        message: &wait_text(state, &wait),
+        message: &pending_message(state, job, &pending),
         first: gang.since,
         last: gang.since,
         count: 1,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::version::with_version;
 
-use crate::pending::{PendingReasons, wait_text};
+use crate::pending::{PendingReasons, pending_message};
 
 /// Returns the wire reference to a replica's pod.
 fn pod_ref(job: &Job, replica: &Replica, id: ReplicaId) -> wire::Ref {
@@ -63,8 +63,11 @@ pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Opti
     let job = state.job(id.job).filter(|job| has_pods(job))?;
     let pod = pod_object(state, id).or_else(|| {
         let gang = state.gang(id.job).filter(|gang| gang.phase == GangPhase::Waiting)?;
-        let wait = waits.get(id.job).unwrap_or(Wait::NotTriedYet);
-        pending_pod(job, id, gang.attempt, &wait, &wait_text(state, &wait))
+        let (message, wait) = match waits.get(id.job) {
+            Some(pending) => (pending_message(state, job, &pending), pending.cause),
+            None => (Wait::NotTriedYet.to_string(), Wait::NotTriedYet),
+        };
+        pending_pod(job, id, gang.attempt, &wait, &message)
     });
     let gang = state.tables().gangs.version(&id.job);
     Some(with_version(pod?, state.tables().replicas.version(&id).max(gang)))
@@ -124,7 +127,7 @@ fn pending_pod(
             "conditions": [{
                 "type": "PodScheduled",
                 "status": "False",
-                "reason": "Unschedulable",
+                "reason": if matches!(wait, Wait::Gated { .. }) { "SchedulingGated" } else { "Unschedulable" },
                 "message": message,
                 "lastTransitionTime": rfc3339(job.created),
             }],

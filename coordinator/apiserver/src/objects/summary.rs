@@ -1,11 +1,11 @@
 //! Short summaries of jobs and their replicas, for clients that follow a job.
 
-use muster_model::{ConditionType, GangPhase, JobId, JobPhase, ReplicaPhase};
+use muster_model::{ConditionType, GangPhase, JobId, JobPhase, Pending, ReplicaPhase, Wait};
 use muster_proto::v1 as wire;
 use muster_sessions::PreparationProgress;
 use muster_state::{Gang, Job, JobStatus, State};
 
-use crate::pending::{PendingReasons, wait_text};
+use crate::pending::{PendingReasons, Reader, outlook_text, wait_text};
 
 /// Information that only the leader has and that is not part of the replicated state.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +28,24 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         succeeded: tally.succeeded,
         failed: tally.failed,
     });
+    let pending = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
+    let pending = pending.as_ref();
+    let admission = gang.admission.as_ref();
+    let (queue, priority) = match pending {
+        Some(pending) => (pending.queue.as_ref(), Some(pending.priority)),
+        None => (
+            admission.and_then(|terms| terms.queue.as_ref()),
+            admission.map(|terms| terms.priority),
+        ),
+    };
+    let reader = Reader::Namespace(&job.key.namespace);
     Some(wire::JobSummary {
+        user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+        queue: queue.map(ToString::to_string).unwrap_or_default(),
+        priority,
+        position: pending.and_then(|pending| pending.position),
+        estimated_start_ms: pending.and_then(|pending| pending.estimated_start).map(|at| at.0),
+        outlook: pending.map(|pending| outlook_text(state, pending, reader)).unwrap_or_default(),
         phase: status.phase.as_str().into(),
         gang_phase: gang_phase(gang.phase).into(),
         attempt: gang.attempt.0,
@@ -36,7 +53,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         generation: gang.generation.0,
         restarts: status.restarts,
         roles: roles.collect(),
-        detail: detail(state, leader, job, status, gang),
+        detail: detail(state, leader, job, status, gang, pending),
         created_ms: job.created.0,
         started_ms: status.started.map_or(0, |at| at.0),
         completed_ms: status.completed.map_or(0, |at| at.0),
@@ -68,6 +85,7 @@ fn detail(
     job: &Job,
     status: &JobStatus,
     gang: &Gang,
+    pending: Option<&Pending>,
 ) -> String {
     let id = job.id;
     if job.external {
@@ -88,7 +106,8 @@ fn detail(
         (JobPhase::Failed, _) => message_of(ConditionType::Failed),
         (JobPhase::Succeeded, _) => message_of(ConditionType::Succeeded),
         (_, GangPhase::Waiting) => {
-            wait_text(state, &leader.waits.get(id).unwrap_or(muster_model::Wait::NotTriedYet))
+            let cause = pending.map_or(&Wait::NotTriedYet, |pending| &pending.cause);
+            wait_text(state, cause, Reader::Namespace(&job.key.namespace))
         }
         (_, GangPhase::Preparing) => preparation_detail(state, leader, id).unwrap_or_default(),
         (_, GangPhase::Stopping { .. }) => "waiting for all ranks to stop".into(),

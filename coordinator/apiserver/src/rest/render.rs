@@ -10,7 +10,7 @@ use crate::objects::{
     job_event, managed_object, node_object, pod_name, replica_pod, shipped_object, shipped_objects,
     stored_object, waiting_event,
 };
-use crate::pending::PendingReasons;
+use crate::pending::{PendingReasons, pending_message};
 
 /// A rendered object and its key in the history.
 pub(super) struct RenderedObject {
@@ -64,7 +64,8 @@ pub(super) struct PodInputs {
 
 pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Option<PodInputs> {
     let (job, gang) = (state.job(id)?, state.gang(id)?);
-    let wait = waits.get(id).map(|wait| wait.to_string()).unwrap_or_default();
+    let wait =
+        waits.get(id).map(|pending| pending_message(state, job, &pending)).unwrap_or_default();
     let fence = gang.fence();
     let fingerprint = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
     Some(PodInputs { size: job.gang.size(), fingerprint })

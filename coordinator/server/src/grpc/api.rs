@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{
-    Caller, Feed, LeaderView, PendingReasons, Writer, caller, job_ref, job_summary,
-    replica_summaries, status_of, wait_text,
-};
+use muster_apiserver::{Caller, Feed, PendingReasons, Writer, caller, status_of};
 use muster_driver::Driver;
 use muster_model::AccessRole;
 use muster_proto::v1 as wire;
@@ -18,8 +15,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::changes::Changes;
 use super::objects::{ObjectType, split_list};
 use super::{
-    apply, check_nodes, delete, files, logs, metrics, nodes, pipelines, programs, stacks, training,
-    usage, watch,
+    apply, check_nodes, delete, explain, files, logs, metrics, nodes, pipelines, programs, stacks,
+    training, usage, watch,
 };
 
 /// The state that the API handlers share.
@@ -152,31 +149,7 @@ impl wire::muster_server::Muster for Api {
         request: Request<wire::ExplainRequest>,
     ) -> Result<Response<wire::ExplainReply>, Status> {
         let caller = caller(&request)?;
-        let request = request.into_inner();
-        let namespace = apply::namespace(&request.namespace)?;
-        caller.require(AccessRole::Viewer, Some(&namespace), "explain jobs")?;
-        let (id, _) = self.context.find(&request.kind, &request.namespace, &request.name).await?;
-        let context = self.context.clone();
-        let reply = self
-            .context
-            .read(move |state| {
-                let leader =
-                    LeaderView { waits: &context.pending_reasons, details: &context.preparation };
-                let job = state.job(id)?;
-                let wait = context.pending_reasons.get(id);
-                Some(wire::ExplainReply {
-                    r#ref: Some(job_ref(&job.key, &job.uid)),
-                    summary: job_summary(state, leader, id),
-                    wait_reason: wait
-                        .as_ref()
-                        .map(|wait| wait.name().to_owned())
-                        .unwrap_or_default(),
-                    wait: wait.map(|wait| wait_text(state, &wait)).unwrap_or_default(),
-                    replicas: replica_summaries(state, leader, id),
-                })
-            })
-            .await?;
-        reply.map(Response::new).ok_or_else(|| Status::not_found("the job is gone"))
+        explain::explain(&self.context, caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn logs(

@@ -5,6 +5,7 @@ mod apply;
 mod changes;
 mod check_nodes;
 mod delete;
+mod explain;
 mod files;
 mod folders;
 mod logs;

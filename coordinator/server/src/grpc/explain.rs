@@ -1,0 +1,60 @@
+//! The `Explain` call: what a job is waiting for, and who is ahead of it.
+
+use muster_apiserver::{
+    Caller, LeaderView, Reader, job_ref, job_summary, outlook_text, replica_summaries, wait_text,
+};
+use muster_model::{AccessRole, GangPhase, JobId};
+use muster_proto::v1 as wire;
+use muster_state::State;
+use tonic::Status;
+
+use super::api::ApiContext;
+use super::apply;
+
+pub(super) async fn explain(
+    context: &ApiContext,
+    caller: Caller,
+    request: wire::ExplainRequest,
+) -> Result<wire::ExplainReply, Status> {
+    let namespace = apply::namespace(&request.namespace)?;
+    caller.require(AccessRole::Viewer, Some(&namespace), "explain jobs")?;
+    let (id, _) = context.find(&request.kind, &request.namespace, &request.name).await?;
+    let leader = LeaderView { waits: &context.pending_reasons, details: &context.preparation };
+    let reply = context.read(|state| describe(state, leader, Reader::Caller(&caller), id)).await?;
+    reply.ok_or_else(|| Status::not_found("the job is gone"))
+}
+
+fn describe(
+    state: &State,
+    leader: LeaderView<'_>,
+    reader: Reader<'_>,
+    id: JobId,
+) -> Option<wire::ExplainReply> {
+    let (job, gang) = (state.job(id)?, state.gang(id)?);
+    let mut summary = job_summary(state, leader, id)?;
+    let mut reply = wire::ExplainReply {
+        r#ref: Some(job_ref(&job.key, &job.uid)),
+        replicas: replica_summaries(state, leader, id),
+        ..wire::ExplainReply::default()
+    };
+    if let Some(pending) = leader.waits.get(id) {
+        reply.wait_reason = pending.cause.name().into();
+        reply.wait = wait_text(state, &pending.cause, reader);
+        let ahead = pending.ahead.iter().filter_map(|id| state.job(*id));
+        reply.ahead = ahead
+            .map(|job| match reader.may_list(job) {
+                true => wire::JobAhead {
+                    job: Some(job_ref(&job.key, &job.uid)),
+                    user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+                },
+                false => wire::JobAhead::default(),
+            })
+            .collect();
+        // The summary is written for all readers of the namespace. This caller may see more.
+        if gang.phase == GangPhase::Waiting {
+            summary.detail.clone_from(&reply.wait);
+            summary.outlook = outlook_text(state, &pending, reader);
+        }
+    }
+    Some(wire::ExplainReply { summary: Some(summary), ..reply })
+}
