@@ -9,6 +9,7 @@ use crate::dependency::UnmetDependency;
 use crate::ids::JobId;
 use crate::names::NodeName;
 use crate::node_rules::{Excluded, list};
+use crate::queues::QueueWait;
 use crate::resources::{ResourceName, Resources, show_gpu_millis};
 
 /// Why a gang has no placement yet.
@@ -70,6 +71,8 @@ pub enum Wait {
         /// The older gang's job.
         job: JobId,
     },
+    /// A queue, a priority class or a limit holds the job back.
+    Queue(Box<QueueWait>),
     /// The gang's pods refer to something that does not exist.
     #[serde(rename = "Lacks")]
     MissingRefs {
@@ -147,6 +150,7 @@ impl Wait {
             Self::NodesUnavailable { .. } => "NodesUnavailable",
             Self::ClusterTooSmall { .. } => "ClusterTooSmall",
             Self::BehindOlder { .. } => "BehindOlder",
+            Self::Queue(wait) => wait.name(),
             Self::MissingRefs { .. } => "Lacks",
             Self::Gated { .. } => "SchedulingGated",
             Self::Dependency(_) => "Dependency",
@@ -156,6 +160,12 @@ impl Wait {
             Self::ImpossibleTopology { .. } => "ImpossibleTopology",
             Self::NotTriedYet => "NotTriedYet",
         }
+    }
+}
+
+impl From<QueueWait> for Wait {
+    fn from(wait: QueueWait) -> Self {
+        Self::Queue(Box::new(wait))
     }
 }
 
@@ -215,6 +225,7 @@ impl fmt::Display for Wait {
             Self::BehindOlder { .. } => {
                 f.write_str("waiting for a job that may not be overtaken any more")
             }
+            Self::Queue(wait) => write!(f, "{wait}"),
             Self::MissingRefs { missing_refs } => {
                 for (index, missing_ref) in
                     missing_refs.iter().take(MAX_LISTED_MISSING_REFS).enumerate()

@@ -1,0 +1,463 @@
+//! Queues, their quotas, priority classes and the limits of users.
+//!
+//! [`Quotas::claims`] turns a waiting job into one [`Claim`] for each choice of flavors. A claim
+//! depends only on the job and the configuration, so it can be kept until either changes. Usage is
+//! the sum of the claims that were charged. This module knows nothing of nodes.
+
+mod flavors;
+mod preemption;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod usage;
+
+use std::collections::BTreeMap;
+
+use muster_model::queues::{
+    ClusterQueue, Limits, QueueName, QueueWait, SchedulerConfig, StopPolicy,
+};
+use muster_model::{
+    Admission, JobView, Millis, ResourceName, Resources, RoleView, Timestamp, UsageRate, UserName,
+    Wait,
+};
+
+pub use tree::QueueId;
+use tree::{Amount, Forest, Pool, UNIT};
+pub use usage::PoolUsage;
+
+/// How many levels of a tree [`Precedence`] tells apart. Deeper levels share the last.
+const PRECEDENCE_LEVELS: usize = 4;
+
+/// The configuration, and what the charged claims use of it.
+#[derive(Debug, Default)]
+pub struct Quotas {
+    config: SchedulerConfig,
+    /// The queues of `config`, indexed by [`QueueId`].
+    queues: Vec<(QueueName, ClusterQueue)>,
+    forest: Forest,
+    /// What each user holds in each scope that has limits. `None` is the whole cluster.
+    users: BTreeMap<Option<QueueId>, BTreeMap<UserName, Held>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Held {
+    milli_gpus: u64,
+    jobs: u64,
+}
+
+/// What a job's names resolve to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Terms {
+    pub queue: Option<QueueId>,
+    /// The root of the queue's tree. Only jobs with the same root compete for quota.
+    pub root: Option<QueueId>,
+    pub priority: i32,
+    /// Whether [`Quotas::may_preempt`] can allow the job any victim.
+    pub can_preempt: bool,
+    /// Whether the job, while it waits, holds back the later jobs of its queue.
+    pub is_strict_fifo: bool,
+    /// Whether the job holds resources in a queue that is being drained, and must be evicted.
+    pub is_draining: bool,
+    /// The limit of the running time that the queue or the cluster imposes.
+    pub time_limit: Option<Millis>,
+    pub user: UserName,
+    pub submitted: Timestamp,
+}
+
+/// The summed requests of some replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Request {
+    resources: Resources,
+    /// Thousandths of shared GPUs.
+    gpu_share: u64,
+    /// Thousandths of GPUs of all kinds, which the limits of users count.
+    milli_gpus: u64,
+    replicas: u64,
+}
+
+/// What a job would take, or takes, from its queue and from its user's limits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claim {
+    pub terms: Terms,
+    /// For each resource group of the queue, the index of the flavor.
+    flavors: Vec<usize>,
+    amounts: Vec<(Pool, Amount)>,
+    held: Held,
+}
+
+/// Whether a claim can be charged now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fit {
+    /// It fits within the nominal quota of its queue, or has no queue.
+    Nominal,
+    Borrowing,
+    /// It fits once other jobs of its tree end or are preempted.
+    QuotaInUse,
+    /// It fits once other jobs of its user end.
+    UserLimit,
+}
+
+/// The order of claims of one tree before priorities count: the smaller goes first. It is the
+/// default for a claim that does not borrow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Precedence([u64; PRECEDENCE_LEVELS]);
+
+impl Fit {
+    #[must_use]
+    pub fn fits(self) -> bool {
+        self <= Self::Borrowing
+    }
+}
+
+impl Request {
+    /// The minimum of a gang.
+    #[must_use]
+    pub fn of_roles(roles: &[RoleView]) -> Self {
+        roles.iter().fold(Self::default(), |request, role| request.with(role, role.replicas))
+    }
+
+    /// The replicas of a job that hold resources.
+    #[must_use]
+    pub fn of_placed(job: &JobView) -> Self {
+        job.roles.iter().enumerate().fold(Self::default(), |request, (index, role)| {
+            let placed = job.placed.iter().filter(|replica| replica.role.0 == index);
+            request.with(role, u32::try_from(placed.count()).unwrap_or(u32::MAX))
+        })
+    }
+
+    /// Adds replicas of a role.
+    #[must_use]
+    pub fn with(mut self, role: &RoleView, replicas: u32) -> Self {
+        let plus = |sum: u64, each: u64| sum.saturating_add(each.saturating_mul(replicas.into()));
+        for (name, amount) in role.request.iter() {
+            self.resources.set(name.clone(), plus(self.resources.get(name), amount));
+        }
+        self.gpu_share = plus(self.gpu_share, role.gpu_share.into());
+        self.milli_gpus =
+            plus(self.milli_gpus, UsageRate::of(&role.request, role.gpu_share).milli_gpus);
+        self.replicas = plus(self.replicas, 1);
+        self
+    }
+
+    fn amount(&self, resource: &ResourceName) -> Amount {
+        let whole = Amount::from(self.resources.get(resource)) * UNIT;
+        match resource.0.as_str() {
+            "pods" => Amount::from(self.replicas) * UNIT,
+            "nvidia.com/gpu" => whole + Amount::from(self.gpu_share),
+            _ => whole,
+        }
+    }
+}
+
+impl Quotas {
+    /// Creates quotas of which nothing is used. Claims of an earlier configuration are not valid for it.
+    #[must_use]
+    pub fn new(config: SchedulerConfig) -> Self {
+        let queues = config.queues.clone().into_iter().collect();
+        Self { forest: Forest::new(&config), queues, config, users: BTreeMap::new() }
+    }
+
+    #[must_use]
+    pub fn config(&self) -> &SchedulerConfig {
+        &self.config
+    }
+
+    #[must_use]
+    pub fn queue_id(&self, name: &QueueName) -> Option<QueueId> {
+        self.queues.binary_search_by(|(other, _)| other.cmp(name)).ok().map(QueueId)
+    }
+
+    /// The name of the queue of [`Terms::queue`].
+    #[must_use]
+    pub fn queue_name(&self, id: QueueId) -> &QueueName {
+        &self.queues[id.0].0
+    }
+
+    fn queue(&self, id: QueueId) -> &ClusterQueue {
+        &self.queues[id.0].1
+    }
+
+    /// The claims of a waiting job's minimum size, one for each choice of flavors. There is at least one.
+    ///
+    /// # Errors
+    /// Why the job cannot start until it or the configuration changes.
+    pub fn claims(&self, job: &JobView) -> Result<Vec<Claim>, QueueWait> {
+        let name = self.config.open_queue(&job.policy, &job.namespace)?;
+        self.config.priority(&job.policy, &job.namespace, &job.user)?;
+        self.config.time_limit(name, job.time_limit)?;
+        let terms = self.terms(job);
+        let request = Request::of_roles(&job.roles);
+        let mut claims = Vec::new();
+        let mut first_excess = None;
+        for flavors in self.flavor_choices(terms.queue, job, &request)? {
+            let claim = self.claim(terms.clone(), flavors, &request);
+            match self.excess(&claim) {
+                Some(excess) => first_excess = first_excess.or(Some(excess)),
+                None => claims.push(claim),
+            }
+        }
+        match first_excess {
+            Some(excess) if claims.is_empty() => Err(excess),
+            _ => Ok(claims),
+        }
+    }
+
+    /// The terms of any job. Names that do not resolve give the defaults.
+    #[must_use]
+    pub fn terms(&self, job: &JobView) -> Terms {
+        let config = &self.config;
+        let admission = job.admission.as_ref().filter(|_| !job.placed.is_empty());
+        let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
+        let local = local.map(|(_, local)| local);
+        // A job that started before its queue existed counts toward the queue that it would get now.
+        let admitted = admission.and_then(|admission| self.queue_id(admission.queue.as_ref()?));
+        let queue = admitted.or_else(|| self.queue_id(&local?.queue));
+        let definition = queue.map(|id| self.queue(id));
+        let class = config.priority(&job.policy, &job.namespace, &job.user).ok();
+        let admitted_priority = admission.map(|admission| admission.priority);
+        let mut stops =
+            local.map(|local| local.stop).into_iter().chain(definition.map(|queue| queue.stop));
+        let name = queue.map(|id| self.queue_name(id));
+        Terms {
+            queue,
+            root: queue.map(|id| self.forest.root(id)),
+            // A running job keeps its priority when its class is deleted.
+            priority: class
+                .filter(|_| config.has_classes())
+                .map(|class| class.value)
+                .or(admitted_priority)
+                .unwrap_or(0),
+            can_preempt: !class.is_some_and(|class| class.never_preempts)
+                && definition.is_none_or(|queue| queue.preemption != Default::default()),
+            is_strict_fifo: definition.is_some_and(|queue| queue.is_strict_fifo),
+            is_draining: !job.placed.is_empty()
+                && stops.any(|stop| stop == StopPolicy::HoldAndDrain),
+            time_limit: match admission {
+                Some(admission) => admission.time_limit,
+                None if !job.placed.is_empty() => None,
+                None => config.time_limit(name, job.time_limit).ok().flatten(),
+            },
+            user: job.user.clone(),
+            submitted: job.submitted,
+        }
+    }
+
+    /// The claim of the replicas that a job holds. `node_labels` are those of its last replica's
+    /// node. They choose the flavors if the job's admission does not.
+    #[must_use]
+    pub fn held(&self, job: &JobView, node_labels: Option<&BTreeMap<String, String>>) -> Claim {
+        let terms = self.terms(job);
+        let flavors = self.held_flavors(terms.queue, job.admission.as_ref(), node_labels);
+        self.claim(terms, flavors, &Request::of_placed(job))
+    }
+
+    /// The claim of the room that is held for a job under this admission.
+    #[must_use]
+    pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> Claim {
+        let terms = self.terms(job);
+        let flavors = self.held_flavors(terms.queue, Some(admission), None);
+        self.claim(terms, flavors, request)
+    }
+
+    /// The claim of the same job and flavors at another size.
+    #[must_use]
+    pub fn resized(&self, claim: &Claim, request: &Request) -> Claim {
+        self.claim(claim.terms.clone(), claim.flavors.clone(), request)
+    }
+
+    /// The claim of replicas that a running job gains or loses. It does not count as a job.
+    #[must_use]
+    pub fn part(&self, claim: &Claim, request: &Request) -> Claim {
+        let mut part = self.resized(claim, request);
+        part.held.jobs = 0;
+        part
+    }
+
+    fn claim(&self, terms: Terms, flavors: Vec<usize>, request: &Request) -> Claim {
+        let mut amounts = Vec::new();
+        for quotas in self.chosen(terms.queue, &flavors) {
+            for resource in quotas.quotas.keys() {
+                let pool = self.forest.pool(resource, &quotas.flavor);
+                let amount = request.amount(resource);
+                amounts.extend(pool.filter(|_| amount > 0).map(|pool| (pool, amount)));
+            }
+        }
+        let held = Held { milli_gpus: request.milli_gpus, jobs: request.replicas.min(1) };
+        Claim { terms, flavors, amounts, held }
+    }
+
+    /// What the state records of a claim.
+    #[must_use]
+    pub fn admission(&self, claim: &Claim) -> Admission {
+        let names = |&(pool, _): &(Pool, Amount)| {
+            (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
+        };
+        Admission {
+            queue: claim.terms.queue.map(|id| self.queue_name(id).clone()),
+            flavors: claim.amounts.iter().map(names).collect(),
+            priority: claim.terms.priority,
+            time_limit: claim.terms.time_limit,
+        }
+    }
+
+    /// Adds a claim to the usage, whether or not it fits.
+    pub fn charge(&mut self, claim: &Claim) {
+        self.change(claim, Amount::saturating_add, u64::wrapping_add);
+    }
+
+    /// Undoes [`Self::charge`].
+    pub fn release(&mut self, claim: &Claim) {
+        self.change(claim, Amount::saturating_sub, u64::wrapping_sub);
+    }
+
+    fn change(
+        &mut self,
+        claim: &Claim,
+        apply_to_queue: fn(Amount, Amount) -> Amount,
+        apply_to_user: fn(u64, u64) -> u64,
+    ) {
+        if let Some(queue) = claim.terms.queue {
+            for &(pool, amount) in &claim.amounts {
+                self.forest.change(queue, pool, amount, apply_to_queue);
+            }
+        }
+        for (scope, _) in self.user_limits(claim.terms.queue) {
+            let users = self.users.entry(scope).or_default();
+            let held = users.entry(claim.terms.user.clone()).or_default();
+            held.milli_gpus = apply_to_user(held.milli_gpus, claim.held.milli_gpus);
+            held.jobs = apply_to_user(held.jobs, claim.held.jobs);
+            if *held == Held::default() {
+                users.remove(&claim.terms.user);
+            }
+        }
+    }
+
+    /// The scopes that limit the users of a queue.
+    fn user_limits(
+        &self,
+        queue: Option<QueueId>,
+    ) -> impl Iterator<Item = (Option<QueueId>, Limits)> + use<> {
+        let of_queue = queue.map(|id| (queue, self.queue(id).limits));
+        of_queue.into_iter().chain([(None, self.config.limits)]).filter(|(_, limits)| {
+            limits.gpus_per_user.is_some() || limits.running_jobs_per_user.is_some()
+        })
+    }
+
+    /// Whether a claim that is not charged could be charged now.
+    #[must_use]
+    pub fn fit(&self, claim: &Claim) -> Fit {
+        if self.user_excess(claim, true).is_some() {
+            Fit::UserLimit
+        } else if self.shortage(claim, Forest::available).is_some() {
+            Fit::QuotaInUse
+        } else if self.would_borrow(claim) {
+            Fit::Borrowing
+        } else {
+            Fit::Nominal
+        }
+    }
+
+    /// Why a claim cannot be charged now.
+    #[must_use]
+    pub fn explain(&self, claim: &Claim) -> Option<Wait> {
+        let quota_in_use = || {
+            let (pool, needs, available) = self.shortage(claim, Forest::available)?;
+            Some(QueueWait::QuotaInUse {
+                queue: self.queue_name(claim.terms.queue?).clone(),
+                flavor: self.forest.flavors[pool.flavor].clone(),
+                resource: self.forest.resources[pool.resource].clone(),
+                needs,
+                available,
+            })
+        };
+        self.user_excess(claim, true).or_else(quota_in_use).map(Wait::from)
+    }
+
+    /// Why a claim could not be charged even if nothing else were.
+    fn excess(&self, claim: &Claim) -> Option<QueueWait> {
+        self.user_excess(claim, false).or_else(|| {
+            let (pool, needs, max) = self.shortage(claim, Forest::capacity)?;
+            Some(QueueWait::ExceedsQuota {
+                queue: self.queue_name(claim.terms.queue?).clone(),
+                flavor: self.forest.flavors[pool.flavor].clone(),
+                resource: self.forest.resources[pool.resource].clone(),
+                needs,
+                max,
+            })
+        })
+    }
+
+    /// The first pool of which a claim needs more than there is room for, with both amounts.
+    fn shortage(
+        &self,
+        claim: &Claim,
+        room: fn(&Forest, QueueId, Pool) -> Amount,
+    ) -> Option<(Pool, Amount, Amount)> {
+        let queue = claim.terms.queue?;
+        let rooms = claim
+            .amounts
+            .iter()
+            .map(|&(pool, needs)| (pool, needs, room(&self.forest, queue, pool)));
+        rooms.into_iter().find(|(_, needs, room)| needs > room)
+    }
+
+    fn user_excess(&self, claim: &Claim, counts_usage: bool) -> Option<QueueWait> {
+        self.user_limits(claim.terms.queue).find_map(|(scope, limits)| {
+            let users = self.users.get(&scope).filter(|_| counts_usage);
+            let held = users.and_then(|users| users.get(&claim.terms.user));
+            let Held { milli_gpus: used, jobs } = held.copied().unwrap_or_default();
+            let queue = || scope.map(|id| self.queue_name(id).clone());
+            let needs = claim.held.milli_gpus;
+            if let Some(max) = limits.gpus_per_user
+                && needs > (u64::from(max) * 1000).saturating_sub(used)
+            {
+                return Some(QueueWait::UserGpus { queue: queue(), needs, used, max });
+            }
+            let max = limits.running_jobs_per_user?;
+            (claim.held.jobs > u64::from(max).saturating_sub(jobs))
+                .then(|| QueueWait::UserJobs { queue: queue(), max })
+        })
+    }
+
+    /// Whether a claim that is not charged would take its queue above the nominal quota.
+    #[must_use]
+    pub fn would_borrow(&self, claim: &Claim) -> bool {
+        claim.terms.queue.is_some_and(|id| self.forest.would_borrow(id, id, &claim.amounts))
+    }
+
+    /// Whether the queue of a charged claim is above its nominal quota in a pool that the claim uses.
+    #[must_use]
+    pub fn is_borrowing(&self, claim: &Claim) -> bool {
+        claim.terms.queue.is_some_and(|id| {
+            claim.amounts.iter().any(|&(pool, _)| self.forest.would_borrow(id, id, &[(pool, 0)]))
+        })
+    }
+
+    /// The place of a claim that is not charged among the claims of other queues. Those that need
+    /// not borrow go first. With fair sharing, those that end up with the lowest share go next.
+    #[must_use]
+    pub fn precedence(&self, claim: &Claim) -> Precedence {
+        let mut levels = [0; PRECEDENCE_LEVELS];
+        let Some(queue) = claim.terms.queue.filter(|_| self.would_borrow(claim)) else {
+            return Precedence(levels);
+        };
+        let depth = self.forest.path(queue).count() - 1;
+        let is_fair = self.forest.shares_fairly(queue);
+        for (member, level) in self.forest.path(queue).zip((0..depth).rev()) {
+            let share = if is_fair {
+                self.forest.share(member, queue, &claim.amounts)
+            } else {
+                self.forest.would_borrow(member, queue, &claim.amounts).into()
+            };
+            let slot = &mut levels[level.min(PRECEDENCE_LEVELS - 1)];
+            *slot = share.max(*slot);
+        }
+        Precedence(levels)
+    }
+
+    /// The weighted share of a queue or cohort, in millionths. It is 0 within the nominal quota.
+    #[must_use]
+    pub fn share(&self, member: QueueId) -> u64 {
+        self.forest.share(member, member, &[])
+    }
+}

@@ -1,0 +1,253 @@
+//! The trees of cohorts and queues, with the quota and usage of each member.
+//!
+//! A member keeps the part of its quota that it does not lend. The rest of its quota, and the usage
+//! above what it keeps, count toward its parent.
+
+use std::collections::BTreeMap;
+
+use muster_model::ResourceName;
+use muster_model::queues::{CohortName, FlavorName, Member, SchedulerConfig};
+
+/// Thousandths of a resource's base unit, so that shared GPUs count exactly and no sum overflows.
+pub(super) type Amount = u128;
+
+/// The amount of one base unit, and the default weight.
+pub(super) const UNIT: Amount = 1000;
+
+/// The share of a member that borrows all that its cohort has, at the default weight.
+const FULL_SHARE: Amount = 1_000_000;
+
+/// A ClusterQueue or a cohort. It is valid until the configuration changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueId(pub(super) usize);
+
+/// One resource in one flavor, by their indexes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pool {
+    pub(super) resource: usize,
+    pub(super) flavor: usize,
+}
+
+/// What a member has of one pool.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Account {
+    /// Its nominal quota, plus what its children lend.
+    pub(super) quota: Amount,
+    /// The part of `quota` that it does not lend.
+    kept: Amount,
+    borrowing_limit: Option<Amount>,
+    lending_limit: Option<Amount>,
+    pub(super) usage: Amount,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    parent: Option<QueueId>,
+    weight: Option<u64>,
+    accounts: BTreeMap<Pool, Account>,
+    /// The most that its parent could give it of each resource, over all flavors.
+    lendable: BTreeMap<usize, Amount>,
+    /// For a root: whether any member of its tree has a weight.
+    shares_fairly: bool,
+}
+
+/// All trees. The queues come first, in the order of their names.
+#[derive(Debug, Default)]
+pub(super) struct Forest {
+    nodes: Vec<Node>,
+    pub(super) cohorts: BTreeMap<CohortName, QueueId>,
+    pub(super) resources: Vec<ResourceName>,
+    pub(super) flavors: Vec<FlavorName>,
+}
+
+impl Forest {
+    pub(super) fn new(config: &SchedulerConfig) -> Self {
+        let mut forest = Self::default();
+        let queues = || config.queues.values().map(|queue| &queue.member);
+        let members = || queues().chain(config.cohorts.values());
+        let parents = members().filter_map(|member| member.parent.as_ref());
+        for name in config.cohorts.keys().chain(parents) {
+            let id = QueueId(config.queues.len() + forest.cohorts.len());
+            forest.cohorts.entry(name.clone()).or_insert(id);
+        }
+        for member in members() {
+            let node = forest.node_of(member, config);
+            forest.nodes.push(node);
+        }
+        forest.nodes.resize_with(config.queues.len() + forest.cohorts.len(), Node::default);
+
+        let mut deepest_first: Vec<_> = (0..forest.nodes.len()).map(QueueId).collect();
+        deepest_first.sort_by_cached_key(|&id| std::cmp::Reverse(forest.path(id).count()));
+        for &id in &deepest_first {
+            forest.lend_to_parent(id);
+        }
+        for id in deepest_first {
+            let Some(parent) = forest.parent(id) else { continue };
+            let mut lendable = BTreeMap::new();
+            for &pool in forest.nodes[forest.root(id).0].accounts.keys() {
+                *lendable.entry(pool.resource).or_default() += forest.capacity(parent, pool);
+            }
+            forest.nodes[id.0].lendable = lendable;
+        }
+        forest
+    }
+
+    fn node_of(&mut self, member: &Member, config: &SchedulerConfig) -> Node {
+        // Members of a cycle, and those below it, stand alone. Their queues admit nothing.
+        let parent = member.parent.as_ref().filter(|name| config.cycle_above(name).is_none());
+        let mut node = Node {
+            parent: parent.and_then(|name| self.cohorts.get(name).copied()),
+            weight: member.weight,
+            shares_fairly: member.weight.is_some(),
+            ..Node::default()
+        };
+        let scaled = |amount: u64| Amount::from(amount) * UNIT;
+        for quotas in member.groups.iter().flat_map(|group| &group.flavors) {
+            let flavor = intern(&mut self.flavors, &quotas.flavor);
+            for (resource, quota) in &quotas.quotas {
+                let pool = Pool { resource: intern(&mut self.resources, resource), flavor };
+                let account = Account {
+                    quota: scaled(quota.nominal),
+                    borrowing_limit: quota.borrowing_limit.map(scaled),
+                    lending_limit: quota.lending_limit.map(scaled),
+                    ..Account::default()
+                };
+                node.accounts.insert(pool, account);
+            }
+        }
+        node
+    }
+
+    fn lend_to_parent(&mut self, id: QueueId) {
+        let Some(parent) = self.parent(id) else { return };
+        let mut accounts = std::mem::take(&mut self.nodes[id.0].accounts);
+        for (pool, account) in &mut accounts {
+            let lent = account.lending_limit.unwrap_or(Amount::MAX).min(account.quota);
+            account.kept = account.quota - lent;
+            self.nodes[parent.0].accounts.entry(*pool).or_default().quota += lent;
+        }
+        self.nodes[id.0].accounts = accounts;
+        self.nodes[parent.0].shares_fairly |= self.nodes[id.0].shares_fairly;
+    }
+
+    pub(super) fn pool(&self, resource: &ResourceName, flavor: &FlavorName) -> Option<Pool> {
+        Some(Pool {
+            resource: self.resources.iter().position(|name| name == resource)?,
+            flavor: self.flavors.iter().position(|name| name == flavor)?,
+        })
+    }
+
+    pub(super) fn parent(&self, id: QueueId) -> Option<QueueId> {
+        self.nodes[id.0].parent
+    }
+
+    /// A member and its ancestors, from the bottom up.
+    pub(super) fn path(&self, id: QueueId) -> impl Iterator<Item = QueueId> + '_ {
+        std::iter::successors(Some(id), |&id| self.parent(id))
+    }
+
+    pub(super) fn root(&self, id: QueueId) -> QueueId {
+        self.path(id).last().unwrap_or(id)
+    }
+
+    pub(super) fn shares_fairly(&self, id: QueueId) -> bool {
+        self.nodes[self.root(id).0].shares_fairly
+    }
+
+    pub(super) fn account(&self, id: QueueId, pool: Pool) -> Account {
+        self.nodes[id.0].accounts.get(&pool).copied().unwrap_or_default()
+    }
+
+    /// Changes a queue's usage, and that of its ancestors by the part that it does not keep.
+    pub(super) fn change(
+        &mut self,
+        queue: QueueId,
+        pool: Pool,
+        mut amount: Amount,
+        apply: fn(Amount, Amount) -> Amount,
+    ) {
+        let mut next = Some(queue);
+        while let Some(node) = next.map(|id| &mut self.nodes[id.0]) {
+            let Some(account) = node.accounts.get_mut(&pool) else { return };
+            let before = account.usage.saturating_sub(account.kept);
+            account.usage = apply(account.usage, amount);
+            amount = account.usage.saturating_sub(account.kept).abs_diff(before);
+            next = node.parent;
+        }
+    }
+
+    /// How much more a member can use now.
+    pub(super) fn available(&self, id: QueueId, pool: Pool) -> Amount {
+        self.room(id, pool, |account| account.usage)
+    }
+
+    /// How much a member could use if its whole tree were idle.
+    pub(super) fn capacity(&self, id: QueueId, pool: Pool) -> Amount {
+        self.room(id, pool, |_| 0)
+    }
+
+    fn room(&self, id: QueueId, pool: Pool, usage: fn(&Account) -> Amount) -> Amount {
+        // The room of a member is what it keeps plus its parent's room, up to its borrowing limit.
+        let (mut kept_below, mut room) = (0, Amount::MAX);
+        for member in self.path(id) {
+            let account = self.account(member, pool);
+            let limit =
+                if self.parent(member).is_some() { account.borrowing_limit } else { Some(0) };
+            if let Some(limit) = limit {
+                room =
+                    room.min(kept_below + (account.quota + limit).saturating_sub(usage(&account)));
+            }
+            kept_below += account.kept.saturating_sub(usage(&account));
+        }
+        room
+    }
+
+    /// The usage of `member`, which is `queue` or one of its ancestors, if `queue` used `amount` more.
+    fn usage_with(&self, member: QueueId, queue: QueueId, pool: Pool, amount: Amount) -> Amount {
+        let below =
+            self.path(queue).take_while(|&id| id != member).map(|id| self.account(id, pool));
+        let kept: Amount = below.map(|account| account.kept.saturating_sub(account.usage)).sum();
+        self.account(member, pool).usage + amount.saturating_sub(kept)
+    }
+
+    /// Whether `member` would borrow one of the pools if `queue` used these amounts too.
+    pub(super) fn would_borrow(
+        &self,
+        member: QueueId,
+        queue: QueueId,
+        amounts: &[(Pool, Amount)],
+    ) -> bool {
+        amounts.iter().any(|&(pool, amount)| {
+            self.usage_with(member, queue, pool, amount) > self.account(member, pool).quota
+        })
+    }
+
+    /// The weighted share of `member`, in millionths, if `queue` used these amounts too: the largest
+    /// part of any resource of its cohort that it borrows, divided by its weight.
+    pub(super) fn share(&self, member: QueueId, queue: QueueId, amounts: &[(Pool, Amount)]) -> u64 {
+        let node = &self.nodes[member.0];
+        let borrowed = |(&pool, account): (&Pool, &Account)| {
+            let added = amounts.iter().find(|(other, _)| *other == pool).map_or(0, |added| added.1);
+            self.usage_with(member, queue, pool, added).saturating_sub(account.quota)
+        };
+        let parts = node.lendable.iter().map(|(&resource, &lendable)| {
+            let pools = Pool { resource, flavor: 0 }..=Pool { resource, flavor: usize::MAX };
+            let borrowed: Amount = node.accounts.range(pools).map(borrowed).sum();
+            borrowed.saturating_mul(FULL_SHARE).div_ceil(lendable.max(1))
+        });
+        match (parts.max().unwrap_or(0), node.weight.map_or(UNIT, Amount::from)) {
+            (0, _) => 0,
+            (_, 0) => u64::MAX,
+            (part, weight) => {
+                u64::try_from(part.saturating_mul(UNIT).div_ceil(weight)).unwrap_or(u64::MAX)
+            }
+        }
+    }
+}
+
+fn intern<T: Clone + PartialEq>(names: &mut Vec<T>, name: &T) -> usize {
+    names.iter().position(|known| known == name).unwrap_or_else(|| {
+        names.push(name.clone());
+        names.len() - 1
+    })
+}
