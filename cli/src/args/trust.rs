@@ -45,9 +45,10 @@ pub(crate) struct TokenCreate {
     #[arg(long, default_value_t = 1, conflicts_with = "user", value_name = "COUNT")]
     pub(crate) uses: u32,
     /// Create a token for this user.
-    #[arg(long, conflicts_with = "role", requires = "grant", value_name = "NAME")]
+    #[arg(long, conflicts_with = "role", value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// The user's role: viewer, editor or admin, in all namespaces or in one. Can be repeated.
+    /// Without it, the user has only the roles that teams and role bindings give.
     #[arg(long, value_name = "ROLE[:NAMESPACE]", requires = "user", conflicts_with = "role")]
     pub(crate) grant: Vec<String>,
     /// How long the token is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever for users]

@@ -17,11 +17,10 @@ mod stream_caller;
 
 pub use activity::Activity;
 pub use auth::{AuthCache, AuthSnapshot};
-pub use caller::{Caller, caller};
+pub use caller::{Caller, caller, require_own_account};
 pub use guard::{Guard, OPERATOR_USER};
 pub use layer::AccessLayer;
 pub use local_client::{UntrustedOrigin, check_headers, check_host, check_program, own_socket};
-use rbac::RBAC_GROUP;
 pub(crate) use rbac::{AccountToken, account_user, groups_of};
 pub use request::AccessRequest;
 pub use stream_caller::StreamCaller;

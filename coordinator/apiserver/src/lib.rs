@@ -5,6 +5,7 @@
 //! the single write path.
 
 mod access;
+pub mod audit;
 mod grpc_status;
 mod node_changes;
 mod objects;
@@ -16,6 +17,7 @@ mod write;
 pub use access::{
     AccessLayer, AccessRequest, Activity, AuthCache, AuthSnapshot, Caller, Guard, OPERATOR_USER,
     StreamCaller, UntrustedOrigin, caller, check_headers, check_host, check_program, own_socket,
+    require_own_account,
 };
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};

@@ -26,6 +26,7 @@ use muster_model::{Reason, RequestId, Timestamp};
 use muster_sessions::Hub;
 use muster_state::{Apply, Body, Command, Index, Policy, State, decide};
 
+use crate::audit::{self, Effect};
 use crate::objects::object_key;
 use crate::random::name_suffix;
 
@@ -67,6 +68,32 @@ impl Writer {
     /// # Errors
     /// See [`WriteError`].
     pub async fn write(
+        &self,
+        request: Option<RequestId>,
+        writes: &[Write],
+        options: &WriteOptions,
+    ) -> Result<WriteSummary, WriteError> {
+        for write in writes {
+            let (namespace, name) = write.namespace_and_name();
+            audit::attempted(write.resource, namespace, name.unwrap_or_default());
+        }
+        let summary = self.commit(request, writes, options).await?;
+        if options.dry_run {
+            audit::dry_run();
+            return Ok(summary);
+        }
+        for object in &summary.written {
+            let effect = match object.outcome {
+                Outcome::Created => Effect::Created,
+                Outcome::Configured => Effect::Changed,
+                Outcome::Unchanged => Effect::Unchanged,
+            };
+            audit::applied(object.resource, &object.namespace, &object.name, effect);
+        }
+        Ok(summary)
+    }
+
+    async fn commit(
         &self,
         request: Option<RequestId>,
         writes: &[Write],

@@ -4,8 +4,8 @@ use http::HeaderMap;
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::response::{self, HttpResponse};
 use muster_apiserver::{
-    Caller, ReceivedRequest, RestContext, authenticate, check_headers, check_program, forward,
-    user, with_middleware,
+    Caller, ReceivedRequest, RestContext, audit, authenticate, check_headers, check_program,
+    forward, with_middleware,
 };
 use muster_trust::Peer;
 use serde_json::json;
@@ -34,6 +34,7 @@ pub async fn serve(
             true => authenticate(context, peer, &request)?,
             false => local_owner(peer, request.headers())?,
         };
+        audit::caller(&caller);
         respond(context, ReceivedRequest::read(caller, request, MAX_UPLOAD_BYTES).await?).await
     });
     response.await.unwrap_or_else(|status| error_response(&status, &path))
@@ -59,13 +60,8 @@ pub async fn respond(context: &RestContext, received: ReceivedRequest) -> Result
     if let Some(leader) = forward::destination(context, &received) {
         return forward::to_leader(context, &leader, received).await;
     }
-    let (method, path) = (received.method.clone(), received.path().to_owned());
-    let user = user(&received.caller);
+    let path = received.path().to_owned();
     let response = handle(context, received).await;
-    if method != http::Method::GET {
-        let code = response.as_ref().map_or_else(ApiStatus::code, |_| 200);
-        tracing::info!(target: "audit", user, %method, path, code);
-    }
     Ok(response
         .map_or_else(|status| error_response(&status, &path), |value| response::json(200, &value)))
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_apiserver::audit::AuditLog;
 use muster_apiserver::{
     AccessLayer, Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Writer,
 };
@@ -442,7 +443,11 @@ impl Coordinator {
         let activity = Activity::new();
         let started = Started { driver, hub: Arc::clone(&hub), activity, trust };
         let driver = started.driver.clone();
-        let guard = Guard::new(self.token.clone(), authorities, started.activity.clone());
+        let audit_log = AuditLog::start(&self.config.data.join("audit")).map_err(|source| {
+            Error::Data { path: self.config.data.display().to_string(), source }
+        })?;
+        let guard =
+            Guard::new(self.token.clone(), authorities, started.activity.clone(), audit_log);
         let context = RestContext {
             driver: driver.clone(),
             feed,

@@ -2,6 +2,7 @@
 
 use axum::extract::Request;
 use muster_apimachinery::ApiStatus;
+use muster_apiserver::audit::{self, Entry};
 use muster_apiserver::response::HttpResponse;
 use muster_apiserver::{ReceivedRequest, RestContext};
 use muster_trust::Peer;
@@ -17,6 +18,17 @@ pub(crate) struct HttpApis {
 impl HttpApis {
     /// Answers a client.
     pub(crate) async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
+        let (log, source) = (self.context.guard.audit_log(), Some(peer.address.ip()));
+        let entry = Entry::http(log, request.method(), request.uri().path(), source);
+        let response = entry.record(async move {
+            let response = Box::pin(self.route(peer, request)).await;
+            audit::conclude_http(response.status().as_u16());
+            response
+        });
+        response.await
+    }
+
+    async fn route(&self, peer: &Peer, request: Request) -> HttpResponse {
         let path = request.uri().path();
         if !peer.is_tls && muster_web::is_site_path(path) {
             self.web.serve(peer, request).await

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{
-    Caller, Change, Deletion, Patch, Propagation, RestContext, Write, write_error_status,
+    Caller, Change, Deletion, Patch, Propagation, RestContext, Write, audit, write_error_status,
 };
 use muster_model::Uid;
 use muster_state::{Body, CordonNode, EvictGang};
@@ -16,6 +16,7 @@ use super::{nodes, submit};
 
 pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Query) -> Result {
     let action = query.get("action").unwrap_or_default();
+    audit::detail(action);
     if matches!(action, "cordon" | "uncordon" | "drain") {
         return perform_on_node(context, caller, action, query).await;
     }
@@ -72,6 +73,7 @@ async fn perform_on_node(
     nodes::require(caller, "patch", name)?;
     if action == "drain" {
         nodes::require_eviction(caller)?;
+        audit::object("nodes", "", name);
     }
     let cordon = CordonNode { name: name.to_owned(), cordon: action != "uncordon" };
     context

@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::{self, HttpResponse};
-use muster_apiserver::{Caller, ReceivedRequest, RestContext, body, forward, user};
+use muster_apiserver::{Caller, ReceivedRequest, RestContext, audit, body, forward};
 use muster_trust::Peer;
 
 use super::browser::{BrowserGuard, Call};
@@ -49,6 +49,7 @@ impl WebService {
     }
 
     async fn receive(&self, caller: Caller, request: Request) -> Result<HttpResponse> {
+        audit::caller(&caller);
         let call = Call::from_route(request.method(), request.uri().path())?;
         let response = self
             .respond(ReceivedRequest::read(caller, request, body::MAX_BODY_BYTES).await?)
@@ -81,10 +82,6 @@ impl WebService {
             Call::Submit => submit::submit(context, &caller, &query, &bytes).await,
             Call::Action => actions::perform(context, &caller, &query).await,
         };
-        if method != http::Method::GET {
-            let code = result.as_ref().map_or_else(ApiStatus::code, |_| 200);
-            tracing::info!(target: "audit", user = user(&caller), %method, path = target, code);
-        }
         Ok(response::json(200, &result?))
     }
 }

@@ -6,6 +6,7 @@ use axum::extract::Request;
 use http::HeaderValue;
 use muster_apimachinery::ApiStatus;
 use muster_apiserver::response::{self, HttpResponse};
+use muster_apiserver::{Caller, audit};
 use serde_json::json;
 
 use super::browser::{Admitted, BrowserGuard};
@@ -63,7 +64,11 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     let (head, body) = request.into_parts();
     let response = match guard.admit(from, &head).await {
         Ok(Admitted::File) => file(head.uri.path()),
-        Ok(Admitted::Session(session)) => Ok(response::json(200, &json!({"session": session}))),
+        Ok(Admitted::Session(session)) => {
+            // Only the owner of the data directory can create a login link.
+            audit::caller(&Caller::Owner);
+            Ok(response::json(200, &json!({"session": session})))
+        }
         Ok(Admitted::Call) => call(Request::from_parts(head, body)).await,
         Err(status) => Err(status),
     };

@@ -5,7 +5,7 @@ use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{
     AccessRequest, Caller, Change, MUSTER_MANAGER, Reader, Refusal, RestContext, UnknownFields,
-    Write, WriteError, WriteOptions, WriteSummary, name_suffix, user, wait_text,
+    Write, WriteError, WriteOptions, WriteSummary, audit, name_suffix, wait_text,
 };
 use muster_driver::{Clock, DriverError};
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
@@ -53,8 +53,10 @@ pub(super) async fn submit(
     query: &Query,
     text: &[u8],
 ) -> Result {
-    let single_problem =
-        |message: String| Ok(json!({"problems": [Problem::new(None, "", message)]}));
+    let single_problem = |message: String| {
+        audit::refused("");
+        Ok(json!({"problems": [Problem::new(None, "", message)]}))
+    };
     let namespace = match Namespace::new(query.get("namespace").unwrap_or("default")) {
         Ok(namespace) => namespace,
         Err(error) => return single_problem(format!("namespace: {error}")),
@@ -81,10 +83,6 @@ pub(super) async fn submit(
     let dry_run = query.flag("dryRun") || !problems.is_empty();
     match context.writer.write(None, &writes, &options(caller, dry_run)).await {
         Ok(summary) if problems.is_empty() => {
-            for object in summary.written.iter().filter(|_| !dry_run) {
-                let resource = object.resource.info().qualified();
-                tracing::info!(target: "audit", user = user(caller), resource, namespace = object.namespace, name = object.name, "created");
-            }
             let caller = caller.clone();
             let preview = tokio::task::spawn_blocking(move || preview(&caller, &summary)).await;
             return preview.map_err(|_| driver_status(&DriverError::Stopping));
@@ -103,6 +101,7 @@ pub(super) async fn submit(
             return single_problem("somebody else keeps changing these objects; try again".into());
         }
     }
+    audit::refused("");
     problems.sort_by_key(|problem| problem.line);
     Ok(json!({"problems": problems}))
 }
@@ -136,6 +135,7 @@ fn write(
     };
     access_request
         .require(caller)
+        .inspect_err(|_| audit::denied())
         .map_err(|status| problem("metadata.namespace", status.message()))?;
     Ok(Write {
         resource,

@@ -158,6 +158,8 @@ pub enum Access {
     Ordinary,
     /// Viewers may not read them; editors may.
     Confidential,
+    /// Viewers may read them. Only admins of the whole cluster may change them, because they limit a namespace.
+    Limiting,
     /// Only admins have access, because these objects control permissions.
     AdminOnly,
 }

@@ -4,10 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use muster_model::{AccessRole, ErrorCode, Grant, Namespace, TokenId, UserName};
+use muster_state::Job;
 use tonic::{Code, Request, Status};
 
 use super::guard::OPERATOR_USER;
 use super::rbac::{Action, GrantedRule};
+use crate::audit;
 use crate::grpc_status::with_code;
 
 /// The authenticated sender of a request.
@@ -51,6 +53,23 @@ pub fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     caller.ok_or_else(|| Status::internal("the access layer did not identify the caller"))
 }
 
+/// Requires that the caller may use the Unix account of a job, as running a program in it or copying its files does.
+///
+/// # Errors
+/// When the job runs as the account of another user, and the caller is not an admin of the cluster.
+pub fn require_own_account(caller: &Caller, job: &Job) -> Result<(), Status> {
+    let is_foreign = job.runs_as_owner && job.owner != caller.user_name();
+    if !is_foreign || caller.has_role(AccessRole::Admin, None) {
+        return Ok(());
+    }
+    Err(forbidden(format!(
+        "{caller} cannot run programs in {} or copy its files: it runs as the Unix account of {}, which only that user \
+         and admins of the cluster may use",
+        job.key,
+        job.user(),
+    )))
+}
+
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -79,6 +98,16 @@ impl Caller {
         }
     }
 
+    /// Returns whether the caller has a role in a namespace, or cluster-wide if `namespace` is `None`.
+    #[must_use]
+    pub fn has_role(&self, role: AccessRole, namespace: Option<&Namespace>) -> bool {
+        match self {
+            Self::Owner => true,
+            Self::User { grants, .. } => Grant::role_in(grants, namespace) >= Some(role),
+            Self::Member(_) | Self::Agent { .. } | Self::Joiner { .. } => false,
+        }
+    }
+
     /// Requires a role in a namespace, or cluster-wide if `namespace` is `None`. `operation`
     /// follows "cannot" in the error message.
     ///
@@ -90,19 +119,14 @@ impl Caller {
         namespace: Option<&Namespace>,
         operation: &str,
     ) -> Result<(), Status> {
-        let grants = match self {
-            Self::Owner => return Ok(()),
-            Self::User { grants, .. } => grants,
-            _ => {
-                return Err(forbidden(format!(
-                    "{self} cannot {operation}: only users can do that"
-                )));
-            }
-        };
-        let held = Grant::role_in(grants, namespace);
-        if held.is_some_and(|held| held >= role) {
+        if self.has_role(role, namespace) {
             return Ok(());
         }
+        audit::namespace(namespace.map_or("", Namespace::as_str));
+        let Self::User { grants, .. } = self else {
+            return Err(forbidden(format!("{self} cannot {operation}: only users can do that")));
+        };
+        let held = Grant::role_in(grants, namespace);
         let scope = match namespace {
             Some(namespace) => format!("in namespace {namespace}"),
             None => "in the whole cluster".into(),
@@ -110,7 +134,7 @@ impl Caller {
         let held = held.map_or("none".into(), |held| held.to_string());
         Err(forbidden(format!(
             "{self} cannot {operation} {scope}: that needs the role {role} there, and the one held is {held}; an admin of the \
-             cluster grants roles with `muster token create --user`"
+             cluster grants roles with `muster token create --user` or `muster team add`"
         )))
     }
 

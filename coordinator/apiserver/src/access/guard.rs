@@ -9,6 +9,7 @@ use super::activity::Activity;
 use super::auth::AuthCache;
 use super::caller::{Caller, forbidden};
 use super::rbac::AccountToken;
+use crate::audit::{self, AuditLog};
 use crate::grpc_status::with_code;
 use muster_driver::Clock;
 
@@ -22,6 +23,7 @@ pub struct Guard {
     owner_token: Option<String>,
     auth_cache: AuthCache,
     activity: Activity,
+    audit_log: AuditLog,
 }
 
 /// Compares two byte strings without revealing through timing where they differ.
@@ -37,8 +39,19 @@ fn unauthenticated(message: &'static str) -> Status {
 impl Guard {
     /// Creates a guard that checks requests against `auth_cache` and records them in `activity`.
     #[must_use]
-    pub fn new(owner_token: Option<String>, auth_cache: AuthCache, activity: Activity) -> Self {
-        Self { owner_token, auth_cache, activity }
+    pub fn new(
+        owner_token: Option<String>,
+        auth_cache: AuthCache,
+        activity: Activity,
+        audit_log: AuditLog,
+    ) -> Self {
+        Self { owner_token, auth_cache, activity, audit_log }
+    }
+
+    /// Returns the log in which listeners record the requests that they pass to this guard.
+    #[must_use]
+    pub fn audit_log(&self) -> &AuditLog {
+        &self.audit_log
     }
 
     /// Identifies the caller by the certificate of `peer`, or else by the `bearer` token, and
@@ -62,6 +75,7 @@ impl Guard {
                 ));
             }
         };
+        audit::caller(&caller);
         authorize_service(&caller, path)?;
         self.activity.touch();
         Ok(caller)
@@ -238,7 +252,13 @@ mod tests {
     fn guard() -> Guard {
         let (_, states) = watch::channel(Arc::new(State::new()));
         let (_, changes) = watch::channel(0);
-        Guard::new(Some("secret".into()), AuthCache::new(states, changes), Activity::new())
+        let audit_log = AuditLog::start("never-written".as_ref()).unwrap();
+        Guard::new(
+            Some("secret".into()),
+            AuthCache::new(states, changes),
+            Activity::new(),
+            audit_log,
+        )
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A tower layer that applies the guard to gRPC services.
+//! A tower layer that applies the guard to gRPC services, and records their calls in the audit log.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use muster_trust::Peer;
+use tonic::Status;
 use tonic::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
-use tracing::{Instrument as _, debug_span};
+use tracing::{Instrument as _, Span, debug_span};
 
 use super::guard::Guard;
 use super::stream_caller::{CHANGE_STREAM_PATH, StreamCaller};
+use crate::audit::{self, Entry};
 
 /// Wraps services so that every request passes the [`Guard`] first.
 #[derive(Debug, Clone)]
@@ -57,21 +59,43 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let bearer = request.headers().get(http::header::AUTHORIZATION);
-        let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-        let peer = request.extensions().get::<Peer>();
-        match self.guard.admit(peer, bearer, request.uri().path()) {
-            Ok(caller) => {
-                if request.uri().path() == CHANGE_STREAM_PATH {
-                    let caller = StreamCaller::new(&self.guard, peer, bearer);
-                    request.extensions_mut().insert(caller);
-                }
-                let method = request.uri().path().trim_start_matches('/').to_owned();
-                let span = debug_span!("request", otel.name = method, otel.kind = "server", user = %caller);
-                request.extensions_mut().insert(caller);
-                Box::pin(self.inner.call(request).instrument(span))
+        let source = request.extensions().get::<Peer>().map(|peer| peer.address.ip());
+        let (log, path) = (self.guard.audit_log(), request.uri().path());
+        // The web page's calls share this listener as plain HTTP.
+        let is_http = path.starts_with("/web/");
+        let entry = match is_http {
+            true => Entry::http(log, request.method(), path, source),
+            false => Entry::grpc(log, path, source),
+        };
+        let (entry, admitted) = entry.extend(|| admit(&self.guard, &mut request));
+        let response = admitted.map(|span| self.inner.call(request).instrument(span));
+        Box::pin(entry.record(async move {
+            let response = match response {
+                Ok(response) => response.await?,
+                Err(status) => status.into_http(),
+            };
+            // A call that fails before its first message has its status in the headers.
+            match Status::from_header_map(response.headers()) {
+                None if is_http => audit::conclude_http(response.status().as_u16()),
+                status => audit::conclude_grpc(status.as_ref()),
             }
-            Err(status) => Box::pin(std::future::ready(Ok(status.into_http()))),
-        }
+            Ok(response)
+        }))
     }
+}
+
+/// Attaches the caller to a request, and returns the span of its handler.
+fn admit(guard: &Arc<Guard>, request: &mut http::Request<Body>) -> Result<Span, Status> {
+    let bearer = request.headers().get(http::header::AUTHORIZATION);
+    let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let peer = request.extensions().get::<Peer>();
+    let caller = guard.admit(peer, bearer, request.uri().path())?;
+    if request.uri().path() == CHANGE_STREAM_PATH {
+        let caller = StreamCaller::new(guard, peer, bearer);
+        request.extensions_mut().insert(caller);
+    }
+    let method = request.uri().path().trim_start_matches('/').to_owned();
+    let span = debug_span!("request", otel.name = method, otel.kind = "server", user = %caller);
+    request.extensions_mut().insert(caller);
+    Ok(span)
 }

@@ -12,7 +12,7 @@ use muster_state::State;
 use serde_json::Value;
 
 /// The API group of roles and bindings.
-pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+pub(super) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 /// The prefix of a service account's user name. Its namespace and name follow.
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 

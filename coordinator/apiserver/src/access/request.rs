@@ -1,11 +1,12 @@
 //! Authorizes operations on resources, in the same way for every API.
 
-use muster_kinds::{Access, Resource};
+use muster_kinds::{Access, Resource, Source};
 use muster_model::{AccessRole, Namespace};
 use tonic::Status;
 
 use super::caller::Caller;
 use super::rbac::Action;
+use crate::audit;
 
 /// An operation for which a caller needs permission.
 #[derive(Debug, Clone, Copy)]
@@ -21,16 +22,33 @@ pub struct AccessRequest<'w> {
     pub namespace: Option<&'w Namespace>,
 }
 
-impl AccessRequest<'_> {
+impl<'w> AccessRequest<'w> {
+    fn is_read(self) -> bool {
+        matches!(self.verb, "get" | "list" | "watch")
+    }
+
+    /// Whether the operation concerns who may do what.
+    fn is_granting(self) -> bool {
+        self.resource.access() == Access::AdminOnly || self.subresource == "token"
+    }
+
+    /// Returns the namespace in which the caller needs the role or rule. Limits need it in the whole cluster, because
+    /// the admin of a namespace can grant any role and rule there.
+    fn scope(self) -> Option<&'w Namespace> {
+        let is_cluster_matter =
+            self.resource.access() == Access::Limiting || !self.resource.info().namespaced;
+        self.namespace.filter(|_| self.is_read() || !is_cluster_matter)
+    }
+
     /// Returns the role that the operation needs. Viewers cannot read secrets, as with the `view`
     /// role of Kubernetes.
     fn required_role(self) -> AccessRole {
         let access = self.resource.access();
-        let is_granting = access == Access::AdminOnly || self.subresource == "token";
-        match self.verb {
-            _ if is_granting => AccessRole::Admin,
-            "get" | "list" | "watch" if access != Access::Confidential => AccessRole::Viewer,
-            // Only cluster admins can change cluster-scoped objects.
+        match access {
+            _ if self.is_granting() => AccessRole::Admin,
+            Access::Confidential if self.is_read() => AccessRole::Editor,
+            _ if self.is_read() => AccessRole::Viewer,
+            Access::Limiting => AccessRole::Admin,
             _ if !self.resource.info().namespaced => AccessRole::Admin,
             _ => AccessRole::Editor,
         }
@@ -40,7 +58,7 @@ impl AccessRequest<'_> {
     #[must_use]
     pub fn is_allowed(self, caller: &Caller) -> bool {
         let (info, role) = (self.resource.info(), self.required_role());
-        if caller.require(role, self.namespace, self.verb).is_ok() {
+        if caller.has_role(role, self.scope()) {
             return true;
         }
         let path = match self.subresource {
@@ -52,12 +70,22 @@ impl AccessRequest<'_> {
             group: info.group,
             resource: &path,
             name: self.name,
-            namespace: self.namespace,
+            namespace: self.scope(),
         };
         // Rules cannot grant the right to grant permissions.
-        let is_reserved =
-            role == AccessRole::Admin && info.namespaced || info.group == super::RBAC_GROUP;
+        let is_review = self.resource.source() == Source::Reviews;
+        let is_reserved = self.is_granting() && (info.namespaced || !is_review);
         !is_reserved && caller.is_allowed(action)
+    }
+
+    /// Like [`Self::is_allowed`], for the operation that a request is about: the audit log names its object.
+    pub(crate) fn authorize(self, caller: &Caller) -> bool {
+        let is_allowed = self.is_allowed(caller);
+        if !is_allowed || audit::is_change() {
+            let namespace = self.namespace.map_or("", Namespace::as_str);
+            audit::object(&self.resource.info().qualified(), namespace, self.name);
+        }
+        is_allowed
     }
 
     /// Requires permission for a gRPC request.
@@ -65,10 +93,10 @@ impl AccessRequest<'_> {
     /// # Errors
     /// A `PermissionDenied` status that names the missing role.
     pub fn require(self, caller: &Caller) -> Result<(), Status> {
-        if self.is_allowed(caller) {
+        if self.authorize(caller) {
             return Ok(());
         }
         let operation = format!("{} {}", self.verb, self.resource.info().plural);
-        caller.require(self.required_role(), self.namespace, &operation)
+        caller.require(self.required_role(), self.scope(), &operation)
     }
 }

@@ -7,6 +7,7 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::guard::Guard;
+use crate::audit::Entry;
 
 /// The streaming method in which each message is a separate request.
 pub(super) const CHANGE_STREAM_PATH: &str = "/muster.v1.Muster/Change";
@@ -25,11 +26,11 @@ impl StreamCaller {
         Self { guard: Arc::clone(guard), peer: peer.cloned(), bearer: bearer.map(Into::into) }
     }
 
-    /// Authenticates the caller of the next message.
-    ///
-    /// # Errors
-    /// When the credentials are no longer valid.
-    pub fn caller(&self) -> Result<Caller, Status> {
-        self.guard.admit(self.peer.as_ref(), self.bearer.as_deref(), CHANGE_STREAM_PATH)
+    /// Starts the audit record of a message that stands for a call of `method`, and authenticates its caller.
+    pub fn admit(&self, method: &str) -> (Entry, Result<Caller, Status>) {
+        let source = self.peer.as_ref().map(|peer| peer.address.ip());
+        Entry::grpc(self.guard.audit_log(), method, source).extend(|| {
+            self.guard.admit(self.peer.as_ref(), self.bearer.as_deref(), CHANGE_STREAM_PATH)
+        })
     }
 }

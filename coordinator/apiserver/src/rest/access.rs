@@ -12,7 +12,7 @@ pub(super) const OWNER_USER: &str = "muster:owner";
 /// # Errors
 /// A `Forbidden` status that names the verb, resource and namespace.
 pub fn require(caller: &Caller, request: AccessRequest<'_>) -> Result<(), ApiStatus> {
-    if request.is_allowed(caller) {
+    if request.authorize(caller) {
         return Ok(());
     }
     let (resource, name) = (request.resource.info(), request.name);

@@ -9,6 +9,7 @@ use muster_trust::Peer;
 use super::access;
 use super::context::RestContext;
 use crate::access::Caller;
+use crate::audit;
 
 /// The service path under which the guard authorizes this API.
 pub(super) const GUARD_PATH: &str = "/kubernetes/api";
@@ -70,6 +71,7 @@ fn impersonate(
     let groups = headers.get_all("impersonate-group").into_iter();
     let groups: Vec<String> =
         groups.map(|group| String::from_utf8_lossy(group.as_bytes()).into()).collect();
-    tracing::info!(target: "audit", user = access::user(&caller), r#as = user, ?groups);
-    Ok(context.guard.user_by_name(user, &groups))
+    let impersonated = context.guard.user_by_name(user, &groups);
+    audit::impersonated(&impersonated);
+    Ok(impersonated)
 }

@@ -9,12 +9,15 @@ use muster_apimachinery::{
 use muster_kinds::{Resource, Source};
 use tokio_stream::StreamExt as _;
 
-use super::access::{self, require};
+use super::access::require;
 use super::context::{ReceivedRequest, ResourceRequest, RestContext};
 use super::response::{self, HttpResponse};
 use super::route::{self, Target};
-use super::{eviction, forward, log, nodes, read, review, scale, schemas, tokens, watch, write};
+use super::{
+    body, eviction, forward, log, nodes, read, review, scale, schemas, tokens, watch, write,
+};
 use crate::access::AccessRequest;
+use crate::audit;
 
 /// Handles a request, or forwards it to the leader.
 ///
@@ -40,6 +43,9 @@ pub async fn respond(
     };
     let target = route::target(group, version, rest)?;
     let is_review = target.source() == Source::Reviews;
+    if is_review {
+        audit::set_change(false);
+    }
     if !is_review && let Some(leader) = forward::destination(context, &received) {
         // If the leader's stream fails, end the body, as a direct connection to the leader would.
         let response = forward::to_leader(context, &leader, received).await?;
@@ -48,27 +54,7 @@ pub async fn respond(
     }
     let ReceivedRequest { caller, method, headers, bytes, .. } = received;
     let request = ResourceRequest { caller, target, query, headers, bytes };
-    if method == Method::GET || is_review {
-        return handle_resource(context, &method, request).await;
-    }
-    let (target, user) = (request.target.clone(), access::user(&request.caller));
-    let is_dry_run = request.query.get("dryRun").is_some();
-    let response = handle_resource(context, &method, request).await;
-    let code =
-        response.as_ref().map_or_else(ApiStatus::code, |response| response.status().as_u16());
-    // Audit every attempted change, including those that fail.
-    tracing::info!(
-        target: "audit",
-        user,
-        %method,
-        resource = target.info().qualified(),
-        namespace = target.namespace_text(),
-        name = target.name,
-        part = target.subresource,
-        dry_run = is_dry_run,
-        code,
-    );
-    response
+    handle_resource(context, &method, request).await
 }
 
 /// Serves the discovery and OpenAPI paths. Returns `None` for other paths.
@@ -146,7 +132,16 @@ async fn handle_resource(
         verb,
         namespace,
     };
-    require(&request.caller, access_request)?;
+    require(&request.caller, access_request).inspect_err(|_| {
+        // The name of a new object is only in the body.
+        if verb == "create"
+            && name.is_empty()
+            && let Ok(object) = body::object(&request.headers, &request.bytes)
+        {
+            let name = object["metadata"]["name"].as_str().unwrap_or_default();
+            audit::object(&info.qualified(), target.namespace_text(), name);
+        }
+    })?;
     let supports = |verb| info.verbs.contains(&verb);
     match (verb, target.source(), &*target.subresource) {
         ("get", _, "log") => log::log(context, &request).await,

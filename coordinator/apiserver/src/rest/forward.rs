@@ -18,6 +18,7 @@ use super::compression;
 use super::context::{ReceivedRequest, RestContext};
 use super::response::{self, HttpResponse};
 use crate::access::Caller;
+use crate::audit::{self, Entry};
 
 /// Number of response chunks that can be buffered.
 const CHANNEL_CAPACITY: usize = 64;
@@ -29,6 +30,9 @@ const FORWARDED_HEADERS: [HeaderName; 4] =
 /// The header with the groups of an impersonated user, as JSON. Only members set it; a client's
 /// value is not forwarded.
 const GROUPS_HEADER: &str = "muster-groups";
+
+/// The header with what the leader's audit log needs to know about the client, as JSON. Only members set it.
+const ORIGIN_HEADER: &str = "muster-origin";
 
 const FORWARD_TASK: TaskKind =
     TaskKind { name: "rest-forward", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -74,11 +78,14 @@ pub async fn to_leader(
         GROUPS_HEADER.to_owned(),
         serde_json::json!(received.caller.impersonated_groups()).to_string(),
     );
+    let origin = (ORIGIN_HEADER.to_owned(), serde_json::json!(audit::origin()).to_string());
+    // `attach` forwards a read on behalf of a request that this member records.
+    let is_recorded_by_leader = !received.method.is_safe() || !audit::is_change();
     let request = wire::ForwardRequest {
         user,
         method: received.method.to_string(),
         path: received.target.clone(),
-        headers: FORWARDED_HEADERS.iter().filter_map(header_pair).chain([groups]).collect(),
+        headers: FORWARDED_HEADERS.iter().filter_map(header_pair).chain([groups, origin]).collect(),
         body: received.bytes,
     };
     let mut client = context.dial.client(address).map_err(|error| unreachable(&error))?;
@@ -88,6 +95,9 @@ pub async fn to_leader(
     let first = messages.message().await.map_err(|status| unreachable(&status.message()))?;
     let head =
         first.and_then(|first| first.head).ok_or_else(|| unreachable(&"it sent no response"))?;
+    if is_recorded_by_leader {
+        audit::forwarded();
+    }
     let chunks = messages.map(|result| result.map(|message| Bytes::from(message.body)));
     let mut response = Response::new(Body::from_stream(chunks));
     let status = u16::try_from(head.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
@@ -115,6 +125,8 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         |_| Status::invalid_argument("the forwarded request has an invalid method or header");
     let groups: Option<Vec<String>> =
         request.headers.get(GROUPS_HEADER).and_then(|text| serde_json::from_str(text).ok());
+    let origin =
+        request.headers.get(ORIGIN_HEADER).and_then(|text| serde_json::from_str(text).ok());
     let mut headers = HeaderMap::new();
     for (name, value) in request.headers {
         let name = HeaderName::try_from(name).map_err(|_| invalid(()))?;
@@ -129,7 +141,15 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         is_forwarded: true,
     };
     let accepts_gzip = compression::is_accepted(&received.headers);
-    let response = match respond(received).await {
+    let entry = Entry::http(context.guard.audit_log(), &received.method, received.path(), None);
+    let response = entry.with_origin(origin.unwrap_or_default()).record(async move {
+        audit::caller(&received.caller);
+        let response = respond(received).await;
+        let status = response.as_ref().map(|response| response.status().as_u16());
+        audit::conclude_http(status.unwrap_or_else(|status| status.code()));
+        response
+    });
+    let response = match response.await {
         Ok(response) if accepts_gzip => compression::gzip(response).await,
         other => other,
     };

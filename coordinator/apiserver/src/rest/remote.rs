@@ -18,13 +18,14 @@ use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_trust::Peer;
 
 use self::request::ConnectRequest;
-use super::access::{self, require};
+use super::access::require;
 use super::authentication::authenticate;
 use super::context::RestContext;
 use super::read::bad_request;
 use super::response::HttpResponse;
 use super::route;
 use crate::access::AccessRequest;
+use crate::audit;
 
 pub use self::exec::serve_forwarded_exec;
 
@@ -45,6 +46,7 @@ pub(super) async fn serve(
     peer: &Peer,
     mut request: Request,
 ) -> Result<HttpResponse, ApiStatus> {
+    audit::set_change(true);
     let caller = authenticate(context, peer, &request)?;
     let path = request.uri().path().trim_end_matches('/').to_owned();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
@@ -53,6 +55,8 @@ pub(super) async fn serve(
     };
     let target = route::target("", version, rest)?;
     let query = Query::parse(request.uri().query().unwrap_or_default());
+    // The arguments may be secret.
+    audit::detail(query.all("command").next().unwrap_or_default());
     let access_request = AccessRequest {
         resource: target.resource,
         name: &target.name,
@@ -61,20 +65,14 @@ pub(super) async fn serve(
         namespace: target.namespace.as_ref(),
     };
     require(&caller, access_request)?;
-    tracing::info!(
-        target: "audit",
-        user = access::user(&caller),
-        method = %request.method(),
-        resource = target.info().qualified(),
-        namespace = target.namespace_text(),
-        name = target.name,
-        part = target.subresource,
-    );
     if request.method() != Method::GET {
         // Clients fall back to SPDY when a WebSocket is rejected, and show the error from this
         // attempt.
         if super::forward::leader(context).is_none() {
-            exec::locate_pod(context, &caller, &exec::target_of(&target)).await?;
+            let location = exec::locate_pod(context, &caller, &exec::target_of(&target)).await?;
+            if target.subresource == "exec" {
+                exec::require_account(context, &caller, &location)?;
+            }
         }
         return Err(ApiStatus::new(
             StatusReason::BadRequest,

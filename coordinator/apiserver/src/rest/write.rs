@@ -15,6 +15,7 @@ use super::read::{
 };
 use super::response::{self, HttpResponse, warn};
 use super::write_status::write_error_status;
+use crate::audit;
 use crate::objects::index_of_version;
 use crate::write::{
     Change, Deletion, Outcome, Patch, Propagation, Refusal, UnknownFields, Write, WriteError,
@@ -32,7 +33,10 @@ const RETURNS_DELETED_OBJECT: [&str; 4] =
 pub(super) fn is_dry_run(request: &ResourceRequest) -> Result<bool, ApiStatus> {
     match request.query.get("dryRun") {
         None => Ok(false),
-        Some("All") => Ok(true),
+        Some("All") => {
+            audit::dry_run();
+            Ok(true)
+        }
         Some(other) => Err(unsupported_value(request, "dryRun", other, &["All"])),
     }
 }

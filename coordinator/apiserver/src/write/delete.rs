@@ -14,6 +14,7 @@ use super::existing::{self, Existing, job_key};
 use super::refusal::Refusal;
 use super::request::{Change, Patch, UnknownFields, Write, WriteError, WriteOptions};
 use super::{MAX_ATTEMPTS, Writer, is_stale, simulate};
+use crate::audit::{self, Effect};
 use crate::objects::object_key;
 
 /// The finalizer that keeps an object until its dependents are deleted.
@@ -55,6 +56,21 @@ impl Writer {
     /// # Errors
     /// See [`WriteError`].
     pub async fn delete(
+        &self,
+        request: Option<RequestId>,
+        deletion: &Deletion,
+    ) -> Result<Uid, WriteError> {
+        let Deletion { resource, namespace, name, .. } = deletion;
+        audit::attempted(*resource, namespace, name);
+        let uid = self.commit_deletion(request, deletion).await?;
+        match deletion.dry_run {
+            true => audit::dry_run(),
+            false => audit::applied(*resource, namespace, name, Effect::Deleted),
+        }
+        Ok(uid)
+    }
+
+    async fn commit_deletion(
         &self,
         request: Option<RequestId>,
         deletion: &Deletion,
@@ -151,7 +167,7 @@ impl Writer {
             virtual_environment: String::new(),
             folder: String::new(),
         };
-        self.write(None, &[write], &options).await.map(drop)
+        self.commit(None, &[write], &options).await.map(drop)
     }
 
     /// Removes `owner` from the owner references of its dependents, so that they survive it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, Feed, PendingReasons, Writer, caller, status_of};
+use muster_apiserver::{Caller, Feed, PendingReasons, Writer, audit, caller, status_of};
 use muster_driver::Driver;
 use muster_model::AccessRole;
 use muster_proto::v1 as wire;
@@ -158,6 +158,7 @@ impl wire::muster_server::Muster for Api {
     ) -> Result<Response<Self::LogsStream>, Status> {
         let caller = caller(&request)?;
         let namespace = apply::namespace(&request.get_ref().namespace)?;
+        audit::object("jobs", namespace.as_str(), &request.get_ref().name);
         caller.require(AccessRole::Viewer, Some(&namespace), "read logs")?;
         logs::logs(self.context.clone(), request.into_inner()).await.map(Response::new)
     }
@@ -180,6 +181,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::RemoveNodeRequest>,
     ) -> Result<Response<wire::RemoveNodeReply>, Status> {
+        audit::object("nodes", "", &request.get_ref().name);
         require_admin(&request, "remove nodes")?;
         let wire::RemoveNodeRequest { name, request_id } = request.into_inner();
         let id = apply::request_id(&request_id)?;
@@ -194,6 +196,8 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::CordonNodeRequest>,
     ) -> Result<Response<wire::NodeReply>, Status> {
+        audit::object("nodes", "", &request.get_ref().name);
+        audit::detail(if request.get_ref().cordon { "cordon" } else { "uncordon" });
         require_admin(&request, "cordon nodes")?;
         nodes::cordon(&self.context, request.into_inner()).await.map(Response::new)
     }
@@ -202,6 +206,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::LabelNodeRequest>,
     ) -> Result<Response<wire::NodeReply>, Status> {
+        audit::object("nodes", "", &request.get_ref().name);
         require_admin(&request, "label nodes")?;
         nodes::label(&self.context, request.into_inner()).await.map(Response::new)
     }
@@ -210,6 +215,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::TaintNodeRequest>,
     ) -> Result<Response<wire::NodeReply>, Status> {
+        audit::object("nodes", "", &request.get_ref().name);
         require_admin(&request, "taint nodes")?;
         nodes::taint(&self.context, request.into_inner()).await.map(Response::new)
     }
@@ -218,6 +224,7 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::CheckNodesRequest>,
     ) -> Result<Response<Self::CheckNodesStream>, Status> {
+        audit::object("nodes", "", &request.get_ref().names.join(","));
         require_admin(&request, "check nodes")?;
         check_nodes::check(&self.context, request.into_inner()).await.map(Response::new)
     }
@@ -234,6 +241,8 @@ impl wire::muster_server::Muster for Api {
         &self,
         request: Request<wire::EvictGangRequest>,
     ) -> Result<Response<wire::EvictGangReply>, Status> {
+        audit::object("nodes", "", &request.get_ref().node);
+        audit::detail(&request.get_ref().job_uid);
         require_admin(&request, "drain nodes")?;
         nodes::evict(&self.context, request.into_inner()).await.map(Response::new)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::{
     AccessRequest, Caller, Change, MUSTER_MANAGER, Outcome, Refusal, UnknownFields, Write,
-    WriteError, WriteOptions, Writer, WrittenObject, status_of, with_code,
+    WriteError, WriteOptions, Writer, WrittenObject, audit, status_of, with_code,
 };
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
 use muster_model::{
@@ -85,6 +85,7 @@ pub(super) async fn apply(
             return Err(with_code(Code::Aborted, ErrorCode::CONFLICT, message));
         }
     }
+    audit::refused(refused.values().next().map_or("", |first| first.code.as_str()));
     Ok(wire::ApplyReply { applied: Vec::new(), refused: refused.into_values().collect() })
 }
 

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
-use muster_apiserver::{StreamCaller, leader_of, stable_code};
+use muster_apiserver::{StreamCaller, audit, leader_of, stable_code};
 use muster_proto::v1 as wire;
 use muster_proto::v1::change_reply::Outcome;
 use muster_proto::v1::change_request::Change;
@@ -50,10 +50,11 @@ impl Changes {
 
     fn spawn_change(&mut self, request: wire::ChangeRequest) {
         let wire::ChangeRequest { number, change } = request;
-        let (api, caller) = (self.api.clone(), self.stream_caller.caller());
+        let method = change.as_ref().map_or("muster.v1.Muster/Change", method);
+        let (api, (entry, caller)) = (self.api.clone(), self.stream_caller.admit(method));
         let span = debug_span!(
             "request",
-            otel.name = change.as_ref().map_or("muster.v1.Muster/Change", method),
+            otel.name = method,
             otel.kind = "server",
             user = caller.as_ref().map(tracing::field::display).ok(),
         );
@@ -71,10 +72,11 @@ impl Changes {
             // A panic fails only this change, as it would in a separate call.
             let answer = AssertUnwindSafe(answer).catch_unwind().await;
             let outcome = answer.unwrap_or_else(|_| Err(Status::internal("the change has failed")));
+            audit::conclude_grpc(outcome.as_ref().err());
             let outcome = outcome.unwrap_or_else(|status| Outcome::Refused(refusal(&status)));
             wire::ChangeReply { number, outcome: Some(outcome) }
         };
-        self.in_flight.spawn(answer.instrument(span));
+        self.in_flight.spawn(entry.record(answer).instrument(span));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The `GetFiles` call: streams files that ranks have written from their node to a client.
 
 use futures_util::TryStreamExt as _;
-use muster_apiserver::{caller, with_code};
+use muster_apiserver::{audit, caller, require_own_account, with_code};
 use muster_model::{AccessRole, ErrorCode, Rank, ReplicaId};
 use muster_proto::v1 as wire;
 use tokio_stream::Stream;
@@ -22,7 +22,9 @@ pub(super) async fn files(
     let caller = caller(&request)?;
     let wire::GetFilesRequest { kind, namespace: job_namespace, name, replica, files } =
         request.into_inner();
-    caller.require(AccessRole::Editor, Some(&namespace(&job_namespace)?), "read files of jobs")?;
+    let scope = namespace(&job_namespace)?;
+    audit::object("jobs", scope.as_str(), &name);
+    caller.require(AccessRole::Editor, Some(&scope), "read files of jobs")?;
     let (id, _) = context.find(&kind, &job_namespace, &name).await?;
     let wanted = replica.clone();
     let location = context.read(move |state| {
@@ -39,12 +41,13 @@ pub(super) async fn files(
                 ..files
             }),
         };
-        Some((record.map(|record| record.node), request))
+        Some((require_own_account(&caller, job), record.map(|record| record.node), request))
     });
-    let Some((node, request)) = location.await? else {
+    let Some((permission, node, request)) = location.await? else {
         let message = format!("job {name} has no replica {replica:?}");
         return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
+    permission?;
     let chunks = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
     Ok(Box::pin(
         chunks.map_err(|error| with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_apiserver::caller;
+use muster_apiserver::{audit, caller};
 use muster_folders::{Digest, Error, FolderCache, Store, receive};
 use muster_model::{AccessRole, NodeId};
 use muster_proto::v1 as wire;
@@ -64,9 +64,11 @@ impl Folders for FoldersApi {
         let first = parts.message().await?.and_then(|part| part.folder);
         let first = first
             .ok_or_else(|| Status::invalid_argument("the first message must name the folder"))?;
-        caller.require(AccessRole::Editor, Some(&namespace(&first.namespace)?), "submit jobs")?;
+        let namespace = namespace(&first.namespace)?;
+        caller.require(AccessRole::Editor, Some(&namespace), "submit jobs")?;
         let folder = Digest::from_sha256(&first.digest);
         let folder = folder.ok_or_else(|| Status::invalid_argument("a folder needs a SHA-256"))?;
+        audit::object("folders", namespace.as_str(), &folder.to_string());
         // This read redirects the upload to the leader, which is where agents fetch folders first.
         let mut in_use = self.context.read(in_use).await?;
         // Protect this folder from eviction: no job refers to it yet, and its upload takes

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use muster_apiserver::{status_of, with_code};
+use muster_apiserver::{audit, status_of, with_code};
 use muster_consensus::{MemberId as RaftId, Role, Status as LeaseTracker};
 use muster_driver::Driver;
 use muster_model::{ErrorCode, MemberId};
@@ -124,6 +124,7 @@ impl wire::members_server::Members for MembersApi {
         request: Request<wire::RemoveMemberRequest>,
     ) -> Result<Response<wire::RemoveMemberReply>, Status> {
         let wire::RemoveMemberRequest { member, request_id: request } = request.into_inner();
+        audit::object("members", "", &member.to_string());
         let (id, request) = (MemberId(member), request_id(&request)?);
         self.check_removal(id).await?;
         let body = Body::RemoveMember(RemoveMember { id });
@@ -161,6 +162,7 @@ impl wire::members_server::Members for MembersApi {
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
         let to = request.into_inner().to;
+        audit::object("members", "", &to.to_string());
         let to = (to != 0).then_some(RaftId(to));
         let role = self.driver.role();
         if role.leads && to == Some(RaftId(role.member)) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, caller, status_of, with_code};
+use muster_apiserver::{Caller, audit, caller, require_own_account, status_of, with_code};
 use muster_driver::Driver;
 use muster_model::{
     AccessRole, Attempt, ErrorCode, Fence, Generation, JobId, Rank, ReplicaId, Uid,
@@ -45,11 +45,16 @@ pub(super) async fn exec(
     let (open, inputs) = first_input(request.into_inner()).await?;
     let target = open.target.clone().unwrap_or_default();
     let namespace = apply::namespace(&target.namespace)?;
+    audit::object("jobs", namespace.as_str(), &target.name);
+    // The arguments may be secret.
+    audit::detail(open.command.first().map_or("", String::as_str));
     caller.require(AccessRole::Editor, Some(&namespace), "run programs in replicas")?;
-    let (id, key) = context.find(&target.kind, &target.namespace, &target.name).await?;
-    let location = context.read(move |state| locate_in_job(state, id, &target.replica)).await??;
-    // Record who ran what in which job.
-    tracing::info!(target: "audit", user = %caller, job = %key, rank = %location.id.rank, command = open.command.first(), "a program is run in a replica");
+    let (id, _) = context.find(&target.kind, &target.namespace, &target.name).await?;
+    let location = context.read(move |state| {
+        require_own_account(&caller, state.job(id).ok_or(Error::JobGone)?)?;
+        locate_in_job(state, id, &target.replica).map_err(Status::from)
+    });
+    let location = location.await??;
     context.calls.exec(location, inputs).await
 }
 
@@ -65,6 +70,9 @@ pub(crate) async fn exec_in_peer(
     let location =
         driver.read_linearizable(move |state| locate_peer(state, &target, &caller)).await;
     let location = location.map_err(|error| status_of(&error))??;
+    if let Some(job) = driver.applied().job(location.id.job) {
+        audit::object("jobs", job.key.namespace.as_str(), job.key.name.as_str());
+    }
     calls.exec(location, inputs).await
 }
 

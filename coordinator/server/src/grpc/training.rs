@@ -1,6 +1,6 @@
 //! Checkpoints, generations and goodput of a job.
 
-use muster_apiserver::{Caller, status_of};
+use muster_apiserver::{Caller, audit, status_of};
 use muster_driver::Clock;
 use muster_kinds::rfc3339;
 use muster_model::{AccessRole, Checkpoint, CheckpointId, JobId, Millis, Timestamp};
@@ -72,7 +72,9 @@ async fn find_for_editor(
     job: &wire::TrainingRequest,
     action: &str,
 ) -> Result<JobId, Status> {
-    caller.require(AccessRole::Editor, Some(&namespace(&job.namespace)?), action)?;
+    let namespace = namespace(&job.namespace)?;
+    audit::object("jobs", namespace.as_str(), &job.name);
+    caller.require(AccessRole::Editor, Some(&namespace), action)?;
     Ok(context.find(&job.kind, &job.namespace, &job.name).await?.0)
 }
 

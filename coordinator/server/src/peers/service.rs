@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_apiserver::forward::serve_forwarded;
-use muster_apiserver::{serve_forwarded_exec, status_of};
+use muster_apiserver::{audit, serve_forwarded_exec, status_of};
 use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
@@ -122,6 +122,7 @@ impl wire::peers_server::Peers for PeerService {
         request: Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinReply>, Status> {
         let request = request.into_inner();
+        audit::object("members", "", &request.address);
         let id = request_id(&request.request_id)?;
         let body =
             Body::AddMember(AddMember { address: request.address, version: request.version });

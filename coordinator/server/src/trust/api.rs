@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, OPERATOR_USER, caller, status_of, with_code};
+use muster_apiserver::{Caller, OPERATOR_USER, audit, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
 use muster_model::{
     AccessRole, ErrorCode, Grant, JoinRole, MemberId, Millis, Namespace, NodeName, Reason,
@@ -96,11 +96,15 @@ impl wire::trust_server::Trust for TrustApi {
         let key = csr_fingerprint(&csr);
         let role = match &r#as {
             Some(As::Agent(agent)) => {
+                audit::object("nodes", "", &agent.node);
                 NodeName::new(agent.node.clone())
                     .map_err(|error| invalid(format!("agent.node: {error}")))?;
                 JoinRole::Agent
             }
-            Some(As::Member(_)) => JoinRole::Member,
+            Some(As::Member(join)) => {
+                audit::object("members", "", &join.address);
+                JoinRole::Member
+            }
             None => return Err(invalid("as: must be an agent or a member")),
         };
         // Validate the CSR first, so that an invalid request does not use up the token.
@@ -145,6 +149,7 @@ impl wire::trust_server::Trust for TrustApi {
                 ));
             }
         };
+        audit::object("certificates", "", &subject.to_string());
         let authority = self.trust()?.authority();
         let certificate = self.issue(&request.into_inner().csr, &subject)?;
         info!(%subject, "issued a certificate");
@@ -208,6 +213,13 @@ impl wire::trust_server::Trust for TrustApi {
             }
             None => return Err(invalid("purpose: a token is for joining or for a user")),
         };
+        audit::object("tokens", "", &id);
+        audit::detail(&match &purpose {
+            TokenPurpose::Join { role, .. } => role.to_string(),
+            TokenPurpose::User { grants } => {
+                grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            }
+        });
         let create = CreateToken { id: TokenId(id.clone()), hash: hash.0, purpose, ttl: life };
         self.submit(Body::CreateToken(create)).await?;
         self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
@@ -235,6 +247,10 @@ impl wire::trust_server::Trust for TrustApi {
         request: Request<wire::RemoveTokenRequest>,
     ) -> Result<Response<wire::RemoveTokenReply>, Status> {
         let wire::RemoveTokenRequest { id, request_id: request } = request.into_inner();
+        // A user may paste a whole token where its id belongs.
+        if self.driver.applied().tables().tokens.get(&TokenId(id.clone())).is_some() {
+            audit::object("tokens", "", &id);
+        }
         let body = Body::RemoveToken(RemoveToken { id: TokenId(id) });
         let result = self.driver.submit(request_id(&request)?, body).await;
         result.map_err(|error| status_of(&error))?;
@@ -257,6 +273,7 @@ impl wire::trust_server::Trust for TrustApi {
                 "subject: {subject:?} is invalid; write it as agent/NODE, agent/NODE/AGENT, member/ID or user/NAME"
             ))
         })?;
+        audit::object("certificates", "", &subject);
         self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
         let known = self.driver.read_linearizable(move |state| is_known(state, &parsed)).await;
         let known = known.map_err(|error| status_of(&error))?;
@@ -311,9 +328,6 @@ fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
             "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with a letter, and not {OPERATOR_USER}",
             user.name
         )));
-    }
-    if user.grants.is_empty() {
-        return Err(invalid("grants: a user without a role can do nothing; use --role"));
     }
     let mut grants = Vec::new();
     for (index, grant) in user.grants.iter().enumerate() {

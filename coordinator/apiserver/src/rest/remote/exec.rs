@@ -28,7 +28,7 @@ use super::super::route::{self, Target};
 use super::super::{forward, read, write};
 use super::channels;
 use super::request::ConnectRequest;
-use crate::access::Caller;
+use crate::access::{Caller, require_own_account};
 
 /// Number of input messages buffered for the agent.
 const CHANNEL_CAPACITY: usize = 8;
@@ -186,10 +186,26 @@ async fn connect_locally(
     let exec_target = open.target.clone().unwrap_or_default();
     let location = locate_pod(context, caller, &exec_target).await?;
     let outputs = match open.port {
-        0 => context.calls.exec(location, inputs).await,
+        0 => {
+            require_account(context, caller, &location)?;
+            context.calls.exec(location, inputs).await
+        }
         port => context.calls.port_for_member(location, port, inputs).await,
     };
     outputs.map_err(|status| ApiStatus::unavailable(status.message(), 1))
+}
+
+/// Requires that the caller may run programs as the Unix account of a replica.
+pub(super) fn require_account(
+    context: &RestContext,
+    caller: &Caller,
+    location: &ReplicaLocation,
+) -> Result<(), ApiStatus> {
+    let state = context.driver.applied();
+    let job =
+        state.job(location.id.job).ok_or_else(|| ApiStatus::bad_request("the pod is gone"))?;
+    require_own_account(caller, job)
+        .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
 }
 
 /// Finds where a pod is running. This works only on the leader.

@@ -1,0 +1,104 @@
+//! Which gRPC methods are always recorded, and which only when they are denied.
+
+/// The methods that change something, run a program, or hand out files or credentials.
+#[cfg(test)]
+const RECORDED: &[&str] = &[
+    "Agents/ExecInPeer",
+    "Folders/SendFolder",
+    "Members/Backup",
+    "Members/RemoveMember",
+    "Members/TransferLeader",
+    "Muster/Apply",
+    "Muster/CheckNodes",
+    "Muster/CordonNode",
+    "Muster/Delete",
+    "Muster/EvictGang",
+    "Muster/Exec",
+    "Muster/GetFiles",
+    "Muster/LabelNode",
+    "Muster/PinCheckpoint",
+    "Muster/RemoveCheckpoints",
+    "Muster/RemoveNode",
+    "Muster/RequestCheckpoint",
+    "Muster/TaintNode",
+    "Peers/Join",
+    "Trust/CreateToken",
+    "Trust/Enrol",
+    "Trust/RemoveToken",
+    "Trust/Renew",
+    "Trust/Revoke",
+];
+
+const READ_ONLY: &[&str] = &[
+    "Folders/FindFile",
+    "Members/ListMembers",
+    "Muster/Explain",
+    "Muster/FollowPipelineRun",
+    "Muster/Get",
+    "Muster/GetMetrics",
+    "Muster/GetStacks",
+    "Muster/GetTraining",
+    "Muster/GetUsage",
+    "Muster/List",
+    "Muster/ListAll",
+    "Muster/ListGangs",
+    "Muster/Logs",
+    "Muster/Status",
+    "Muster/Watch",
+    "Trust/ListTokens",
+    "Trust/WhoAmI",
+];
+
+/// The traffic between members and agents, and the methods that carry requests which are recorded one by one.
+const TRANSPORT: &[&str] = &[
+    "Agents/Exec",
+    "Agents/Lighthouse",
+    "Agents/SendLog",
+    "Agents/ServeCall",
+    "Agents/Session",
+    "Blobs/GetBlobs",
+    "FolderParts/GetParts",
+    "ImageParts/Get",
+    "Muster/Change",
+    "Peers/Announce",
+    "Peers/Deliver",
+    "Peers/Exec",
+    "Peers/Forward",
+    "Peers/SendSnapshot",
+    "Witness/Ask",
+];
+
+/// Whether every call of a method such as `Muster/Apply` is recorded. That is the default for a new method.
+pub(super) fn is_always_recorded(method: &str) -> bool {
+    !READ_ONLY.contains(&method) && !TRANSPORT.contains(&method)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn every_method_is_recorded_or_known_to_change_nothing() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto/proto/muster/v1");
+        let mut declared = Vec::new();
+        for file in std::fs::read_dir(directory).unwrap() {
+            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let mut service = "";
+            for line in text.lines() {
+                let mut words = line.trim().split([' ', '(']);
+                match (words.next(), words.next()) {
+                    (Some("service"), Some(name)) => service = name,
+                    (Some("rpc"), Some(name)) => declared.push(format!("{service}/{name}")),
+                    _ => {}
+                }
+            }
+        }
+        declared.sort();
+        let mut listed = [RECORDED, READ_ONLY, TRANSPORT].concat();
+        listed.sort_unstable();
+        assert_eq!(declared, listed, "list each method once; a recorded one calls audit::object");
+        assert!(RECORDED.iter().all(|method| is_always_recorded(method)));
+    }
+}
