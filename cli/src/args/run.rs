@@ -130,8 +130,8 @@ pub(crate) struct Program {
     /// End the training after this time: minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
     #[arg(long, short, value_name = "TIME")]
     pub(crate) time: Option<String>,
-    /// Send the program a signal this many seconds (60 by default) before --time is up, so that it
-    /// can save its state: USR1@120.
+    /// Send the program a signal this many seconds (60 by default) before --time is up or a
+    /// preemption stops it, so that it can save its state: USR1@120.
     #[arg(long, value_name = "SIGNAL[@SECONDS]")]
     pub(crate) signal: Option<String>,
     /// Restart the program up to this many times, after any failure. [default: never after an error

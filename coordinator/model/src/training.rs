@@ -177,6 +177,9 @@ pub struct TrainingOrder {
     pub copies: CopiesOrder,
     /// This replica's part in a restart with survivors.
     pub recovery: Option<Recovery>,
+    /// Set for a preempted replica whose job has asked for a signal. The replica gets that signal
+    /// with its stop order, and SIGTERM this much later. The order's grace period includes this time.
+    pub signal_lead: Option<Millis>,
 }
 
 /// Whether a gang may resume.

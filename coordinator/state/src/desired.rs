@@ -62,6 +62,9 @@ pub struct BlockedJobs {
 /// high enough that one is likely to be alive.
 const MAX_WITNESSES: usize = 8;
 
+/// Limit for how long a victim's signal delays its preemptor.
+const MAX_SIGNAL_LEAD: Millis = Millis(300_000);
+
 /// The number of nodes to which each node forwards an image.
 const IMAGE_FAN_OUT: u32 = 4;
 
@@ -70,14 +73,27 @@ impl State {
     #[must_use]
     pub fn order(&self, id: ReplicaId) -> Option<(NodeId, ReplicaOrder)> {
         let replica = self.replica(id)?;
-        let order = self.order_of(id, replica)?;
-        let training = match order {
-            Order::Run(_) | Order::Stop { .. } => self.training_order(id.job),
-            Order::Prepare(_) | Order::Clear => None,
+        let mut order = self.order_of(id, replica)?;
+        let training = match (&mut order, self.signal_lead(id, replica)) {
+            (Order::Stop { grace }, Some(lead)) => {
+                *grace = Millis(grace.0.saturating_add(lead.0));
+                let order = self.training_order(id.job).unwrap_or_default();
+                Some(TrainingOrder { signal_lead: Some(lead), ..order })
+            }
+            (Order::Run(_) | Order::Stop { .. }, _) => self.training_order(id.job),
+            (Order::Prepare(_) | Order::Clear, _) => None,
         };
         let recovery = recovery(self.gang(id.job)?, replica);
         let training = training.map(|order| Box::new(TrainingOrder { recovery, ..order }));
         Some((replica.node, ReplicaOrder { id, fence: replica.fence, order, training }))
+    }
+
+    /// Returns how long before SIGTERM a preempted replica gets the signal that its job asks for.
+    fn signal_lead(&self, id: ReplicaId, replica: &Replica) -> Option<Millis> {
+        let gang = self.gang(id.job).filter(|gang| gang.preemption.is_some())?;
+        let job = self.job(id.job).filter(|job| job.deleting.is_none())?;
+        let signal = job.gang.role(replica.role).pod.options().signal().ok()??;
+        gang.stop_grace.is_none().then(|| signal.before.min(MAX_SIGNAL_LEAD))
     }
 
     /// Whether a job can have checkpoints: every member supports them, and the job's replicas run

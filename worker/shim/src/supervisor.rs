@@ -98,6 +98,10 @@ pub(super) struct Supervisor {
     training: Training,
     /// When to send the SIGTERM that was deferred for a checkpoint.
     terminate_at: Option<Instant>,
+    /// See [`muster_model::TrainingOrder::signal_lead`].
+    signal_lead: Option<Millis>,
+    /// Until when a preempted program may handle its signal before it gets SIGTERM.
+    handles_signal_until: Option<Instant>,
     metrics: Option<Collector>,
     /// The address to which the program pushes metrics, if it does.
     metrics_address: Option<Ipv4Addr>,
@@ -150,6 +154,8 @@ impl Supervisor {
         Self {
             training: Training::new(&parts.launch.spec, &parts.launch.node.address),
             terminate_at: None,
+            signal_lead: None,
+            handles_signal_until: None,
             watch: Watch::new(&parts.launch.spec),
             directory: parts.directory,
             launch: parts.launch,
@@ -375,6 +381,10 @@ impl Supervisor {
                 if matches!(order.recovery, Some(Recovery::Adopt { attempt, .. }) if attempt != self.launch.spec.fence.attempt)
                 {
                     self.watch = None;
+                }
+                self.signal_lead = order.signal_lead;
+                if self.signal_lead.is_none() {
+                    self.handles_signal_until = None;
                 }
                 self.training.trainers.apply_order(*order);
             }

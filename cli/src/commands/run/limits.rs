@@ -36,16 +36,12 @@ impl Limits {
                 None
             }
         });
-        match (&flags.time, seconds, &signal) {
-            (None, _, Some(signal)) => problems.push(format!(
-                "--signal {signal} is sent before the time is up; set that with --time"
-            )),
-            (_, Some(seconds), Some(signal)) if signal.before.0 / 1000 >= seconds => {
-                problems.push(format!(
-                    "--signal {signal}: the whole --time is {seconds} seconds; send it later or set a longer time"
-                ));
-            }
-            _ => {}
+        if let Some((seconds, signal)) = seconds.zip(signal)
+            && signal.before.0 / 1000 >= seconds
+        {
+            problems.push(format!(
+                "--signal {signal}: the whole --time is {seconds} seconds; send it later or set a longer time"
+            ));
         }
         Self { seconds, signal, restarts: flags.max_restarts, ttl_seconds: None }
     }

@@ -148,7 +148,7 @@ keys! {
         value_type: ValueType::Signal,
         default: "",
         description: "Send the program a signal this many seconds (60 if omitted) before `activeDeadlineSeconds` ends, \
-            such as `USR1@60`.",
+            and before a preemption stops it, such as `USR1@60`.",
     }
     LIGHTHOUSE = "muster.dev/lighthouse" {
         scopes: POD,

@@ -150,6 +150,7 @@ impl Training {
             wants_stacks: self.hang.is_some(),
             copies: self.copies_order(),
             recovery: None,
+            signal_lead: None,
         }
     }
 

@@ -1,5 +1,6 @@
-//! Defers SIGTERM for a replica that is stopped while a checkpoint is requested, so that it can
-//! save first. SIGKILL still follows at the end of the grace period.
+//! Defers SIGTERM for a replica that is stopped while a checkpoint is requested, or that gets a
+//! signal before its preemption, so that it can save first.
+//! SIGKILL still follows at the end of the grace period.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +16,24 @@ impl Supervisor {
     pub(super) fn save_and_stop(&mut self, grace: Millis) {
         self.training.trainers.stop();
         let saves = self.phase == Phase::Running && self.training.trainers.is_save_requested();
-        if !saves && self.terminate_at.is_none() {
+        // A program that saves through the barrier needs no signal, and may not survive one.
+        let lead = self.signal_lead.filter(|_| self.phase == Phase::Running && !saves);
+        if !saves && lead.is_none() && self.terminate_at.is_none() {
             return self.stop(grace);
         }
         self.stop_requested |= self.exit_status.is_none();
-        if saves {
+        if let Some(lead) = lead {
+            self.send_preemption_signal();
+            self.handles_signal_until = Some(Instant::now() + Duration::from_millis(lead.0));
+        }
+        if saves || lead.is_some() {
             self.phase = Phase::Stopping;
         }
         self.kill_after(grace);
         // The second half of the grace period is left for a program that does not reach its next
         // step but handles SIGTERM.
-        self.terminate_within(Duration::from_millis(grace.0 / 2));
+        let delay = lead.map_or(grace.0 / 2, |lead| lead.0);
+        self.terminate_within(Duration::from_millis(delay));
     }
 
     fn terminate_within(&mut self, span: Duration) {
@@ -42,7 +50,8 @@ impl Supervisor {
         } else {
             trainers.is_saving_in_background() || trainers.is_uploading()
         };
-        self.terminate_at.filter(|_| !is_busy)
+        let at = self.terminate_at.filter(|_| !is_busy)?;
+        Some(self.handles_signal_until.map_or(at, |until| until.max(at)))
     }
 
     pub(super) fn serve_training(&mut self) {

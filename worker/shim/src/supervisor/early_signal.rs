@@ -1,4 +1,5 @@
-//! Sends the program a signal before its job's time is up, so that it can save its state.
+//! Sends the program a signal before its job's time is up or it is preempted, so that it can save
+//! its state.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -36,13 +37,23 @@ impl Supervisor {
         let Some(early) = self.early_signal.take_if(|early| Instant::now() >= early.at) else {
             return;
         };
-        if self.phase != Phase::Running {
-            return;
+        if self.phase == Phase::Running {
+            self.signal_main(early.signal);
         }
+    }
+
+    pub(super) fn send_preemption_signal(&mut self) {
+        let requested = self.launch.spec.role.pod.options().signal().ok().flatten();
+        if let Some(signal) = requested.and_then(|requested| parse_signal(requested.name)) {
+            self.signal_main(signal);
+        }
+    }
+
+    fn signal_main(&mut self, signal: Signal) {
         let pod = &self.launch.spec.role.pod;
         // The signal would kill the monitor of an engine container.
         self.children.signal(pod.init_containers.len() + pod.main, |pid| {
-            (!self.monitors.contains_key(&pid)).then_some(early.signal)
+            (!self.monitors.contains_key(&pid)).then_some(signal)
         });
     }
 }
