@@ -17,6 +17,7 @@ use crate::record::{
 };
 use crate::table::{Index, Table, TableId};
 use crate::training::{Timeline, Training};
+use crate::usage::{Allocation, SummaryKey, UsageId, UsageRecord, UsageSummary};
 
 /// An encoded put or delete, as log and record store hold it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +124,14 @@ tables! {
     20 outputs: Outputs(JobId => StepOutputs);
     /// The decaying usage of each user's attempts that have ended.
     21 recent_usage: RecentUsage(UserName => RecentUsage);
+    /// The attempts that hold resources: a gang under its rank 0, an array's index under itself.
+    22 allocations: Allocation(ReplicaId => Allocation);
+    /// The attempts that have ended and are not summarized yet.
+    23 usage_records: UsageRecord(UsageId => UsageRecord);
+    /// The usage of older attempts, by day.
+    24 daily_usage: DailyUsage(SummaryKey => UsageSummary);
+    /// The usage of older days, by month.
+    25 monthly_usage: MonthlyUsage(SummaryKey => UsageSummary);
 }
 
 /// The id of the table that stores the outcomes of requests.

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::record::{TimerKey, TimerKind};
 use crate::table::TableId;
+use crate::usage::UsageId;
 
 /// An error in decoding a key or a record.
 #[derive(Debug, Error)]
@@ -65,6 +66,16 @@ impl KeyCodec for () {
 }
 
 impl KeyCodec for JobId {
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_be_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        Ok(Self(u64::from_be_bytes(array(bytes)?)))
+    }
+}
+
+impl KeyCodec for UsageId {
     fn encode(&self) -> Vec<u8> {
         self.0.to_be_bytes().to_vec()
     }

@@ -4,6 +4,8 @@
 //! order that `apply` relies on: first the puts table by table, jobs before their replicas, then
 //! the deletes in reverse order.
 
+mod accounting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -136,7 +138,8 @@ impl<'a> Draft<'a> {
     /// Returns the changes in the order in which they must be applied. A new timestamp alone does
     /// not count as a change.
     pub(crate) fn finish(self) -> Changes {
-        let mut puts = Vec::new();
+        // No index depends on the ledger, so the order of its changes does not matter.
+        let mut puts = accounting::changes(&self);
         let mut deletes = Vec::new();
         macro_rules! collect {
             ($($table:ident => $variant:ident),*) => {$(

@@ -35,6 +35,7 @@ mod record;
 mod state;
 mod table;
 mod training;
+mod usage;
 mod view;
 
 pub use change::{Change, Changes, REQUESTS_TABLE, Write};
@@ -53,7 +54,7 @@ pub use digest::Digest;
 pub use effect::{Effect, effects};
 pub use level::{Feature, Level};
 pub use owners::{Owned, OwnedIndex};
-pub use policy::Policy;
+pub use policy::{Policy, UsageLimits};
 pub use quorum::{GroupHost, Quorum};
 pub use quota::{Quota, Usage, limit_of};
 pub use record::{
@@ -64,4 +65,8 @@ pub use record::{
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};
 pub use training::{End, Ending, FirstFault, Goodput, SaveOutcome, Span, Timeline, Training};
+pub use usage::{
+    Allocation, EndReason, GpuUse, Grouping, Period, SummaryKey, UsageId, UsageQuery, UsageRecord,
+    UsageSummary,
+};
 pub use view::{JobViews, ViewInput};

@@ -127,6 +127,18 @@ impl State {
             Change::Outputs(key, new) => {
                 replace!(outputs, key, new);
             }
+            Change::Allocation(key, new) => {
+                replace!(allocations, key, new);
+            }
+            Change::UsageRecord(key, new) => {
+                replace!(usage_records, key, new);
+            }
+            Change::DailyUsage(key, new) => {
+                replace!(daily_usage, key, new);
+            }
+            Change::MonthlyUsage(key, new) => {
+                replace!(monthly_usage, key, new);
+            }
             Change::RecentUsage(key, new) => {
                 replace!(recent_usage, key, new);
             }

@@ -16,6 +16,7 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::record::TimerKey;
+use crate::usage::{SummaryKey, UsageId};
 
 /// A Raft log index. The one that last wrote a record is its resource version.
 #[derive(
@@ -70,8 +71,8 @@ macro_rules! shared_keys {
     };
 }
 
-plain_keys!((), NodeId, JobId, ReplicaId, TimerKey, RequestId, (JobId, EventId), MemberId);
-shared_keys!(String, TokenId, ObjectKey, (ObjectKey, EventId), Uid, UserName);
+plain_keys!((), NodeId, JobId, ReplicaId, TimerKey, RequestId, (JobId, EventId), MemberId, UsageId);
+shared_keys!(String, TokenId, ObjectKey, (ObjectKey, EventId), Uid, UserName, SummaryKey);
 
 /// Records of one type by key, in the order of keys. A copy shares the records with its original.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,6 +12,7 @@ mod references;
 mod tallies;
 mod timers;
 mod transitions;
+mod usage;
 mod whole_gangs;
 
 use std::fmt;
@@ -48,6 +49,7 @@ pub fn check(state: &State) -> Result<(), Violation> {
     timers::check(state)?;
     contents::check(state)?;
     ledger::check(state)?;
+    usage::check(state)?;
     indexes::check(state)
 }
 

@@ -14,4 +14,5 @@ mod scenarios;
 mod stored_schema;
 mod updates;
 mod upgrades;
+mod usage;
 mod world;

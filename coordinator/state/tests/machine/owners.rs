@@ -1,6 +1,6 @@
 //! Objects that own jobs, finalizers of jobs, and records that older members cannot read.
 
-use muster_model::{JobPhase, MemberId, ObjectKey, Reason, Severity, Uid};
+use muster_model::{JobPhase, MemberId, ObjectKey, Reason, Severity, Uid, UserName};
 use muster_state::{
     Accepted, AddMember, AnnounceMember, Apply, Body, Collect, CreateJob, Index, Notice, Owned,
     PutObject, PutOwned, Reconcile, Reply, Step, UpdateJob,
@@ -211,4 +211,30 @@ fn a_changed_job_gets_no_field_that_older_members_cannot_read() {
         world.change("one", |gang| gang.parallelism = Some(2)).unwrap();
         assert_eq!(world.state.job(job).unwrap().gang.parallelism, stored);
     }
+}
+
+#[test]
+fn what_a_controller_creates_belongs_to_the_user_who_owns_its_object() {
+    let mut world = world();
+    announce(&mut world, "0.3.0").unwrap();
+    let user = |name: &str| Some(UserName(name.into()));
+    let put = |name: &str, based_on, owner| PutObject {
+        key: object(name),
+        based_on,
+        uid: Uid(format!("uid of {name}")),
+        json: OWNED_MANIFEST.into(),
+        held: false,
+        quota: None,
+        owner,
+    };
+    let version = world.state.tables().objects.version(&object("a"));
+    let takeover = PutObject { json: "{}".into(), ..put("a", version, user("alice")) };
+    world.command(Body::PutObject(takeover)).into_result().unwrap();
+    let create = vec![CreateJob { owner: user("bob"), ..job(&world, "trial", OWNED_MANIFEST) }];
+    let put = vec![PutOwned { object: put("b", None, user("bob")), status: None }];
+    let body = step(&world, Step { create, put, ..Step::default() });
+    world.command(body).into_result().unwrap();
+    let tables = world.state.tables();
+    assert_eq!(tables.jobs.iter().next().unwrap().1.owner, user("alice"));
+    assert_eq!(tables.objects.get(&object("b")).unwrap().owner, user("alice"));
 }

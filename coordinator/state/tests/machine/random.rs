@@ -276,6 +276,11 @@ fn heal(world: &mut World) {
     }
 }
 
+fn reserved_millicores(state: &State) -> u64 {
+    let nodes = (0..state.meta().next_node.0).map(NodeId);
+    nodes.map(|node| state.reserved(node).get(&muster_model::ResourceName::cpu())).sum()
+}
+
 fn unfinished(state: &State) -> Vec<(u64, JobPhase)> {
     let statuses = state.tables().statuses.iter();
     statuses
@@ -294,8 +299,16 @@ proptest! {
     ) {
         let mut world = World::with_nodes(&[2, 3]);
         crate::owners::announce(&mut world, version).expect("it may");
+        world.policy.usage.max_records = 2;
+        let mut cpu_millis = 0;
         for step in steps {
+            let (before, millicores) = (world.now, reserved_millicores(&world.state));
             take(&mut world, step);
+            cpu_millis += millicores * world.now.since(before).0 / 1000;
+        }
+        if version == "0.3.0" {
+            let counted = crate::usage::total(&world.state, world.now);
+            prop_assert_eq!(counted.map_or(0, |sum| sum.cpu_millis), cpu_millis);
         }
         heal(&mut world);
         prop_assert_eq!(unfinished(&world.state), []);
